@@ -163,6 +163,41 @@ fn trimmed_segments_are_used_again() {
 }
 
 #[test]
+fn as_many_spares_are_kept_as_the_last_trim_freed() {
+    let disk = MemoryDisk::new(BLOCK);
+    let (mut log, _) = open(&disk);
+    // Each entry takes a segment.
+    let mut spares_after = |entries: u64| {
+        let first = log.last_index() + 1;
+        (first..first + entries).for_each(|index| append(&mut log, index, index + 1, 0, 9000));
+        prepare(&mut log);
+        log.trim_prefix(log.last_index());
+        prepare(&mut log);
+        check(&log);
+        disk.names().iter().filter(|name| name.ends_with(".spare")).count()
+    };
+    assert_eq!([7, 6, 30, 1].map(&mut spares_after), [6, 6, 10, 2]);
+}
+
+#[test]
+fn zeros_are_synced_chunk_by_chunk_unless_the_log_grows_fast() {
+    const CHUNKS: u32 = 8;
+    let operations = |appended: usize| {
+        let disk = MemoryDisk::new(BLOCK);
+        let options = Options { segment_bytes: CHUNKS << 18, ..options() };
+        let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
+        let work = log.prepare().expect("the second segment");
+        let entry = Entry { index: 1, payload: [&[], &vec![0; appended]] };
+        let write = log.append(None, &[entry]).expect("appends");
+        finish(&mut log, write);
+        let before = disk.operations();
+        log.prepared(block_on(work.run())).expect("prepares");
+        disk.operations() - before
+    };
+    assert_eq!(operations(100) - operations(1 << 20), u64::from(CHUNKS - 1));
+}
+
+#[test]
 fn trimming_beyond_the_end_jumps_over_a_gap() {
     let disk = MemoryDisk::new(BLOCK);
     let (mut log, _) = open(&disk);
