@@ -21,6 +21,7 @@
 //! | 6 | entries that enable and cancel a downgrade |
 //! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
 //! | 8 | compressed values in entries and records |
+//! | 9 | superseded changes that a compaction has removed from one of their two tables only |
 //!
 //! # How to add a feature
 //!
@@ -59,7 +60,7 @@ pub struct Version(pub u8);
 pub const FIRST: Version = Version(2);
 
 /// The versions that this program understands.
-pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(8) };
+pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(9) };
 
 /// A feature that needs a minimum version; see "How to add a feature".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +80,8 @@ pub enum Feature {
     AutoPromotion,
     /// Puts and transactions with compressed values, in entries and in the store.
     CompressedValues,
+    /// Superseded changes in the store that have lost their record in the order of revisions, and still have the other one.
+    RemovalByTable,
 }
 
 impl Feature {
@@ -93,6 +96,7 @@ impl Feature {
             Self::BoundProposals => Version(7),
             Self::AutoPromotion => Version(7),
             Self::CompressedValues => Version(8),
+            Self::RemovalByTable => Version(9),
         }
     }
 }
@@ -170,7 +174,8 @@ mod tests {
         assert!(UNDERSTOOD.highest.has(Feature::BoundProposals));
         assert!(UNDERSTOOD.highest.has(Feature::AutoPromotion));
         assert!(UNDERSTOOD.highest.has(Feature::CompressedValues));
+        assert!(UNDERSTOOD.highest.has(Feature::RemovalByTable));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 8");
+        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 9");
     }
 }

@@ -15,11 +15,13 @@ use super::Member;
 use super::world::{Measurement, World};
 use crate::ids::{Index, Term};
 use crate::limits;
-use crate::store::command::Batch;
+use crate::store::command::{Batch, Command};
 use crate::store::{self, View};
 
 /// Threads that read the pages of one entry, at most.
 const PARTS_MAX: usize = 16;
+/// Puts for one thread. It requests their pages together, which costs less than to wake a thread for each page.
+const PUTS_PER_PART: usize = 128;
 
 /// Pages that were prefetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,13 +149,19 @@ impl<W: World> Member<W> {
     fn prefetch_entry(&mut self, index: Index, term: Term, batch: Bytes) -> usize {
         // An entry of another kind has no pages to read. A damaged one fails when it is applied.
         let batch = Arc::new(Batch::decode(batch).unwrap_or_default());
-        let parts = batch.len().min(PARTS_MAX);
+        let is_put = |command: &&Command| matches!(command, Command::Put(_));
+        let puts = batch.commands().iter().filter(is_put).count();
+        let threads = (puts.div_ceil(PUTS_PER_PART) + batch.len() - puts).min(PARTS_MAX);
+        let part_len = batch.len().div_ceil(threads.max(1)).max(1);
+        let parts = batch.len().div_ceil(part_len);
         self.world.measure(Measurement::EntryPrefetched);
         self.prefetch.entries.begin(index, term, parts);
         for part in 0..parts {
             let (view, batch) = (self.driver.published().clone(), Arc::clone(&batch));
             self.world.prefetch(Prefetched::Entry { index, term }, move || {
-                for command in batch.commands().iter().skip(part).step_by(parts) {
+                let commands = batch.commands().chunks(part_len).nth(part).unwrap_or_default();
+                store::request_leaves(&view, commands);
+                for command in commands {
                     store::prefetch(&view, command, limits::PREFETCH_BYTES_PER_COMMAND);
                 }
             });

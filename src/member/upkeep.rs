@@ -74,11 +74,20 @@ pub(super) struct Compaction {
     retry_at: Option<Instant>,
     /// `retry_at` is a pause that lets checkpoints free memory.
     is_paused: bool,
+    /// Records that all slices have removed.
+    records: u64,
 }
 
 impl Compaction {
     pub(super) fn retry_at(&self) -> Option<Instant> {
         self.retry_at
+    }
+
+    /// Converts the records that a slice has removed to changes, each of which has two.
+    fn count_changes(&mut self, records: u64) -> u64 {
+        let before = self.records / 2;
+        self.records += records;
+        self.records / 2 - before
     }
 
     /// How many changes the next slice removes: as few as let the compaction advance faster than writes do, so that requests
@@ -104,8 +113,7 @@ impl<W: World> Member<W> {
             return false;
         }
         self.upkeep.compaction.retry_at = None;
-        let Some(pending) = self.driver.pending_compaction() else { return false };
-        let target = pending.target;
+        let Some(target) = self.driver.pending_compaction() else { return false };
         // Readers do not know of the compaction yet: this pass publishes it.
         if self.driver.published().compacted() < target {
             return true;
@@ -117,17 +125,18 @@ impl<W: World> Member<W> {
         let most = self.settings.bounds.compaction_changes;
         let waits = self.prefetch.is_on() || self.upkeep.compaction.is_paused;
         let changes = self.upkeep.compaction.next_slice(self.driver.key_changes(), waits, most);
-        if !self.is_prefetched(Slice::Compaction, move |view| {
-            view.prefetch_compaction(&pending, changes);
-        }) {
+        if self.prefetch.is_on()
+            && let Some(slice) = self.driver.next_compaction_slice(changes)
+            && !self.is_prefetched(Slice::Compaction, move |view| view.prefetch_compaction(&slice))
+        {
             return false;
         }
         let (begun, records) = (self.world.now(), self.driver.statistics().records);
         let is_done = self.driver.compact_slice(changes);
         self.upkeep.compaction.slice = None;
         let ended = self.world.now();
-        // Each change has a record in two tables.
-        let removed = records.saturating_sub(self.driver.statistics().records) / 2;
+        let removed = records.saturating_sub(self.driver.statistics().records);
+        let removed = self.upkeep.compaction.count_changes(removed);
         let since = *self.upkeep.compaction.since.get_or_insert(begun);
         if is_done {
             self.upkeep.compaction.since = None;

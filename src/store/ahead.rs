@@ -1,25 +1,25 @@
-//! Looks ahead: brings the pages of the next requests into the processor's cache. It never affects an outcome.
+//! Looks ahead: finds the keys that the next requests write, so that their pages can be read together. It never affects an
+//! outcome.
 
 use urd_proto::etcdserverpb::request_op::Request;
 
 use super::command::Command;
 use super::keys;
-use crate::tree::Tree;
 
 /// Requests that are looked at together.
 pub(super) const REQUESTS: usize = 16;
 
 /// Reused buffers.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(super) struct WrittenKeys {
     /// Prefixes of keys in the tree.
     keys: Vec<Vec<u8>>,
     used: usize,
 }
 
-impl Ahead {
-    /// Reads the pages that applying `commands` will change.
-    pub(super) fn read(&mut self, tree: &Tree, commands: &[Command]) {
+impl WrittenKeys {
+    /// The places in the tree that applying `commands` will probably change.
+    pub(super) fn of(&mut self, commands: &[Command]) -> &[Vec<u8>] {
         self.used = 0;
         for command in commands {
             match command {
@@ -34,7 +34,7 @@ impl Ahead {
                 _ => {}
             }
         }
-        tree.warm(&self.keys[..self.used]);
+        &self.keys[..self.used]
     }
 
     fn add(&mut self, user_key: &[u8]) {

@@ -1,7 +1,8 @@
 //! Checks a view: walks all records and compares the tables.
 //!
 //! - Every record can be read.
-//! - Every `rev` record has its `kv` record of the same kind, and the other way round.
+//! - Every `rev` record has its `kv` record of the same kind, and the other way round. Only a superseded change may
+//!   lack its `rev` record, until its [removal](super::compaction) is complete.
 //! - Exactly the newest versions of live keys are counted.
 //! - The versions of a key follow each other: 1 and a new create revision after a tombstone, otherwise one more and the
 //!   same create revision.
@@ -15,8 +16,9 @@
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
 
 use super::auth::{self, Auth};
+use super::compaction::is_superseded;
 use super::fault::Fault;
-use super::keys::{self, ChangeKind, KvKey};
+use super::keys::{self, ChangeId, ChangeKind, KvKey};
 use super::lease::{self, Lease};
 use super::members::Members;
 use super::meta::Meta;
@@ -91,6 +93,7 @@ fn unreadable(key: &[u8]) -> String {
 struct Check<'a> {
     view: &'a View,
     faults: Vec<Fault>,
+    /// Records of `kv` that must have one in `rev`.
     changes: u64,
     /// Newest versions of live keys.
     live: u64,
@@ -101,6 +104,7 @@ struct Check<'a> {
 /// The previous record of the walk over `kv`.
 struct Seen {
     prefix: Vec<u8>,
+    change: ChangeId,
     /// Create revision and version; `None` for a tombstone.
     numbers: Option<(Revision, i64)>,
 }
@@ -178,7 +182,6 @@ impl Check<'_> {
             let record = Record::read(key.change, cursor.value());
             let is_newest = newer.as_ref().is_none_or(|newer| newer.prefix != key.prefix);
             let is_live = is_newest && record.is_some();
-            self.changes += 1;
             self.live += u64::from(is_live);
             if cursor.counted() != is_live {
                 self.fault(format!("{name} counts: {}, live: {is_live}", cursor.counted()));
@@ -194,21 +197,29 @@ impl Check<'_> {
                 self.attached(&name, LeaseId(record.lease), &key.user_key().to_vec());
             }
             let numbers = record.map(|record| (record.create_revision, record.version));
-            if let (false, Some(Seen { numbers: Some(newer), .. })) = (is_newest, newer) {
+            let of_key = newer.filter(|_| !is_newest);
+            if let Some(Seen { numbers: Some(newer), .. }) = of_key {
                 self.sequence(&name, numbers, newer);
             }
-            newer = Some(Seen { prefix: key.prefix.to_vec(), numbers });
-
-            let expected = match record {
-                Some(_) => ChangeKind::Put,
-                None => ChangeKind::Tombstone,
-            };
-            let stored = snapshot.get(&keys::rev(key.change));
-            let stored = stored.as_ref().map(|value| keys::rev_value(value));
-            if stored != Some((expected, &key.user_key().to_vec())) {
-                self.fault(format!("{name} is in rev as {stored:?}"));
-            }
+            self.revision(&name, key, record.is_none(), of_key.map(|newer| newer.change));
+            newer = Some(Seen { prefix: key.prefix.to_vec(), change: key.change, numbers });
             cursor.next();
+        }
+    }
+
+    /// Checks the `rev` record of a change. `newer` is the next change of its key.
+    fn revision(&mut self, name: &str, key: KvKey<'_>, is_deletion: bool, newer: Option<ChangeId>) {
+        let view = self.view;
+        let stored = view.snapshot().get(&keys::rev(key.change)).map(keys::rev_value);
+        let may_be_removed = view.may_lack_revisions()
+            && is_superseded(key.change, is_deletion, newer, view.compacted());
+        if stored.is_none() && may_be_removed {
+            return;
+        }
+        self.changes += 1;
+        let expected = if is_deletion { ChangeKind::Tombstone } else { ChangeKind::Put };
+        if stored != Some((expected, &key.user_key().to_vec())) {
+            self.fault(format!("{name} is in rev as {stored:?}"));
         }
     }
 
@@ -254,7 +265,7 @@ impl Check<'_> {
     /// Table `rev`: each change has its record. It has the right ones, given their number and [`Check::versions`].
     fn revisions(&mut self) {
         let snapshot = self.view.snapshot();
-        let first = keys::ChangeId::first_of(Revision(0));
+        let first = ChangeId::first_of(Revision(0));
         let mut cursor = snapshot.cursor_at(&keys::rev(first));
         let (mut buffer, mut changes) = (Vec::new(), 0);
         while cursor.valid()

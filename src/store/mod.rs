@@ -8,7 +8,7 @@
 //! - `keys`, `record`, `meta`: the records in the tree. `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`: transactions. [`lease`], `lease_requests`: leases. [`members`], `membership`: the
-//!   members and their changes. `compaction`: removes superseded changes.
+//!   members and their changes. `compaction`, `change_set`: remove superseded changes.
 //! - `walk`, `scan`, `range_scan`: ranges. `encoding`: etcd's messages. `large`: responses encoded in parts.
 //!   [`watch`]: changes since a revision. `hash`: compares members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format. [`load`]: builds a store from
@@ -33,6 +33,7 @@ pub mod watch;
 
 mod ahead;
 mod alarm;
+mod change_set;
 mod changes;
 mod check;
 mod compaction;
@@ -66,11 +67,11 @@ mod tests;
 
 pub use changes::{Block, ChangePlace, KeyValue, Measure};
 pub use check::{check, check_records};
-pub use compaction::PendingCompaction;
+pub use compaction::CompactionSlice;
 pub use fault::Fault;
 pub use hash::{HashKv, HashScan, TreeHash};
 pub use large::{LargeRead, Message};
-pub use prefetch::prefetch;
+pub use prefetch::{prefetch, request_leaves};
 pub use range_scan::{RangeScan, RangeTail, Step};
 pub use record::Record;
 pub use store::{Outcome, Response, Store};

@@ -12,10 +12,11 @@ use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 
+use super::ahead::WrittenKeys;
 use super::command::Command;
-use super::compaction::{PendingCompaction, find_superseded};
+use super::compaction::{CompactionSlice, Order, Slice};
 use super::encoding::Shape;
-use super::keys::{self, KvKey};
+use super::keys::{self, ChangeId, KvKey};
 use super::lease::{Lease, walk_attached};
 use super::scan::{Scan, Sink};
 use super::v2;
@@ -26,14 +27,21 @@ use crate::tree::{Cursor, Neighbours, Read, Snapshot};
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
-/// Superseded changes of a leaf under a heavy load.
-const CHANGES_PER_LEAF: usize = 8;
+/// What a leaf of small records costs a slice of a compaction, at least.
+const LEAF_COST: usize = 16;
 /// Reading one byte of each page maps the whole page.
 const PAGE_BYTES: usize = 4096;
 
 /// Reads the pages that applying `command` would read, for about `budget` bytes.
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget, key: Vec::new() }.command(command);
+}
+
+/// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
+/// [`prefetch`] waits for the first one only.
+pub fn request_leaves(view: &View, commands: &[Command]) {
+    let mut written = WrittenKeys::default();
+    view.snapshot().prefetch_each(written.of(commands));
 }
 
 /// Requests the newest values of a range from the kernel until `budget` is spent: the length of each, or `cost_max` if that is
@@ -63,21 +71,38 @@ pub(super) fn prefetch_range(
 }
 
 impl View {
-    /// Reads the pages that the next slice of a compaction of `changes_max` changes would read.
-    pub(crate) fn prefetch_compaction(&self, pending: &PendingCompaction, changes_max: usize) {
+    /// Reads the pages that a slice of a compaction would read.
+    pub(crate) fn prefetch_compaction(&self, slice: &CompactionSlice) {
         let snapshot = self.snapshot();
-        snapshot.prefetch_leaves_before(&pending.place, changes_max / CHANGES_PER_LEAF);
-        let superseded = find_superseded(snapshot, pending, changes_max).superseded;
-        for (_, change) in &superseded {
-            snapshot.prefetch(&keys::rev(*change));
+        let (stretch, order) = match &slice.0 {
+            Slice::Revisions(changes) => {
+                return self.prefetch_revisions(changes.iter().copied(), Neighbours::Always);
+            }
+            Slice::Search(stretch) => (stretch, None),
+            Slice::Versions(stretch, order) => (stretch, Some(*order)),
+        };
+        snapshot.prefetch_leaves_before(&stretch.end, stretch.cost / LEAF_COST);
+        let (superseded, _) = stretch.collect(snapshot, order.unwrap_or(Order::ByTable));
+        let Some(order) = order else { return };
+        if order == Order::InPairs {
+            let changes = superseded.iter().map(|(_, change)| *change);
+            self.prefetch_revisions(changes, Neighbours::OfSparse);
         }
-        for (key, change) in &superseded {
-            snapshot.prefetch_neighbours(&keys::rev(*change), Neighbours::OfSparse);
+        for (key, _) in &superseded {
             snapshot.prefetch_neighbours(key, Neighbours::OfSparse);
             if let Some(record) = snapshot.get(key) {
                 // The number of a long value's pages is in the first one.
                 std::hint::black_box(record.first().copied());
             }
+        }
+    }
+
+    /// Reads the pages that removing these changes from `rev` would read.
+    fn prefetch_revisions(&self, changes: impl Iterator<Item = ChangeId>, of: Neighbours) {
+        let keys: Vec<_> = changes.map(keys::rev).collect();
+        self.snapshot().prefetch_each(&keys);
+        for key in &keys {
+            self.snapshot().prefetch_neighbours(key, of);
         }
     }
 

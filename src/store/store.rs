@@ -8,12 +8,12 @@ use urd_proto::etcdserverpb::{
     MemberRemoveResponse, MemberUpdateResponse, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
-use super::ahead::{self, Ahead};
+use super::ahead::{self, WrittenKeys};
 use super::alarm::{self, Raised};
 use super::auth::{self, Caller};
 use super::check::check;
 use super::command::{Batch, Command};
-use super::compaction::{self, PendingCompaction};
+use super::compaction::{CompactionSlice, Removal};
 use super::compressed::{self, Values};
 use super::encoding::header;
 use super::fault::Fault;
@@ -72,13 +72,13 @@ pub struct Store {
     pub(super) state: State,
     /// As of the last publication.
     published: State,
-    pending_compaction: Option<PendingCompaction>,
+    pub(super) removal: Option<Removal>,
     /// See [`View::started_compaction`].
     pub(super) started_compaction: Revision,
     /// See [`View::compacted_before`].
     compaction: Option<Compaction>,
     pub(super) scratch: Scratch,
-    ahead: Ahead,
+    ahead: WrittenKeys,
     /// Number of changes to keys since the store was opened.
     pub(super) changes: u64,
     /// The last entry's changes of leases.
@@ -150,7 +150,7 @@ impl Store {
         let mut requests = batch.requests();
         let mut outcomes = Vec::with_capacity(batch.len());
         for commands in batch.commands().chunks(ahead::REQUESTS) {
-            self.ahead.read(&self.tree, commands);
+            self.tree.warm(self.ahead.of(commands));
             for (command, caller) in requests.by_ref().take(commands.len()) {
                 outcomes.push(self.apply_command(index, command, caller));
             }
@@ -348,23 +348,19 @@ impl Store {
         self.changes
     }
 
-    /// A step of the background work after compactions: removes up to `changes` superseded changes. True when nothing is left to
-    /// do.
+    /// A step of the background work after compactions, which takes as long as removing `changes` superseded changes. True when
+    /// nothing is left to do.
     pub fn compact_slice(&mut self, changes: usize) -> bool {
-        if self.is_copying() {
-            return true;
+        let Some(target) = self.pending_compaction() else { return true };
+        self.started_compaction = self.started_compaction.max(target);
+        let order = self.state.removal_order();
+        let removal = self.removal.get_or_insert_with(|| Removal::new(target, order));
+        let is_complete = removal.step(&mut self.tree, changes);
+        if let Some(removal) = self.removal.take_if(|_| is_complete) {
+            removal.finish(&mut self.state.meta);
         }
-        if let Some(PendingCompaction { target, .. }) = self.pending_compaction() {
-            self.started_compaction = self.started_compaction.max(target);
-        }
-        let is_done = compaction::slice(
-            &mut self.tree,
-            &mut self.state.meta,
-            &mut self.pending_compaction,
-            changes,
-        );
         self.state.meta.check();
-        is_done
+        self.pending_compaction().is_none()
     }
 
     /// Sets the position of an empty store in the log.
@@ -372,17 +368,22 @@ impl Store {
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }
 
-    /// The compaction that [`Store::compact_slice`] would continue with.
-    pub fn pending_compaction(&self) -> Option<PendingCompaction> {
-        if self.is_copying() {
-            return None;
-        }
-        compaction::pending(&self.state.meta, self.pending_compaction.as_ref())
+    /// The revision of the compaction that [`Store::compact_slice`] would continue with.
+    pub fn pending_compaction(&self) -> Option<Revision> {
+        let Meta { compacted, finished_compaction, .. } = self.state.meta;
+        let target = self.removal.as_ref().map_or(compacted, |removal| removal.target);
+        (finished_compaction != compacted && !self.is_copying()).then_some(target)
+    }
+
+    /// The work of the next [`Store::compact_slice`] with this argument.
+    pub fn next_compaction_slice(&self, changes: usize) -> Option<CompactionSlice> {
+        let new = Removal::new(self.pending_compaction()?, self.state.removal_order());
+        self.removal.as_ref().unwrap_or(&new).next_slice(changes).map(CompactionSlice)
     }
 
     /// Removes superseded changes from the beginning again, as changes before the compacted revision have been added.
     pub(super) fn restart_compaction(&mut self) {
-        self.pending_compaction = None;
+        self.removal = None;
         self.state.meta.finished_compaction = Revision(-1);
     }
 

@@ -3,6 +3,7 @@
 mod auth;
 mod batches;
 mod checks;
+mod compaction;
 mod compressed;
 mod encodings;
 mod generator;
@@ -23,9 +24,10 @@ use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use super::command::{Batch, BatchBuilder, Command};
+use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use super::{Outcome, Response, Store, View, check};
 use crate::ids::{Index, Term};
+use crate::version::UNDERSTOOD;
 
 /// A store to which commands are applied one after the other, as from a raft log.
 #[derive(Default)]
@@ -37,6 +39,19 @@ struct Feed {
 impl Feed {
     fn new() -> Self {
         Self { store: Store::new(), index: Index(0) }
+    }
+
+    /// A store of a cluster with the newest version. [`Feed::new`] has the first one.
+    fn upgraded() -> Self {
+        let mut feed = Self::new();
+        feed.upgrade();
+        feed
+    }
+
+    /// Raises the cluster version without an entry, so that indexes stay those of the model.
+    fn upgrade(&mut self) {
+        let raise = Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest));
+        ok(self.store.change_members(&raise));
     }
 
     /// Applies an entry with one command, after encoding and decoding it.

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use super::auth::state::Auth;
+use super::compaction::Order;
 use super::members::Members;
 use super::meta::Meta;
 use super::mirror::Mirror;
 use super::v2::meta::Numbers;
 use crate::ids::{Index, Revision, Term};
 use crate::tree::{Export, Format, Read, Resting, Snapshot, Stamp};
+use crate::version::Feature;
 
 /// A published state. Clones share it, and keep its pages.
 #[derive(Clone, Debug)]
@@ -36,13 +38,26 @@ pub(super) struct State {
 
 impl State {
     /// The format of a checkpoint. An older program must not ignore users and roles, or a migration, nor take compressed values
-    /// for plain ones.
+    /// for plain ones. The first release does not check the cluster version, and must not continue a removal by table.
     pub(super) fn format(&self) -> Format {
         match self {
             _ if self.has_compressed => Format::V3,
             _ if self.auth.has_changed() || self.mirror.is_some() => Format::V2,
+            _ if self.may_lack_revisions() => Format::V2,
             _ => Format::V1,
         }
+    }
+
+    /// How a removal that begins now takes superseded changes out of the tables.
+    pub(super) fn removal_order(&self) -> Order {
+        let is_understood = self.members.version().has(Feature::RemovalByTable);
+        if is_understood && self.mirror.is_none() { Order::ByTable } else { Order::InPairs }
+    }
+
+    /// Whether superseded changes may be missing in `rev`, and still be in `kv`.
+    fn may_lack_revisions(&self) -> bool {
+        self.removal_order() == Order::ByTable
+            && self.meta.finished_compaction != self.meta.compacted
     }
 
     /// The last applied entry.
@@ -105,6 +120,11 @@ impl View {
 
     pub fn auth(&self) -> &Arc<Auth> {
         &self.0.state.auth
+    }
+
+    /// See [`State::may_lack_revisions`].
+    pub(super) fn may_lack_revisions(&self) -> bool {
+        self.0.state.may_lack_revisions()
     }
 
     pub(super) fn has_compressed(&self) -> bool {

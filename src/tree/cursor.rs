@@ -4,6 +4,8 @@
 //! again once per leaf. So making a cursor and seeking allocate nothing. A key or value in a run is read when the caller
 //! asks for it.
 
+use std::hint::black_box;
+
 use super::cell::{CellKey, CellValue};
 use super::page::{Kind, Node};
 use super::read::{Cursor, Path, Source, descend, record_index};
@@ -62,6 +64,11 @@ impl<'a, S: Source> PageCursor<'a, S> {
                 return;
             }
         }
+    }
+
+    /// Prefetches the cells of a leaf that the cursor has walked into: it will probably visit all of them.
+    fn expect_walk(&self) {
+        black_box(self.leaf.map(Node::touch_cells));
     }
 
     /// The first or last leaf of the subtree at `id`. `edge` picks a cell, given their number.
@@ -125,13 +132,17 @@ impl<S: Source> Cursor for PageCursor<'_, S> {
         self.index += 1;
         if self.index >= self.leaf().count() {
             self.next_leaf();
+            self.expect_walk();
         }
     }
 
     fn previous(&mut self) {
         match self.index.checked_sub(1) {
             Some(index) => self.index = index,
-            None => self.previous_leaf(),
+            None => {
+                self.previous_leaf();
+                self.expect_walk();
+            }
         }
     }
 }

@@ -187,7 +187,7 @@ impl Page<Node> {
     pub(super) fn reuse(&mut self, node: &Node, version: u64) {
         // SAFETY: the page lives as long as its owner, and has no readers.
         let page = unsafe { self.0.as_mut() };
-        *page = *node;
+        page.copy_from(node);
         page.set_version(version);
     }
 }

@@ -12,6 +12,8 @@
 //! The functions here keep one page sound, its sum of counted records included. They do not compare keys, because that may
 //! need a run (`read`), and trust the bytes: pages are made by this process, or verified when they are read from a file.
 
+use std::ops::Range;
+
 use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, RUN_REF_BYTES, VALUE_LEN_AT, key_part,
@@ -39,6 +41,7 @@ pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
 /// Length limit of the common prefix: a head must lie within the part that a cell keeps of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
+const CACHE_LINE: usize = 64;
 
 /// A [`Trend`] has twelve bits for a cell's number.
 const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_HEAD_BYTES) < 1 << 12);
@@ -117,9 +120,17 @@ impl Node {
     /// Reads what a search reads first: the header and the slots of a page with small records.
     #[inline]
     pub(super) fn touch(&self) -> u8 {
-        const CACHE_LINE: usize = 64;
         const LINES: usize = 5;
         (0..LINES).fold(0, |sum, line| sum ^ self.bytes[line * CACHE_LINE])
+    }
+
+    /// Reads the beginning of each cell. The processor then waits for all of them at once, and not for one after the other.
+    #[inline]
+    pub(super) fn touch_cells(&self) -> u8 {
+        (0..self.count()).fold(0, |sum, index| {
+            let at = self.slot(index);
+            sum ^ self.bytes[at] ^ self.bytes[(at + CACHE_LINE).min(BODY_BYTES - 1)]
+        })
     }
 
     /// The batch that wrote this page. Older snapshots do not see it.
@@ -132,15 +143,25 @@ impl Node {
         self.bytes[VERSION_AT..VERSION_AT + 8].copy_from_slice(&version.to_le_bytes());
     }
 
-    /// The bytes that a file holds before the trailer.
+    /// Makes this page a copy of `other`. The gap has no meaning, and keeps its bytes: it is a third of a typical page.
+    pub(super) fn copy_from(&mut self, other: &Node) {
+        let Range { start, end } = other.gap();
+        self.bytes[..start].copy_from_slice(&other.bytes[..start]);
+        self.bytes[end..].copy_from_slice(&other.bytes[end..]);
+    }
+
+    /// The bytes that a file holds before the trailer, except for the gap.
     pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
         &self.bytes
     }
 
-    /// Appends the page to `out` as a file holds it at `id`.
+    /// Appends the page to `out` as a file holds it at `id`. The gap may have bytes of another page, so it gets zeros.
     pub(super) fn write(&self, id: PageId, out: &mut Vec<u8>) {
         let begin = out.len();
-        out.extend_from_slice(&self.bytes);
+        let gap = self.gap();
+        out.extend_from_slice(&self.bytes[..gap.start]);
+        out.resize(begin + gap.end, 0);
+        out.extend_from_slice(&self.bytes[gap.end..]);
         out.resize(begin + PAGE_BYTES, 0);
         seal(id, &mut out[begin..]);
     }
@@ -443,9 +464,13 @@ impl Node {
         self.put_u16(HOLES_AT, 0);
     }
 
-    /// Room between the slots and the heap.
+    /// The room between the slots and the heap.
+    fn gap(&self) -> Range<usize> {
+        slot_at(self.count())..self.heap_start()
+    }
+
     fn gap_bytes(&self) -> usize {
-        u16_at(&self.bytes, HEAP_START_AT) - slot_at(self.count())
+        self.gap().len()
     }
 
     #[inline]

@@ -26,6 +26,13 @@ impl Snapshot {
         self.directory().prefetch(self.leaf_of(key));
     }
 
+    /// Requests the leaves of these keys. Consecutive keys with the same leaf need one request.
+    pub(crate) fn prefetch_each(&self, keys: &[impl AsRef<[u8]>]) {
+        let mut leaves: Vec<_> = keys.iter().map(|key| self.leaf_of(key.as_ref())).collect();
+        leaves.dedup();
+        leaves.into_iter().for_each(|leaf| self.directory().prefetch(leaf));
+    }
+
     /// Reads the leaf of `key`, and requests the value if it is in a run.
     pub(crate) fn prefetch_long_value(&self, key: &[u8]) {
         let source = self.source();

@@ -128,7 +128,7 @@ fn is_valid(command: &Command) -> bool {
 /// With `compresses`, about half of the long values are compressed before they are applied.
 fn run(seed: u64, compresses: bool) {
     let mut generator = Generator::new(seed);
-    let mut feed = Feed::new();
+    let mut feed = if seed.is_multiple_of(3) { Feed::new() } else { Feed::upgraded() };
     let mut oracle = Oracle::new();
     for step in 0..COMMANDS {
         let at = format!("seed {seed}, step {step}");
@@ -199,7 +199,7 @@ fn compressed_values_change_nothing_that_clients_see() {
 fn the_same_log_gives_the_same_state() {
     for seed in 100..104 {
         let mut generator = Generator::new(seed);
-        let (mut eager, mut lazy) = (Feed::new(), Feed::new());
+        let (mut eager, mut lazy) = (Feed::upgraded(), Feed::upgraded());
         for step in 0..COMMANDS {
             let newest = eager.store.view().revision().0;
             let command = generator.command(newest, eager.index.0);

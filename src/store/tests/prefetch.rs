@@ -15,7 +15,7 @@ use super::model::{range_in_parts, range_in_slices};
 use super::{Feed, compact, delete, ok, op, put, range, txn_of};
 use crate::ids::{Index, LeaseId, PageId};
 use crate::store::command::{Command, LeaseCheckpoints, LeaseExpiry};
-use crate::store::{Store, prefetch, v2};
+use crate::store::{Store, prefetch, request_leaves, v2};
 use crate::tree::checkpoint;
 
 const KEYS: usize = 3000;
@@ -132,6 +132,7 @@ fn a_prefetched_command_reads_no_further_page() {
         for command in random_commands(&mut rng) {
             let mut feed = open(&disk, index);
             let view = feed.view();
+            request_leaves(&view, std::slice::from_ref(&command));
             prefetch(&view, &command, usize::MAX);
             let prefetched = feed.store.pages_read();
             // Some are rejected, which needs reads, too.
@@ -182,21 +183,30 @@ fn ranges_are_the_same_while_memory_is_short() {
 }
 
 #[test]
-fn prefetched_slices_read_no_further_page() {
+fn prefetched_slices_of_a_compaction_read_no_further_page() {
     let (disk, index) = file();
-    let mut feed = open(&disk, index);
-    let (mut slices, mut others) = (0, 0);
-    while let Some(pending) = feed.store.pending_compaction() {
-        feed.view().prefetch_compaction(&pending, 100);
-        let prefetched = feed.store.pages_read();
-        feed.store.compact_slice(100);
-        others += feed.store.pages_read() - prefetched;
-        slices += 1;
+    for is_upgraded in [false, true] {
+        let mut feed = open(&disk, index);
+        if is_upgraded {
+            feed.upgrade();
+        }
+        let (mut slices, mut others) = (0, 0);
+        while let Some(slice) = feed.store.next_compaction_slice(100) {
+            feed.view().prefetch_compaction(&slice);
+            let prefetched = feed.store.pages_read();
+            feed.store.compact_slice(100);
+            others += feed.store.pages_read() - prefetched;
+            slices += 1;
+        }
+        assert!(slices > 20, "{slices} slices");
+        // Removals may read the neighbours of a nearly empty page.
+        assert!(others <= 2, "{others} of {} pages", feed.store.pages_read());
     }
-    assert!(slices > 20, "{slices} slices");
-    // Removals may read the neighbours of a nearly empty page.
-    assert!(others <= 2, "{others} of {} pages", feed.store.pages_read());
+}
 
+#[test]
+fn other_prefetched_slices_read_no_further_page() {
+    let (disk, index) = file();
     let mut feed = open(&disk, index);
     let (mut from, mut slices) = (Some(Vec::new()), 0);
     while let Some(place) = from {

@@ -6,10 +6,10 @@ use urd_wal::disk::Disk;
 use super::super::fatal::Fatal;
 use super::super::replay::{self, ApplyObserver};
 use super::Driver;
-use crate::ids::{Index, PageId};
+use crate::ids::{Index, PageId, Revision};
 use crate::limits;
 use crate::store::members::Member;
-use crate::store::{Outcome, PendingCompaction, Store, View};
+use crate::store::{CompactionSlice, Outcome, Store, View};
 use crate::tree::{Checkpoint, Statistics, Written};
 
 /// The store with what depends on its changes.
@@ -99,12 +99,17 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store.changes()
     }
 
-    /// The compaction in progress, with the place where [`Driver::compact_slice`] continues.
-    pub(crate) fn pending_compaction(&self) -> Option<PendingCompaction> {
+    /// The revision of the compaction that [`Driver::compact_slice`] continues.
+    pub(crate) fn pending_compaction(&self) -> Option<Revision> {
         self.state.may_compact.then(|| self.state.store.pending_compaction()).flatten()
     }
 
-    /// Continues a compaction by at most `changes` changes. Returns whether it is complete.
+    /// See [`Store::next_compaction_slice`].
+    pub(crate) fn next_compaction_slice(&self, changes: usize) -> Option<CompactionSlice> {
+        self.state.store.next_compaction_slice(changes)
+    }
+
+    /// Continues a compaction with the work for `changes` changes. Returns whether it is complete.
     pub(crate) fn compact_slice(&mut self, changes: usize) -> bool {
         let state = &mut self.state;
         if state.may_compact {
