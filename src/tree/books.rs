@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::marks::Marks;
 use super::snapshot::Snapshot;
 use crate::ids::PageId;
 
@@ -25,48 +26,59 @@ pub(super) fn share(least: usize, waiting: usize) -> usize {
 /// It takes up to a millisecond, in which requests wait.
 const FREED_AT_ONCE: usize = 512;
 
-/// Pages that a checkpoint writes. Each leaves the heap as soon as it is written.
+/// Pages that a checkpoint writes, in ascending order. Each leaves the heap as soon as it is written.
 #[derive(Clone, Default)]
 pub(super) struct Leaving {
-    /// Ascending.
-    pub(super) pages: Arc<[PageId]>,
+    pub(super) pages: Arc<Marks>,
     /// How many are written.
     written: Arc<AtomicUsize>,
-    /// How many have left.
-    gone: usize,
+    /// How many were taken.
+    taken: usize,
+    /// The id after the last one that was taken.
+    next: PageId,
 }
 
 impl Leaving {
-    pub(super) fn new(pages: Vec<PageId>) -> Leaving {
+    pub(super) fn new(pages: Marks) -> Leaving {
         Leaving { pages: pages.into(), ..Leaving::default() }
     }
 
-    /// Notes that the first `pages` pages are written.
-    pub(super) fn note_written(&self, pages: usize) {
-        self.written.store(pages.min(self.pages.len()), Ordering::Release);
+    /// Takes up to `most` pages. A clone takes its pages independently.
+    pub(super) fn take(&mut self, most: usize) -> Vec<PageId> {
+        let most = most.min(usize::try_from(self.len()).unwrap_or(usize::MAX));
+        let pages: Vec<_> = self.pages.iter_from(self.next).take(most).collect();
+        self.taken += pages.len();
+        self.next = pages.last().map_or(self.next, |last| PageId(last.0 + 1));
+        pages
     }
 
-    /// The next pages that may leave: at least `least`, or a part of all if there are more.
-    pub(super) fn take(&mut self, least: usize) -> Vec<PageId> {
-        let written = self.written.load(Ordering::Acquire);
-        let most = share(least, written - self.gone);
-        let ready = written.min(self.gone.saturating_add(most));
-        let next = self.pages[self.gone..ready].to_vec();
-        self.gone = ready;
-        next
+    /// Notes that the pages that this clone has taken are written.
+    pub(super) fn note_written(&self) {
+        self.written.store(self.taken, Ordering::Release);
     }
 
-    /// How many are still in the heap.
+    /// Takes pages that are written: at least `least`, or a part of all if there are more.
+    pub(super) fn take_written(&mut self, least: usize) -> Vec<PageId> {
+        let waiting = self.written.load(Ordering::Acquire) - self.taken;
+        self.take(share(least, waiting).min(waiting))
+    }
+
+    /// How many are not taken.
     pub(super) fn len(&self) -> u64 {
-        (self.pages.len() - self.gone) as u64
+        self.pages.len() - self.taken as u64
+    }
+
+    /// The fraction that is taken, 0 to 1.
+    pub(super) fn part_taken(&self) -> f64 {
+        self.taken as f64 / self.pages.len().max(1) as f64
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.written.load(Ordering::Acquire) > self.gone
+        self.written.load(Ordering::Acquire) > self.taken
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.gone == self.pages.len()
+        self.len() == 0
     }
 }
 

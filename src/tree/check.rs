@@ -61,6 +61,9 @@ impl Tree {
             ensure!(self.pages.pages_at(page) == pages, page, pages, self.pages.pages_at(page));
             enter(page, pages, "waiting")?;
         }
+        for id in self.pages.waiting_pages().flat_map(|retired| retired.ids()) {
+            ensure!(self.pages.waiting_ids().contains(id), id, "a mark of a waiting page", "none");
+        }
         for (page, pages) in self.free_sets() {
             enter(page, pages, "a checkpoint's set of free pages")?;
         }

@@ -46,9 +46,10 @@ const WRITE_PAGES: usize = 64;
 const FLUSH_PAGES: usize = 32;
 /// Pages between two pauses.
 const PAUSE_PAGES: usize = 512;
-/// Pages that a late checkpoint flushes at once. It is written nearly twice as fast, but the log has to wait six times as long. A
-/// busy executor also takes long to continue with it.
+/// The same for a late checkpoint: a busy executor takes long to continue with it.
 const LATE_PAGES: usize = 4096;
+/// Pages that a late checkpoint flushes at once. It is written faster, but the log has to wait longer.
+const LATE_FLUSH_PAGES: usize = 512;
 /// The file grows by an eighth at a time, within these bounds.
 const GROWTH_BYTES: Range<u64> = 1 << 20..16 << 20;
 
@@ -343,19 +344,15 @@ impl Tree {
         let pages = run_pages(bytes);
         let page = self.pages.freelist_mut().allocate(pages);
         let mut set = vec![0; bytes];
-        for (to, word) in set.as_chunks_mut::<8>().0.iter_mut().zip(self.pages.freelist().words()) {
-            *to = word.to_le_bytes();
+        let (free, waiting) = (self.pages.freelist().words(), self.pages.waiting_ids().words());
+        let word = |words: &[u64], nth| words.get(nth).copied().unwrap_or(0);
+        for (nth, to) in set.as_chunks_mut::<8>().0.iter_mut().enumerate() {
+            *to = (word(free, nth) | word(waiting, nth)).to_le_bytes();
         }
-        let mut free = |first: PageId, pages: usize| {
-            for id in first.0..first.0 + pages as u64 {
+        if let Some(Durable { free: FreeSet { page, pages }, .. }) = &self.books.durable {
+            for id in page.0..page.0 + *pages as u64 {
                 set[usize::try_from(id / 8).expect("invariant: bounded")] |= 1 << (id % 8);
             }
-        };
-        for retired in self.pages.waiting_pages() {
-            free(retired.page, retired.pages as usize);
-        }
-        if let Some(durable) = &self.books.durable {
-            free(durable.free.page, durable.free.pages);
         }
         (set, FreeSet { page, pages })
     }
@@ -389,7 +386,7 @@ impl Tree {
     /// that no snapshot sees. True when nothing is left for now.
     pub fn free_pages(&mut self, pages: usize) -> bool {
         if let Some(map) = self.pages.directory().map().filter(|map| map.is_live()) {
-            let leaving = self.books.leaving.take(pages);
+            let leaving = self.books.leaving.take_written(pages);
             if let Some(&PageId(last)) = leaving.last() {
                 let end = PageId(last + self.pages.pages_at(PageId(last)) as u64);
                 map.set_end(map.end().max(end));
@@ -420,7 +417,7 @@ impl Checkpoint {
 
     /// Size of the pages to write.
     pub fn bytes(&self) -> u64 {
-        (self.leaving.pages.len() * PAGE_BYTES) as u64
+        self.leaving.pages.len() * PAGE_BYTES as u64
     }
 
     /// Writes the checkpoint durably.
@@ -439,19 +436,16 @@ impl Checkpoint {
             let (file, checkpoint) = (file.path(), Box::new(self));
             return Err(Failure::Full { file, bytes, source, checkpoint });
         }
-        let pages = &self.leaving.pages;
-        let mut written = 0;
-        while written < pages.len() {
-            let is_late = written > 0 && pause(written as f64 / pages.len() as f64).await;
+        let (mut rest, mut is_late) = (self.leaving.clone(), false);
+        while !rest.is_over() {
             let (most, at_once) = match is_late {
-                true => (LATE_PAGES, LATE_PAGES),
+                true => (LATE_PAGES, LATE_FLUSH_PAGES),
                 false => (PAUSE_PAGES, FLUSH_PAGES),
             };
-            let end = pages.len().min(written + most);
-            let (snapshot, ids) = (self.snapshot.clone(), pages[written..end].to_vec());
+            let (snapshot, ids) = (self.snapshot.clone(), rest.take(most));
             file.write(Pieces { snapshot, ids, next: 0 }, at_once).await?;
-            self.leaving.note_written(end);
-            written = end;
+            rest.note_written();
+            is_late = !rest.is_over() && pause(rest.part_taken()).await;
         }
         let mut set = Vec::new();
         self.free.write(self.meta.free, &mut set);

@@ -39,10 +39,16 @@ impl Marks {
         self.len
     }
 
-    /// The members, ascending.
-    pub(super) fn iter(&self) -> impl Iterator<Item = PageId> + '_ {
-        self.words.iter().enumerate().flat_map(|(nth, &word)| {
-            let mut rest = word;
+    /// A bit for each id; id 0 is the lowest bit of the first word.
+    pub(super) fn words(&self) -> &[u64] {
+        &self.words
+    }
+
+    /// The members from `first` on, ascending.
+    pub(super) fn iter_from(&self, first: PageId) -> impl Iterator<Item = PageId> + '_ {
+        let (first_word, first_bit) = position(first);
+        self.words.iter().enumerate().skip(first_word).flat_map(move |(nth, &word)| {
+            let mut rest = if nth == first_word { word & !(first_bit - 1) } else { word };
             std::iter::from_fn(move || {
                 let bit = (rest != 0).then(|| rest.trailing_zeros() as usize)?;
                 rest &= rest - 1;

@@ -39,8 +39,8 @@ pub(super) struct Pages {
     unseen: Vec<Retired>,
     /// Pages in the file that nobody reads in the heap any more: see [`Pages::reclaim`].
     unread: Vec<Slot>,
-    /// Number of pages in `versions` and `unseen`.
-    waiting: u64,
+    /// All ids of the pages in `versions` and `unseen`.
+    waiting: Marks,
     directory: Arc<Directory>,
     /// Pages made in this batch. An id that was dropped and used again is there twice.
     dirty: Vec<PageId>,
@@ -48,6 +48,8 @@ pub(super) struct Pages {
     replaced: Vec<Retired>,
     /// Published pages of the tree that no checkpoint has taken.
     unwritten: Marks,
+    /// How many pages the checkpoint under way has taken.
+    taken: u64,
     /// Pages without a reader, for the next copies. They save a tenth of a replacing insert, and a third while the pages are in
     /// the CPU's caches.
     spare: Vec<Page<Node>>,
@@ -75,11 +77,12 @@ impl Pages {
             versions: Versions::default(),
             unseen: Vec::new(),
             unread: Vec::new(),
-            waiting: 0,
+            waiting: Marks::default(),
             directory: Arc::new(Directory::new(map)),
             dirty: Vec::new(),
             replaced: Vec::new(),
             unwritten: Marks::default(),
+            taken: 0,
             spare: Vec::new(),
             version,
         }
@@ -212,7 +215,7 @@ impl Pages {
             self.unwritten.insert(id);
         }
         let replaced = std::mem::take(&mut self.replaced);
-        self.waiting += replaced.iter().map(|retired| u64::from(retired.pages)).sum::<u64>();
+        replaced.iter().flat_map(Retired::ids).for_each(|id| self.waiting.insert(id));
         let snapshot = self.snapshot(root, self.version, depth, records);
         self.versions.push(self.version, snapshot.downgrade(), replaced);
         self.version += 1;
@@ -228,7 +231,7 @@ impl Pages {
     }
 
     fn snapshot(&self, root: PageId, version: u64, depth: usize, records: u64) -> Snapshot {
-        let pages = self.freelist.end().0 - self.freelist.count() - self.waiting - FIRST_PAGE.0;
+        let pages = self.freelist.end().0 - self.freelist.count() - self.waiting() - FIRST_PAGE.0;
         let sizes = Sizes { depth, records, pages };
         let directory = Arc::clone(&self.directory);
         Snapshot::new(Root::new(root, *self.node(root), version, sizes, directory))
@@ -250,12 +253,14 @@ impl Pages {
                 Some(Slot::Run(_)) => self.directory.clear_run(retired.page),
                 Some(Slot::Vacant) | None => {}
             }
-            self.waiting -= u64::from(retired.pages);
+            retired.ids().for_each(|id| self.waiting.remove(id));
             self.free(retired.page, retired.pages as usize);
         }
         let most = self.spare_max();
-        self.spare.truncate(most.max(self.spare.len().saturating_sub(least)));
-        self.unseen.is_empty() && self.unread.is_empty() && self.spare.len() <= most
+        let excess = self.spare.len().saturating_sub(most);
+        self.spare.truncate(self.spare.len() - share(least, excess).min(excess));
+        let is_collected = self.unseen.is_empty() && !self.versions.has_ended();
+        is_collected && self.unread.is_empty() && self.spare.len() <= most
     }
 
     /// Whether memory is freed only after another publication.
@@ -271,6 +276,7 @@ impl Pages {
     /// The checkpoint was cancelled.
     pub(super) fn end_writing(&mut self) {
         self.versions.set_writing(0);
+        self.taken = 0;
     }
 
     /// Notes which version is in the newest durable checkpoint. No other one is being written.
@@ -293,7 +299,11 @@ impl Pages {
 
     /// How many published pages are replaced, but not free yet.
     pub(super) fn waiting(&self) -> u64 {
-        self.waiting
+        self.waiting.len()
+    }
+
+    pub(super) fn waiting_ids(&self) -> &Marks {
+        &self.waiting
     }
 
     /// The published pages that are replaced, but not free yet.
@@ -325,20 +335,18 @@ impl Pages {
         self.unwritten.len()
     }
 
-    /// Takes the pages that no checkpoint has taken, in ascending order.
-    pub(super) fn take_unwritten(&mut self) -> Vec<PageId> {
-        std::mem::take(&mut self.unwritten).iter().collect()
+    /// Takes the pages that no checkpoint has taken.
+    pub(super) fn take_unwritten(&mut self) -> Marks {
+        self.taken = self.unwritten.len();
+        std::mem::take(&mut self.unwritten)
     }
 
     /// Takes back the pages of a cancelled checkpoint that the tree still has.
-    pub(super) fn put_unwritten(&mut self, pages: &[PageId]) {
-        let mut gone = Marks::default();
-        for retired in self.waiting_pages().chain(self.replaced.iter().copied()) {
-            gone.insert(retired.page);
-        }
-        for &page in pages.iter().filter(|&&page| !gone.contains(page)) {
+    pub(super) fn put_unwritten(&mut self, pages: &Marks) {
+        for page in pages.iter_from(FIRST_PAGE).filter(|&page| !self.waiting.contains(page)) {
             self.unwritten.insert(page);
         }
+        self.replaced.iter().for_each(|retired| self.unwritten.remove(retired.page));
     }
 
     /// Removes page `id`, which has been written, from the directory: it is read from the file from here on.
@@ -418,9 +426,10 @@ impl Pages {
         }
     }
 
-    /// A part of the pages that have changed since the last checkpoint began.
+    /// As many as have changed since the last durable checkpoint. So a steady load uses the same memory again and again. The
+    /// allocator could not return scattered pages to the system either, and would stop the thread to look at them.
     fn spare_max(&self) -> usize {
-        usize::try_from(SPARE_MIN.max(self.unwritten.len() / 16)).unwrap_or(usize::MAX)
+        usize::try_from(SPARE_MIN.max(self.unwritten.len() + self.taken)).unwrap_or(usize::MAX)
     }
 }
 

@@ -9,7 +9,8 @@
 //! until they are dropped, or [rest](super::snapshot::Resting). The snapshots of the newest durable checkpoint and of the one
 //! that is being written do not count here. They keep the ids of their pages, but nobody reads a written page through them.
 //!
-//! Each publication checks a bounded number of versions, the newest first, because most snapshots live for one read.
+//! Each publication checks a bounded number of versions, the newest first, because most snapshots live for one read. It
+//! also moves a bounded number of pages: the list of a checkpoint's version may have a million.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -20,6 +21,10 @@ use crate::ids::PageId;
 
 /// Held versions that one publication checks.
 const SWEEP_MAX: usize = 64;
+/// A long list of pages is kept in parts of about this length, so that it is never copied as a whole.
+const PART_PAGES: usize = 4096;
+/// Parts of ended versions' lists that one publication moves, by their pages.
+const MOVED_PAGES_MAX: usize = 2 * PART_PAGES;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retired {
@@ -28,6 +33,12 @@ pub(super) struct Retired {
     pub(super) pages: u32,
     /// The version that wrote it.
     pub(super) born: u64,
+}
+
+impl Retired {
+    pub(super) fn ids(&self) -> impl Iterator<Item = PageId> + use<> {
+        (self.page.0..self.page.0 + u64::from(self.pages)).map(PageId)
+    }
 }
 
 /// A page that is in the file by now, and still in the heap. `P` owns its memory.
@@ -40,15 +51,26 @@ struct Unloaded<P> {
 /// A published version.
 struct Held<P> {
     root: Weak<Root>,
-    /// The pages that no newer version sees.
-    last_seen: Vec<Retired>,
+    /// The pages that no newer version sees, in parts.
+    last_seen: Vec<Vec<Retired>>,
     /// Pages that readers of newer versions find in the file.
     unloaded: Vec<Unloaded<P>>,
+}
+
+impl<P> Held<P> {
+    fn list(&mut self, page: Retired) {
+        match self.last_seen.last_mut() {
+            Some(part) if part.len() < PART_PAGES => part.push(page),
+            _ => self.last_seen.push(vec![page]),
+        }
+    }
 }
 
 /// The published versions, the newest included.
 pub(super) struct Versions<P> {
     held: BTreeMap<u64, Held<P>>,
+    /// Parts of the lists of versions that are not held any more, each with its version.
+    ended: Vec<(u64, Vec<Retired>)>,
     /// The next check continues below this version.
     next_below: u64,
     /// The version of the newest durable checkpoint, of which the tree holds a snapshot; 0: none.
@@ -59,7 +81,7 @@ pub(super) struct Versions<P> {
 
 impl<P> Default for Versions<P> {
     fn default() -> Versions<P> {
-        Versions { held: BTreeMap::new(), next_below: 0, durable: 0, writing: 0 }
+        Versions { held: BTreeMap::new(), ended: Vec::new(), next_below: 0, durable: 0, writing: 0 }
     }
 }
 
@@ -69,7 +91,7 @@ impl<P> Versions<P> {
         if let Some(mut last) = self.held.last_entry() {
             assert!(*last.key() < version, "invariant: versions grow");
             debug_assert!(last.get().last_seen.is_empty());
-            last.get_mut().last_seen = replaced;
+            last.get_mut().last_seen.extend(Some(replaced).filter(|pages| !pages.is_empty()));
         } else {
             debug_assert!(replaced.is_empty(), "no version sees a page before the first");
         }
@@ -117,14 +139,22 @@ impl<P> Versions<P> {
         for version in unheld {
             self.release_unloaded(version, unread);
             if !self.is_kept(version) && !self.is_held(version) {
-                self.end(version, free);
+                let held = self.held.remove(&version).expect("invariant: a dead version is listed");
+                self.ended.extend(held.last_seen.into_iter().map(|part| (version, part)));
             }
         }
+        self.move_ended(free);
+    }
+
+    /// Whether [`Versions::collect`] has pages left to move.
+    pub(super) fn has_ended(&self) -> bool {
+        !self.ended.is_empty()
     }
 
     /// All listed pages, for the checker.
     pub(super) fn iter(&self) -> impl Iterator<Item = Retired> + '_ {
-        self.held.values().flat_map(|held| held.last_seen.iter().copied())
+        let held = self.held.values().flat_map(|held| &held.last_seen);
+        held.chain(self.ended.iter().map(|(_, part)| part)).flatten().copied()
     }
 
     /// How many pages are only in memory because a snapshot may read them there.
@@ -169,13 +199,19 @@ impl<P> Versions<P> {
         }
     }
 
-    fn end(&mut self, version: u64, free: &mut Vec<Retired>) {
-        let held = self.held.remove(&version).expect("invariant: a dead version is listed");
-        let mut older = self.held.range_mut(..version).next_back();
-        for page in held.last_seen {
-            match &mut older {
-                Some((older, held)) if page.born <= **older => held.last_seen.push(page),
-                _ => free.push(page),
+    /// Moves pages of ended versions to the next older one that sees them, or to `free`. Stops when that is long.
+    fn move_ended(&mut self, free: &mut Vec<Retired>) {
+        let mut moved = free.len();
+        while moved < MOVED_PAGES_MAX
+            && let Some((version, part)) = self.ended.pop()
+        {
+            moved += part.len();
+            let mut older = self.held.range_mut(..version).next_back();
+            for page in part {
+                match &mut older {
+                    Some((older, held)) if page.born <= **older => held.list(page),
+                    _ => free.push(page),
+                }
             }
         }
     }

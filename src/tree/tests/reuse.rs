@@ -1,6 +1,9 @@
 //! A batch copies each page once. Pages are reused when no snapshot sees them, and not before.
 
 use super::{Model, assert_same_records, counted, finish};
+use crate::ids::PageId;
+use crate::tree::cell::{CellKey, CellValue, LeafCell};
+use crate::tree::page::{Kind, Node};
 use crate::tree::{Cursor, Read, Tree};
 
 fn filled(records: u32) -> Tree {
@@ -62,6 +65,38 @@ fn let_go(tree: &mut Tree, publications_max: usize) {
         }
     }
     panic!("pages wait after {publications_max} publications: {:?}", tree.statistics());
+}
+
+/// The list of such a snapshot has several parts. Those that an older snapshot sees, too, go on waiting.
+#[test]
+fn many_pages_of_a_dropped_snapshot_are_passed_on_in_steps() {
+    const RECORDS: u32 = 24_000;
+    let write = |tree: &mut Tree, records: u32, value: u8| {
+        for n in 0..records {
+            // Two of them fill a leaf.
+            tree.insert(&n.to_be_bytes(), &[value; 2000], counted(true));
+            if n % 1000 == 0 {
+                tree.publish();
+            }
+        }
+        tree.publish()
+    };
+    let mut tree = Tree::new();
+    let oldest = write(&mut tree, RECORDS, 0);
+    let middle = write(&mut tree, RECORDS / 2, 1);
+    drop(write(&mut tree, RECORDS, 2));
+    while !tree.free_pages(0) {}
+    let before = tree.statistics().pages_waiting;
+    assert!(before > u64::from(RECORDS) * 3 / 4, "{before} pages");
+
+    drop(middle);
+    assert!(!tree.free_pages(0), "one step does not move all");
+    while !tree.free_pages(0) {}
+    assert_eq!(tree.statistics().pages_waiting, oldest.sizes().pages);
+    assert_eq!(tree.check(), Ok(()));
+    drop(oldest);
+    let_go(&mut tree, 200);
+    finish(tree);
 }
 
 /// Pages that are written and replaced while a snapshot is held do not wait for it.
@@ -183,4 +218,24 @@ fn deterministic() {
         assert!(a_run.map(|r| r.bytes()) == b_run.map(|r| r.bytes()));
     }
     finish(a);
+}
+
+/// A copy uses the memory of another page, and leaves its gap as it is.
+#[test]
+fn a_written_copy_has_no_bytes_of_the_page_that_it_replaces() {
+    let leaf = |value: &[u8]| {
+        let (key, value) = (CellKey::Inline(b"key"), CellValue::Inline(value));
+        let mut leaf = Node::new(Kind::Leaf, 1);
+        leaf.insert_record(0, &LeafCell { counted: true, key, value });
+        leaf
+    };
+    let written = |node: &Node| {
+        let mut bytes = Vec::new();
+        node.write(PageId(2), &mut bytes);
+        bytes
+    };
+    let (original, mut copy) = (leaf(b"short"), leaf(&[b'x'; 1500]));
+    copy.copy_from(&original);
+    assert!(copy.body() != original.body());
+    assert_eq!(written(&copy), written(&original));
 }

@@ -14,6 +14,7 @@
 
 mod map;
 pub mod memory;
+mod pieces;
 pub mod plain;
 pub mod read_only;
 pub mod uring;

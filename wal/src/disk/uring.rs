@@ -21,7 +21,7 @@ use glommio::GlommioError;
 use glommio::io::{BufferedFile, Directory, DmaBuffer, DmaFile, OpenOptions};
 use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags};
 
-use super::{Disk, File, read_only};
+use super::{Disk, File, pieces, read_only};
 use crate::format;
 
 /// A file that is created, examined for its alignment and removed whenever a directory is opened.
@@ -281,23 +281,7 @@ impl File for UringFile {
         at_once: usize,
     ) -> Result<(), (u64, io::Error)> {
         let file = Arc::clone(&self.waiting);
-        let write = move || {
-            let mut unflushed = 0;
-            for (offset, bytes) in pieces {
-                let written = file.write_all_at(&bytes, offset);
-                unflushed += bytes.len();
-                let flushed = written.and_then(|()| {
-                    if unflushed < at_once {
-                        return Ok(());
-                    }
-                    unflushed = 0;
-                    file.sync_data()
-                });
-                flushed.map_err(|error| (offset, error))?;
-            }
-            Ok(())
-        };
-        glommio::executor().spawn_blocking(write).await
+        glommio::executor().spawn_blocking(move || pieces::write(&file, pieces, at_once)).await
     }
 
     async fn sync(&self) -> io::Result<()> {

@@ -1,0 +1,73 @@
+//! Writes many pieces to a file through the page cache, and flushes them in portions.
+//!
+//! Copying a portion to the page cache takes about as long as the disk needs for it. So a second thread flushes one portion
+//! while the next one is copied.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::mpsc;
+use std::thread;
+
+/// An error, with the offset of the last piece before it.
+type Failed = (u64, io::Error);
+
+/// Writes each piece at its offset, and flushes after each `at_once` bytes. The rest is not flushed.
+pub(super) fn write(
+    file: &File,
+    pieces: impl Iterator<Item = (u64, Vec<u8>)>,
+    at_once: usize,
+) -> Result<(), Failed> {
+    let flush = |offset| file.sync_data().map_err(|error| (offset, error));
+    thread::scope(|scope| {
+        // Without a buffer: a portion waits until the one before it is flushed.
+        let (portions, received) = mpsc::sync_channel(0);
+        let flusher = thread::Builder::new().name("urd-flush".to_owned());
+        let flusher = flusher.spawn_scoped(scope, move || received.into_iter().try_for_each(flush));
+        let mut unflushed = 0;
+        for (offset, bytes) in pieces {
+            file.write_all_at(&bytes, offset).map_err(|error| (offset, error))?;
+            unflushed += bytes.len();
+            if unflushed < at_once {
+                continue;
+            }
+            unflushed = 0;
+            if flusher.is_err() {
+                // The system has no thread to spare.
+                flush(offset)?;
+            } else if portions.send(offset).is_err() {
+                // A flush has failed.
+                break;
+            }
+        }
+        drop(portions);
+        flusher.map_or(Ok(()), |flusher| flusher.join().expect("invariant: a flush does not panic"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pieces() -> impl Iterator<Item = (u64, Vec<u8>)> {
+        (0..10).map(|number| (u64::from(9 - number) * 100, vec![number; 100]))
+    }
+
+    #[test]
+    fn all_pieces_are_written() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write(file.as_file(), pieces(), 250).unwrap();
+        let expected: Vec<u8> = (0..10).rev().flat_map(|number| [number; 100]).collect();
+        assert_eq!(std::fs::read(file.path()).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_failed_flush_is_reported() {
+        // It takes writes, but cannot be flushed.
+        let file = File::options().write(true).open("/dev/null").unwrap();
+        for (at_once, offset) in [(250, 700), (1000, 0)] {
+            let (failed_at, error) = write(&file, pieces(), at_once).unwrap_err();
+            assert_eq!((failed_at, error.kind()), (offset, io::ErrorKind::InvalidInput));
+        }
+    }
+}
