@@ -4,69 +4,125 @@
 //! shard's executor are made by threads, too ([`Prefetcher::reads`]), and the kernel must not read ahead: that would push
 //! out pages that are needed.
 //!
-//! The measure are the major page faults of the process, looked at every [`LOOK_INTERVAL`] at most. Faults of the threads here
-//! count, too: they keep prefetching on for as long as it is of use.
+//! Memory is short after some major page faults, and for as long as the process reads pages from the disk. Prefetching looks up
+//! the keys of every write a second time, so it is on only while these reads are frequent ([`REVISIONS_PER_READ`]).
 
 use std::cell::Cell;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use nix::sys::resource::{UsageWho, getrusage};
+
 use super::threads::Pool;
+use crate::ids::Revision;
 
 /// How often to look at most.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Faults within [`WINDOW`] from which on memory is short. One fault may cost ten milliseconds if much is read ahead. Fewer
 /// faults are normal, for example for a page of the program that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
-/// The time in which faults are counted.
+/// Prefetching this many writes takes a millisecond, about as long as a slow disk reads a page.
+const REVISIONS_PER_READ: u64 = 250;
+/// The time in which faults and reads are counted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Memory is not short any more after this long without a fault.
+/// Memory is not short any more after this long without a read. Prefetching ends after as long with too few.
 const QUIET: Duration = Duration::from_secs(2);
-/// Threads that prefetch for the member: how many pages are read from disk at the same time.
+/// Threads that prefetch for the member.
 const PREFETCH_THREADS: usize = 16;
 /// Threads that read for connections. They are separate, so that such a read does not wait for prefetched entries.
 const READ_THREADS: usize = 8;
+/// The kernel counts reads in blocks of 512 bytes.
+const BLOCKS_PER_PAGE: u64 = 8;
+
+/// Counters since the start of the process.
+#[derive(Clone, Copy, Debug)]
+struct Look {
+    at: Instant,
+    /// Page faults that had to wait for a disk.
+    faults: u64,
+    /// Pages that were read from a disk. Those that were requested ahead cause no fault.
+    reads: u64,
+    revision: u64,
+}
+
+impl Look {
+    /// `None` if the kernel does not report them.
+    fn now(at: Instant, revision: Revision) -> Option<Self> {
+        let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
+        let faults = usage.major_page_faults().cast_unsigned();
+        // Some kernels do not count blocks.
+        let reads = faults.max(usage.block_reads().cast_unsigned() / BLOCKS_PER_PAGE);
+        Some(Self { at, faults, reads, revision: revision.0.cast_unsigned() })
+    }
+
+    /// The time since `earlier`, and how much the counters have grown.
+    fn since(self, earlier: Self) -> Growth {
+        Growth {
+            time: self.at.saturating_duration_since(earlier.at),
+            faults: self.faults.saturating_sub(earlier.faults),
+            reads: self.reads.saturating_sub(earlier.reads),
+            revisions: self.revision.saturating_sub(earlier.revision),
+        }
+    }
+}
+
+struct Growth {
+    time: Duration,
+    faults: u64,
+    reads: u64,
+    revisions: u64,
+}
+
+impl Growth {
+    fn has_frequent_reads(&self) -> bool {
+        self.reads > self.revisions / REVISIONS_PER_READ
+    }
+}
 
 /// Whether memory is short.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pressure {
-    /// The time of the last look, and the faults until then.
-    looked: Option<(Instant, u64)>,
-    /// The begin of the window, and the faults until then.
-    window: Option<(Instant, u64)>,
-    /// The time of the last fault; `None` if memory is not short.
-    faulted: Option<Instant>,
+struct Pressure {
+    looked: Option<Instant>,
+    /// The begin of the window.
+    window: Option<Look>,
+    /// The last look that found a read; `None` if memory is not short.
+    read: Option<Look>,
+    /// The last look that found frequent reads; `None` if prefetching is off.
+    read_often: Option<Look>,
 }
 
 impl Pressure {
     fn is_due(&self, now: Instant) -> bool {
-        self.looked.is_none_or(|(at, _)| now.saturating_duration_since(at) >= LOOK_INTERVAL)
+        self.looked.is_none_or(|at| now.saturating_duration_since(at) >= LOOK_INTERVAL)
     }
 
-    /// The process has had so many faults until now.
-    fn look(&mut self, now: Instant, faults: u64) {
-        let (_, before) = self.looked.replace((now, faults)).unwrap_or((now, faults));
-        let (begin, at_begin) = *self.window.get_or_insert((now, faults));
-        if faults.saturating_sub(at_begin) >= FAULTS_TO_BEGIN || (self.is_on() && faults > before) {
-            self.faulted = Some(now);
-        } else if self.faulted.is_some_and(|at| now.saturating_duration_since(at) >= QUIET) {
-            self.faulted = None;
-        }
-        if now.saturating_duration_since(begin) >= WINDOW {
-            self.window = Some((now, faults));
+    fn look(&mut self, look: Look) {
+        self.looked = Some(look.at);
+        let window = look.since(*self.window.get_or_insert(look));
+        let follow = |last: Option<Look>, begins: bool, lasts: fn(&Growth) -> bool| match last {
+            None => begins.then_some(look),
+            Some(last) if lasts(&look.since(last)) => Some(look),
+            Some(last) => (look.since(last).time < QUIET).then_some(last),
+        };
+        self.read = follow(self.read, window.faults >= FAULTS_TO_BEGIN, |since| since.reads > 0);
+        let begins = self.is_on() && window.has_frequent_reads();
+        self.read_often = follow(self.read_often, begins, Growth::has_frequent_reads);
+        if window.time >= WINDOW {
+            self.window = Some(look);
         }
     }
 
     fn is_on(&self) -> bool {
-        self.faulted.is_some()
+        self.read.is_some()
+    }
+
+    fn is_worth_prefetching(&self) -> bool {
+        self.read_often.is_some()
     }
 }
 
 /// See the module's page.
 pub struct Prefetcher {
-    faults: Option<File>,
     pressure: Cell<Pressure>,
     /// Prefetches for the member.
     pub pages: Pool,
@@ -77,13 +133,7 @@ pub struct Prefetcher {
 impl Prefetcher {
     /// Its threads may run on these processors.
     pub fn new(cpus: &[usize]) -> Self {
-        let faults = File::open(STATISTICS)
-            .inspect_err(|error| {
-                tracing::warn!("{STATISTICS}: {error}: pages will not be prefetched");
-            })
-            .ok();
         Self {
-            faults,
             pressure: Cell::default(),
             pages: Pool::new("urd-warm", PREFETCH_THREADS, cpus.to_vec()),
             reads: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.to_vec())),
@@ -95,34 +145,22 @@ impl Prefetcher {
         self.pressure.get().is_on()
     }
 
-    /// Looks at the faults, if it is time to. Returns whether that has changed [`Prefetcher::is_on`].
-    pub fn look(&self, now: Instant) -> bool {
+    /// Whether memory is so short that the pages of writes should be prefetched.
+    pub fn is_worth_prefetching(&self) -> bool {
+        self.pressure.get().is_worth_prefetching()
+    }
+
+    /// Looks at the counters, if it is time to. `revision` is the store's. Returns whether that has changed
+    /// [`Prefetcher::is_on`].
+    pub fn look(&self, now: Instant, revision: Revision) -> bool {
         let mut pressure = self.pressure.get();
-        if pressure.is_due(now)
-            && let Some(faults) = self.faults.as_ref().and_then(major_faults)
-        {
-            pressure.look(now, faults);
+        if !pressure.is_due(now) {
+            return false;
         }
+        let Some(look) = Look::now(now, revision) else { return false };
+        pressure.look(look);
         self.pressure.replace(pressure).is_on() != pressure.is_on()
     }
-}
-
-/// The kernel's statistics of this process.
-const STATISTICS: &str = "/proc/self/stat";
-/// The position of the number of major faults, after the program's name, which is in parentheses.
-const MAJOR_FAULTS_AT: usize = 9;
-
-/// The page faults of all threads since the start that had to wait for a disk.
-fn major_faults(statistics: &File) -> Option<u64> {
-    let mut bytes = [0; 1024];
-    let len = statistics.read_at(&mut bytes, 0).ok()?;
-    let behind_name = bytes[..len].rsplit(|&byte| byte == b')').next()?;
-    std::str::from_utf8(behind_name)
-        .ok()?
-        .split_ascii_whitespace()
-        .nth(MAJOR_FAULTS_AT)?
-        .parse()
-        .ok()
 }
 
 #[cfg(test)]
@@ -133,33 +171,57 @@ mod tests {
     fn pressure_begins_with_faults_and_ends_after_a_quiet_while() {
         let start = Instant::now();
         let at = |millis: u64| start + Duration::from_millis(millis);
+        let idle = |millis, faults| Look { at: at(millis), faults, reads: faults, revision: 1 };
         let mut pressure = Pressure::default();
         assert!(pressure.is_due(start));
-        pressure.look(start, 1_000_000);
+        pressure.look(idle(0, 1_000_000));
         assert!(!pressure.is_on(), "what was before the first look does not count");
         assert!(!pressure.is_due(at(19)) && pressure.is_due(at(20)));
-        pressure.look(at(20), 1_000_003);
-        pressure.look(at(1000), 1_000_003);
-        pressure.look(at(1980), 1_000_006);
-        pressure.look(at(2000), 1_000_006);
+        pressure.look(idle(20, 1_000_003));
+        pressure.look(idle(1000, 1_000_003));
+        pressure.look(idle(1980, 1_000_006));
+        pressure.look(idle(2000, 1_000_006));
         assert!(!pressure.is_on(), "three faults a second are none");
-        pressure.look(at(2020), 1_000_008);
+        pressure.look(idle(2020, 1_000_008));
         assert!(!pressure.is_on());
-        pressure.look(at(2900), 1_000_010);
-        assert!(pressure.is_on());
-        pressure.look(at(4000), 1_000_011);
-        pressure.look(at(5999), 1_000_011);
+        pressure.look(idle(2900, 1_000_010));
+        assert!(pressure.is_on() && pressure.is_worth_prefetching());
+        pressure.look(idle(4000, 1_000_011));
+        pressure.look(idle(5999, 1_000_011));
         assert!(pressure.is_on(), "the last fault was less than two seconds ago");
-        pressure.look(at(6000), 1_000_011);
-        assert!(!pressure.is_on());
-        pressure.look(at(6020), 1_000_012);
+        pressure.look(idle(6000, 1_000_011));
+        assert!(!pressure.is_on() && !pressure.is_worth_prefetching());
+        pressure.look(idle(6020, 1_000_012));
         assert!(!pressure.is_on(), "one fault does not bring it back");
     }
 
     #[test]
-    fn the_kernel_tells_the_faults() {
-        let file = File::open(STATISTICS).unwrap();
-        let first = major_faults(&file).unwrap();
-        assert!(major_faults(&file).unwrap() >= first);
+    fn many_writes_are_prefetched_only_while_reads_are_frequent() {
+        let mut look = Look { at: Instant::now(), faults: 0, reads: 0, revision: 1 };
+        let mut pressure = Pressure::default();
+        // Four seconds with 50,000 writes, and so many faults and reads in each.
+        let mut after = |faults: u64, reads: u64| {
+            for _ in 0..40 {
+                look.at += Duration::from_millis(100);
+                look.faults += faults / 10;
+                look.reads += reads / 10;
+                look.revision += 5000;
+                pressure.look(look);
+            }
+            (pressure.is_on(), pressure.is_worth_prefetching())
+        };
+        assert_eq!(after(0, 1000), (false, false), "reads of other files");
+        assert_eq!(after(20, 20), (true, false));
+        assert_eq!(after(1000, 1000), (true, true));
+        assert_eq!(after(0, 1000), (true, true), "prefetching prevents the faults");
+        assert_eq!(after(20, 20), (true, false));
+        assert_eq!(after(0, 0), (false, false));
+    }
+
+    #[test]
+    fn the_kernel_reports_the_counters() {
+        let look = || Look::now(Instant::now(), Revision(1)).unwrap();
+        let (first, second) = (look(), look());
+        assert!(second.faults >= first.faults && second.reads >= second.faults);
     }
 }

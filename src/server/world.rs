@@ -129,12 +129,12 @@ impl World for ServerWorld {
 
     fn is_short_of_memory(&self) -> bool {
         let prefetcher = &self.inbox.prefetcher;
-        if prefetcher.look(Instant::now()) {
+        if prefetcher.look(Instant::now(), self.last.get().revision) {
             let is_on = prefetcher.is_on();
             tracing::debug!(is_on, "prefetching has changed");
             self.shared.published.load().view.expect_scattered_reads(is_on);
         }
-        prefetcher.is_on()
+        prefetcher.is_worth_prefetching()
     }
 
     fn prefetch(&self, job: Prefetched, work: impl FnOnce() + Send + 'static) {
