@@ -23,8 +23,8 @@ use crate::member::raft::LogSize;
 use crate::store::Statistics;
 use crate::tree::checkpoint::CheckpointFile;
 
-/// The pause when pages that wait for the disk take 3.5 times the memory that makes a checkpoint due. It grows with what is
-/// beyond 2.5 times as much.
+/// The pause when pages that wait for the disk take 3 times the memory that makes a checkpoint due. Pauses begin at 2.5 times as
+/// much, and are longest from 3.8 on: that is nearly half of the memory of a member with little.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The longest pause, in units of [`PAUSE`].
 const PAUSES_MAX: f64 = 10.0;
@@ -145,7 +145,7 @@ impl<D: Disk> Checkpoints<D> {
         let pages = sizes.pages_unwritten + sizes.pages_leaving;
         let excess = page_bytes(pages).checked_sub(self.heap_bytes * 5 / 2)?;
         let part = excess as f64 / self.heap_bytes as f64;
-        Some(PAUSE.mul_f64(part.min(PAUSES_MAX)))
+        Some(PAUSE.mul_f64((part + 4.0 * part.powi(3)).min(PAUSES_MAX)))
     }
 
     /// A snapshot has replaced the file.

@@ -166,11 +166,19 @@ impl<T> Page<T> {
 }
 
 impl Page<Node> {
-    /// A copy of `node`, made by batch `version`.
-    pub(super) fn copy(node: &Node, version: u64) -> Page<Node> {
-        let mut copy = Box::new(*node);
+    /// A copy of `node`, made by batch `version`. It takes the memory of `spare`, which nobody may read any more.
+    #[allow(unsafe_code)]
+    pub(super) fn copy(node: &Node, version: u64, spare: Option<Page<Node>>) -> Page<Node> {
+        let Some(mut spare) = spare else {
+            let mut copy = Box::new(*node);
+            copy.set_version(version);
+            return Page::new(copy);
+        };
+        // SAFETY: the page lives as long as its owner, and has no readers.
+        let copy = unsafe { spare.0.as_mut() };
+        copy.copy_from(node);
         copy.set_version(version);
-        Page::new(copy)
+        spare
     }
 
     /// The page, to change it in batch `version`. That batch must have made it.
@@ -180,15 +188,6 @@ impl Page<Node> {
         assert!(self.version() == version, "invariant: the caller made the page writable");
         // SAFETY: the page lives as long as its owner. It is of the current batch, so it is not published and has no readers.
         unsafe { self.0.as_mut() }
-    }
-
-    /// Makes this page such a copy. Nobody may read it any more.
-    #[allow(unsafe_code)]
-    pub(super) fn reuse(&mut self, node: &Node, version: u64) {
-        // SAFETY: the page lives as long as its owner, and has no readers.
-        let page = unsafe { self.0.as_mut() };
-        page.copy_from(node);
-        page.set_version(version);
     }
 }
 

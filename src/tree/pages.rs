@@ -162,20 +162,14 @@ impl Pages {
     pub(super) fn copy(&mut self, id: PageId) -> PageId {
         let spare = self.spare.pop();
         let node = self.node(id);
-        let born = node.version();
-        let copy = match spare {
-            Some(mut spare) => {
-                spare.reuse(node, self.version);
-                spare
-            }
-            None => Page::copy(node, self.version),
-        };
+        let (born, copy) = (node.version(), Page::copy(node, self.version, spare));
         self.drop_page(id, 1, born);
         self.place(Slot::Node(copy), 1)
     }
 
     pub(super) fn add_node(&mut self, kind: Kind) -> PageId {
-        self.place(Slot::Node(Page::new(Box::new(Node::new(kind, self.version)))), 1)
+        let page = Page::copy(&Node::new(kind, self.version), self.version, self.spare.pop());
+        self.place(Slot::Node(page), 1)
     }
 
     pub(super) fn add_run(&mut self, data: &[u8]) -> RunRef {
@@ -385,6 +379,11 @@ impl Pages {
     #[cfg(test)]
     pub(super) fn in_heap(&self) -> usize {
         self.slots.iter().filter(|slot| !matches!(slot, Slot::Vacant)).count()
+    }
+
+    #[cfg(test)]
+    pub(super) fn spares(&self) -> usize {
+        self.spare.len()
     }
 
     /// How many pages the node or run at `id` takes; 0 if there is none. For the checker: it may read the page.

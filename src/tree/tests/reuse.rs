@@ -239,3 +239,16 @@ fn a_written_copy_has_no_bytes_of_the_page_that_it_replaces() {
     assert!(copy.body() != original.body());
     assert_eq!(written(&copy), written(&original));
 }
+
+/// Otherwise spare pages would add to the most memory that the tree has needed.
+#[test]
+fn new_pages_take_the_memory_of_spare_ones() {
+    let mut tree = filled(4000);
+    (0..2000_u32).for_each(|n| assert!(tree.remove(&n.to_be_bytes())));
+    let_go(&mut tree, 10);
+    let memory = |tree: &Tree| tree.pages.in_heap() + tree.pages.spares();
+    let before = memory(&tree);
+    (4000..5000_u32).for_each(|n| tree.insert(&n.to_be_bytes(), &[0; 200], counted(true)));
+    assert_eq!(memory(&tree), before);
+    finish(tree);
+}
