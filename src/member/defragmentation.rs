@@ -98,6 +98,10 @@ impl Defragmentation {
             Phase::Pack { .. } | Phase::Move { .. } if is_heap_full => {
                 Step::Checkpoint { cut: false }
             }
+            // The last checkpoint has released pages, which become free in slices. Until then they count as in use.
+            Phase::Move { limit: None, .. } | Phase::Cut if driver.is_freeing_pages() => {
+                Step::Again
+            }
             Phase::Pack { from } => {
                 match driver.pack(from, limits::RELOCATE_LEAVES_PER_SLICE) {
                     Some(next) => *from = next,

@@ -342,7 +342,8 @@ impl Tree {
         // The set also covers its own pages.
         let bytes = bytes(end + run_pages(bytes(end)) as u64 + 1);
         let pages = run_pages(bytes);
-        let page = self.pages.freelist_mut().allocate(pages);
+        // At the end of the file, it would keep a defragmentation from truncating it.
+        let page = self.pages.freelist_mut().allocate_lowest(pages);
         let mut set = vec![0; bytes];
         let (free, waiting) = (self.pages.freelist().words(), self.pages.waiting_ids().words());
         let word = |words: &[u64], nth| words.get(nth).copied().unwrap_or(0);

@@ -6,7 +6,8 @@
 //! begin at the front, for a dense file.
 //!
 //! A single page takes the next free id, and a run the next stretch that is long enough. After a bounded number of stretches
-//! the search for a run gives up, and it comes from the end. All decisions depend on the calls alone.
+//! the search for a run gives up, and it comes from the end. Runs that must not keep the file long use a search
+//! without that bound ([`Freelist::seek_run`]). All decisions depend on the calls alone.
 //!
 //! `retired` decides when a page is free.
 
@@ -53,6 +54,21 @@ impl Freelist {
     /// Allocates `pages` consecutive ids and returns the first.
     pub(super) fn allocate(&mut self, pages: usize) -> PageId {
         let found = if pages == 1 { self.find_page() } else { self.find_run(pages) };
+        self.take(found, pages)
+    }
+
+    /// Allocates the lowest `pages` consecutive ids and returns the first. It may read the whole set.
+    pub(super) fn allocate_lowest(&mut self, pages: usize) -> PageId {
+        self.take(self.free.first_stretch(0, pages), pages)
+    }
+
+    /// Lets the next search for a run find the first stretch of `pages` ids from where it would begin, however far that is.
+    pub(super) fn seek_run(&mut self, pages: usize) {
+        self.run_hint = self.free.first_stretch(self.run_hint, pages).unwrap_or(self.run_hint);
+    }
+
+    /// Allocates the free ids from `found` on, or new ones at the end.
+    fn take(&mut self, found: Option<usize>, pages: usize) -> PageId {
         let Some(start) = found else {
             let start = self.end;
             self.end += pages as u64;
@@ -80,6 +96,11 @@ impl Freelist {
     /// Lets the next searches begin at the front.
     pub(super) fn rewind(&mut self) {
         (self.page_hint, self.run_hint) = (0, 0);
+    }
+
+    /// The same for single pages only.
+    pub(super) fn rewind_pages(&mut self) {
+        self.page_hint = 0;
     }
 
     /// Drops the free ids at the end, as if they had never been used. Returns the new end.
@@ -119,10 +140,10 @@ impl Freelist {
         let mut wrapped = at == 0;
         for _ in 0..RUN_SEARCH_STRETCHES_MAX {
             let Some(start) = self.free.first_from(at) else {
-                if wrapped {
+                at = 0;
+                if std::mem::replace(&mut wrapped, true) {
                     break;
                 }
-                (at, wrapped) = (0, true);
                 continue;
             };
             let len = (start..start + pages).take_while(|&id| self.free.contains(id)).count();
@@ -132,7 +153,7 @@ impl Freelist {
             }
             at = start + len;
         }
-        self.run_hint = if wrapped { 0 } else { at };
+        self.run_hint = at;
         None
     }
 }
@@ -219,6 +240,25 @@ impl BitSet {
             at = at * WORD_BITS + level[at].trailing_zeros() as usize;
         }
         Some(at)
+    }
+
+    /// The least of `len` consecutive members, in the word of `from` or after it.
+    fn first_stretch(&self, from: usize, len: usize) -> Option<usize> {
+        // Consecutive members up to the beginning of the word.
+        let mut before = 0;
+        for (nth, &word) in self.levels[0].iter().enumerate().skip(from / WORD_BITS) {
+            if before + word.trailing_ones() as usize >= len {
+                return Some(nth * WORD_BITS - before);
+            }
+            if word.count_ones() as usize >= len {
+                let starts = (1..len).fold(word, |starts, _| starts & starts >> 1);
+                if starts != 0 {
+                    return Some(nth * WORD_BITS + starts.trailing_zeros() as usize);
+                }
+            }
+            before = word.leading_ones() as usize + if word == u64::MAX { before } else { 0 };
+        }
+        None
     }
 
     fn grow(&mut self, bit: usize) {

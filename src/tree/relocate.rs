@@ -13,6 +13,7 @@ use super::freelist::FIRST_PAGE;
 use super::layout::PAGE_BYTES;
 use super::page::Kind;
 use super::read::{Cursor, Path, Source, Step, descend};
+use super::run::run_pages;
 use super::snapshot::Snapshot;
 use super::writer::Tree;
 use crate::ids::PageId;
@@ -33,7 +34,11 @@ impl Tree {
         limit: PageId,
         leaves: usize,
     ) -> Option<Vec<u8>> {
-        self.pages.freelist_mut().rewind();
+        match from {
+            [] => self.pages.freelist_mut().rewind(),
+            // The stretches before the last run that was moved are short, and a search would pass them again.
+            _ => self.pages.freelist_mut().rewind_pages(),
+        }
         let mut next = from.to_vec();
         for _ in 0..leaves {
             self.relocate_path(&next, limit);
@@ -79,6 +84,7 @@ impl Tree {
                 continue;
             }
             let data = self.pages.run(run.page).to_vec();
+            self.pages.freelist_mut().seek_run(run_pages(data.len()));
             let moved = self.pages.add_run(&data);
             self.pages.drop_run(run);
             let node = self.pages.node_mut(id);

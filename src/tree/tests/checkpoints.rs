@@ -461,6 +461,29 @@ fn moving_pages_to_the_front_shortens_the_file() {
     finish(opened.tree);
 }
 
+#[test]
+fn runs_move_past_many_free_pages_that_are_too_short_for_them() {
+    let mut opened = open(&MemoryDisk::new(512));
+    let mut write = |table: u8, count: u16, pages: usize| {
+        for n in 0..count {
+            let key = [&[table][..], &n.to_be_bytes()].concat();
+            opened.tree.insert(&key, &vec![table; pages * PAGE_BYTES - 100], counted(true));
+        }
+    };
+    write(b'a', 400, 1);
+    write(b'b', 200, 10);
+    write(b'c', 20, 5);
+    run(save(&mut opened, 1)).unwrap();
+    for n in 0..200_u16 {
+        assert!(opened.tree.remove(&[&b"a"[..], &(2 * n).to_be_bytes()].concat()));
+        assert!(opened.tree.remove(&[&b"b"[..], &n.to_be_bytes()].concat()));
+    }
+    run(defragment(&mut opened)).unwrap();
+    let after = opened.tree.statistics();
+    assert!(after.pages < 600, "{after:?}");
+    finish(opened.tree);
+}
+
 /// On a real, mapped file, pages are read from the file once they have left the heap.
 #[test]
 fn the_file_is_truncated_despite_new_pages_at_its_end() {

@@ -77,3 +77,36 @@ fn invalid_sets_are_refused() {
     assert!(set(&[0b1100, 0b100_0000]).is_none(), "page 70 of 70");
     assert!(set(&[0, 0, 1]).is_none());
 }
+
+/// A list of 5,000 ids in which `is_free` ones are free.
+fn with_free(mut is_free: impl FnMut(u64) -> bool) -> Freelist {
+    let mut freelist = Freelist::new();
+    let pages: Vec<PageId> = (0..5000).map(|_| freelist.allocate(1)).collect();
+    pages.into_iter().filter(|page| is_free(page.0)).for_each(|page| freelist.release(page, 1));
+    freelist
+}
+
+#[test]
+fn the_lowest_stretch_is_found() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let odds = rng.u32(2..80);
+        let mut freelist = with_free(|_| rng.u32(..odds) > 0);
+        let (pages, end) = (rng.u64(1..200), freelist.end().0);
+        let fits = |&first: &u64| (first..first + pages).all(|id| freelist.is_free(PageId(id)));
+        let expected = (0..end).find(fits).unwrap_or(end);
+        assert_eq!(freelist.allocate_lowest(pages as usize), PageId(expected), "seed {seed}");
+    }
+}
+
+#[test]
+fn runs_get_past_many_short_stretches() {
+    let is_free = |id| id < 1000 && id % 2 == 0 || (3000..3100).contains(&id);
+    let mut freelist = with_free(is_free);
+    freelist.seek_run(3);
+    assert_eq!(freelist.allocate(3), PageId(3000));
+
+    // A bounded search goes on where the last one gave up.
+    let mut freelist = with_free(is_free);
+    assert!((0..10).any(|_| freelist.allocate(3) == PageId(3000)));
+}

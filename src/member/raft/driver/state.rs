@@ -129,6 +129,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         !state.may_free_pages
     }
 
+    /// Whether [`Driver::free_pages`] has work left.
+    pub(crate) fn is_freeing_pages(&self) -> bool {
+        self.state.may_free_pages
+    }
+
     /// Whether the next [`Driver::publish`] has something to publish.
     pub(crate) fn has_unpublished(&self) -> bool {
         self.state.has_changed
