@@ -159,6 +159,11 @@ impl Store {
         outcomes
     }
 
+    /// Requests the leaves that the puts of `batch` change from the kernel, so that the disk reads them side by side.
+    pub(crate) fn request_leaves(&mut self, batch: &Batch) {
+        self.tree.prefetch_each(self.ahead.of(batch.commands()));
+    }
+
     /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
     /// is reached.
     pub(crate) fn apply_until(

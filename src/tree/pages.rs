@@ -104,6 +104,13 @@ impl Pages {
         }
     }
 
+    /// Requests the leaf or branch at `id` from the kernel, unless it is in the heap.
+    pub(super) fn prefetch(&self, id: PageId) {
+        if !matches!(self.slots.get(index(id)), Some(Slot::Node(_))) {
+            self.directory.file(id).prefetch(id, 1);
+        }
+    }
+
     pub(super) fn run_version(&self, id: PageId) -> u64 {
         match self.slots.get(index(id)) {
             Some(Slot::Run(run)) => run.version(),

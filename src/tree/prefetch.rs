@@ -7,18 +7,29 @@ use super::cell::{CellKey, CellValue};
 use super::read::{Path, Source, Step, child_index, descend, record_index};
 use super::run::run_pages;
 use super::snapshot::Snapshot;
+use super::writer::Tree;
 use crate::ids::PageId;
 
+/// The id of the leaf where `key` is or would be. Reads the branches above it, but not the leaf.
+fn leaf_of(source: &impl Source, depth: usize, key: &[u8]) -> PageId {
+    let (mut id, _) = source.root();
+    for _ in 1..depth {
+        let branch = source.node(id);
+        id = branch.child(child_index(source, branch, key));
+    }
+    id
+}
+
+impl Tree {
+    /// Requests the leaves of these keys, unless they are in the heap.
+    pub(crate) fn prefetch_each(&self, keys: &[impl AsRef<[u8]>]) {
+        keys.iter().for_each(|key| self.pages.prefetch(leaf_of(self, self.depth, key.as_ref())));
+    }
+}
+
 impl Snapshot {
-    /// The id of the leaf where `key` is or would be. Reads the branches above it, but not the leaf.
     fn leaf_of(&self, key: &[u8]) -> PageId {
-        let source = self.source();
-        let (mut id, _) = source.root();
-        for _ in 1..self.sizes().depth {
-            let branch = source.node(id);
-            id = branch.child(child_index(source, branch, key));
-        }
-        id
+        leaf_of(self.source(), self.sizes().depth, key)
     }
 
     /// Requests the leaf where `key` is or would be.

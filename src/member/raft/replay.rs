@@ -91,8 +91,11 @@ pub fn replay_all<D: ReadDisk>(
 ) -> Result<(), Fatal> {
     if follows(entries, store)? {
         let apply_to = |store: &mut Store, last: u64| {
-            for_each_entry(entries, store.applied().0 + 1, last, |entry| {
-                apply(store, entry).map(drop)
+            without_read_ahead(store, |store| {
+                for_each_entry(entries, store.applied().0 + 1, last, |entry| {
+                    request_pages(store, &entry);
+                    apply(store, entry).map(drop)
+                })
             })
         };
         apply_to(store, commit.min(entries.last()))?;
@@ -102,6 +105,22 @@ pub fn replay_all<D: ReadDisk>(
     }
     store.publish();
     Ok(())
+}
+
+/// Runs `replay`, which calls [`request_pages`] for each entry. Meanwhile the kernel reads no other pages ahead: if the file is
+/// larger than the memory, they would push out those that are needed.
+pub(super) fn without_read_ahead<T>(store: &mut Store, replay: impl FnOnce(&mut Store) -> T) -> T {
+    store.view().expect_scattered_reads(true);
+    let result = replay(store);
+    store.view().expect_scattered_reads(false);
+    result
+}
+
+/// Requests the pages of an entry from the disk, all at once. An invalid entry fails when it is applied.
+pub(super) fn request_pages(store: &mut Store, entry: &Entry) {
+    if let Ok(batch) = Batch::decode(batch_bytes(entry.clone())) {
+        store.request_leaves(&batch);
+    }
 }
 
 /// Applies one committed entry.

@@ -13,8 +13,8 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::model::{range_in_parts, range_in_slices};
 use super::{Feed, compact, delete, ok, op, put, range, txn_of};
-use crate::ids::{Index, LeaseId, PageId};
-use crate::store::command::{Command, LeaseCheckpoints, LeaseExpiry};
+use crate::ids::{Index, LeaseId, PageId, Term};
+use crate::store::command::{Batch, BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
 use crate::store::{Store, prefetch, request_leaves, v2};
 use crate::tree::checkpoint;
 
@@ -140,6 +140,22 @@ fn a_prefetched_command_reads_no_further_page() {
             assert_eq!(feed.store.pages_read(), prefetched, "{command:?}");
         }
     }
+}
+
+/// A replay must not wait for one leaf after the other.
+#[test]
+fn the_writer_requests_leaves_without_reading_them() {
+    let (disk, index) = file();
+    let mut feed = open(&disk, index);
+    let mut batch = BatchBuilder::default();
+    (0..KEYS).for_each(|number| batch.append_command(&Command::Put(put(&key(number), ""))));
+    let batch = Batch::decode(batch.finish()).unwrap();
+    let before = feed.store.pages_read();
+    feed.store.request_leaves(&batch);
+    let branches = feed.store.pages_read() - before;
+    feed.store.apply(feed.index.next(), Term(1), &batch);
+    let all = feed.store.pages_read() - before;
+    assert!(10 * branches < all, "{branches} of {all} pages");
 }
 
 #[test]
