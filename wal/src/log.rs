@@ -26,7 +26,7 @@ use crate::index::Index;
 use crate::options::{self, Options};
 use crate::recover::{self, Repaired};
 use crate::scan::SegmentScan;
-use crate::segment::{self, Appended, Origin, Prepare, Prepared, Ready, Retired};
+use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
 /// Payload size up to which an entry may use the room kept for hard states: a new leader appends
@@ -94,7 +94,6 @@ struct Files<F> {
     close: Vec<Rc<F>>,
     /// Whether a [`Prepare`] is running.
     preparing: bool,
-    appended: Appended,
     /// Whether the last one found the disk full.
     full: bool,
 }
@@ -107,7 +106,6 @@ impl<F> Default for Files<F> {
             retired: Vec::new(),
             close: Vec::new(),
             preparing: false,
-            appended: Appended::default(),
             full: false,
         }
     }
@@ -239,7 +237,7 @@ impl<D: Disk> Log<D> {
         let mut full = None;
         for bytes in sizes {
             let header = SegmentHeader { bytes, ..self.next_header() };
-            match segment::make(&self.disk, header, None, None).await {
+            match segment::make(&self.disk, header, None).await {
                 Ok(ready) => return Ok(ready),
                 Err(error) if error.is_full() => full = Some(error),
                 Err(error) => return Err(error.into()),
@@ -356,7 +354,6 @@ impl<D: Disk> Log<D> {
         if self.room_for(batch.bytes(), purpose)? == Room::InNext {
             self.roll();
         }
-        self.files.appended.update(|appended| appended.saturating_add(bytes));
         Ok(self.encode(waiting, hard_state, entries))
     }
 
@@ -436,7 +433,6 @@ impl<D: Disk> Log<D> {
             return None;
         }
         self.files.preparing = true;
-        self.files.appended.set(0);
         let make = wanted.then(|| self.next_header());
         Some(Prepare {
             disk: self.disk.clone(),
@@ -445,7 +441,6 @@ impl<D: Disk> Log<D> {
             spares: std::mem::take(&mut self.files.spares),
             make,
             segment_bytes: self.options.segment_bytes,
-            appended: Rc::clone(&self.files.appended),
         })
     }
 

@@ -13,7 +13,7 @@
 //!
 //! Each step is durable before the next begins:
 //!
-//! 1. `ID.fill`: zeros, in chunks, then a sync. From here on no write to the file changes its
+//! 1. `ID.fill`: zeros, in chunks, then one sync. From here on no write to the file changes its
 //!    metadata.
 //! 2. The header, with the new id. The file is not a segment yet, so a torn header does no harm.
 //! 3. Renamed to `ID.segment`, directory synced. Only now may a frame be written.
@@ -25,7 +25,6 @@
 //! long after the next one has started. They land after the end of a segment, where nothing is read
 //! any more, or in a file without a name.
 
-use std::cell::Cell;
 use std::io;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -42,11 +41,8 @@ const FILL_SUFFIX: &str = ".fill";
 /// millisecond.
 const FILL_CHUNK_BYTES: u32 = 256 << 10;
 
-/// Each chunk is synced while a file is filled this many times as fast as the log grows.
-const FILL_LEAD: usize = 4;
-
-/// Bounds of the number of unused segments that are kept. Within them it is the number that the last trim freed: the log will
-/// probably need as many again, and a new segment costs the disk twice.
+/// Bounds of the number of unused segments that are kept. Within them it is the number that the last
+/// trim freed: the log will probably need as many again, and a new segment is written twice.
 const SPARES: RangeInclusive<usize> = 2..=10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,20 +94,15 @@ pub(crate) struct Ready<F> {
 
 type Step<T> = Result<T, FileError>;
 
-/// Bytes that were appended to the log since a [`Prepare`] began.
-pub(crate) type Appended = Rc<Cell<usize>>;
-
-/// Makes the segment that `header` describes, from a spare if there is one. `appended` is `None` if
-/// the log is not in use yet.
+/// Makes the segment that `header` describes, from a spare if there is one.
 pub(crate) async fn make<D: Disk>(
     disk: &D,
     header: SegmentHeader,
     spare: Option<SegmentId>,
-    appended: Option<&Appended>,
 ) -> Step<Ready<D::File>> {
     let name = match spare {
         Some(spare) => spare_name(spare),
-        None => fill(disk, header, appended).await?,
+        None => fill(disk, header).await?,
     };
     let segment = segment_name(header.id);
     let begun = begin(disk, &name, &segment, header).await;
@@ -140,13 +131,9 @@ async fn begin<D: Disk>(
 
 /// Creates a file of zeros and returns its name. On failure the file is removed, so that it does
 /// not keep a full disk full.
-async fn fill<D: Disk>(
-    disk: &D,
-    header: SegmentHeader,
-    appended: Option<&Appended>,
-) -> Step<String> {
+async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
     let name = fill_name(header.id);
-    match fill_file(disk, &name, header, appended).await {
+    match fill_file(disk, &name, header).await {
         Ok(()) => Ok(name),
         Err(error) => match disk.remove(&name).await {
             Ok(()) => Err(error),
@@ -157,14 +144,9 @@ async fn fill<D: Disk>(
     }
 }
 
-async fn fill_file<D: Disk>(
-    disk: &D,
-    name: &str,
-    header: SegmentHeader,
-    appended: Option<&Appended>,
-) -> Step<()> {
+async fn fill_file<D: Disk>(disk: &D, name: &str, header: SegmentHeader) -> Step<()> {
     let file = disk.create(name).await.map_err(failed(disk, "create", name))?;
-    let filled = fill_zeros(disk, name, &file, header, appended).await;
+    let filled = fill_zeros(disk, name, &file, header).await;
     let closed = file.close().await.map_err(failed(disk, "close", name));
     filled.and(closed)
 }
@@ -174,7 +156,6 @@ async fn fill_zeros<D: Disk>(
     name: &str,
     file: &D::File,
     header: SegmentHeader,
-    appended: Option<&Appended>,
 ) -> Step<()> {
     let mut offset = 0;
     while offset < header.bytes {
@@ -183,13 +164,6 @@ async fn fill_zeros<D: Disk>(
         zeros.as_mut().fill(0);
         write_all(disk, name, file, u64::from(offset), zeros).await?;
         offset += bytes;
-        // The disk takes zeros into its cache faster than it stores them, and a write to the log
-        // would have to flush them all.
-        let is_ahead =
-            appended.is_some_and(|appended| appended.get() < offset as usize / FILL_LEAD);
-        if is_ahead && offset < header.bytes {
-            file.sync().await.map_err(failed(disk, "sync", name))?;
-        }
     }
     file.sync().await.map_err(failed(disk, "sync", name))
 }
@@ -280,7 +254,6 @@ pub struct Prepare<D: Disk> {
     pub(crate) spares: Vec<SegmentId>,
     pub(crate) make: Option<SegmentHeader>,
     pub(crate) segment_bytes: u32,
-    pub(crate) appended: Appended,
 }
 
 /// The result of a [`Prepare`], for [`Log::prepared`](crate::Log::prepared).
@@ -312,7 +285,7 @@ impl<D: Disk> Prepare<D> {
         if let Some(header) = self.make {
             // Taken out first: after an error half-way the spare is gone.
             let spare = self.spares.pop();
-            *ready = Some(make(&self.disk, header, spare, Some(&self.appended)).await?);
+            *ready = Some(make(&self.disk, header, spare).await?);
         }
         Ok(())
     }
@@ -321,7 +294,7 @@ impl<D: Disk> Prepare<D> {
     async fn recycle(&mut self) -> Step<()> {
         let spares_max = self.retire.len().clamp(*SPARES.start(), *SPARES.end());
         for spare in self.spares.split_off(spares_max.min(self.spares.len())) {
-            // The next opening removes it otherwise.
+            // After an error the next opening removes it.
             self.disk.remove(&spare_name(spare)).await.ok();
         }
         while let Some(retired) = self.retire.first().copied() {

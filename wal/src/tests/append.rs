@@ -180,24 +180,6 @@ fn as_many_spares_are_kept_as_the_last_trim_freed() {
 }
 
 #[test]
-fn zeros_are_synced_chunk_by_chunk_unless_the_log_grows_fast() {
-    const CHUNKS: u32 = 8;
-    let operations = |appended: usize| {
-        let disk = MemoryDisk::new(BLOCK);
-        let options = Options { segment_bytes: CHUNKS << 18, ..options() };
-        let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
-        let work = log.prepare().expect("the second segment");
-        let entry = Entry { index: 1, payload: [&[], &vec![0; appended]] };
-        let write = log.append(None, &[entry]).expect("appends");
-        finish(&mut log, write);
-        let before = disk.operations();
-        log.prepared(block_on(work.run())).expect("prepares");
-        disk.operations() - before
-    };
-    assert_eq!(operations(100) - operations(1 << 20), u64::from(CHUNKS - 1));
-}
-
-#[test]
 fn trimming_beyond_the_end_jumps_over_a_gap() {
     let disk = MemoryDisk::new(BLOCK);
     let (mut log, _) = open(&disk);
