@@ -27,7 +27,7 @@ use crate::tree::{Cursor, Neighbours, Read, Snapshot};
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
-/// What a leaf of small records costs a slice of a compaction, at least.
+/// Least cost of a leaf of small records in a slice of a compaction.
 const LEAF_COST: usize = 16;
 /// Reading one byte of each page maps the whole page.
 const PAGE_BYTES: usize = 4096;
