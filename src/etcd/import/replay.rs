@@ -7,7 +7,7 @@ use prost::bytes::Bytes;
 
 use super::error::Error;
 use super::members::Members;
-use super::request::Request;
+use super::request::{Hashing, Request};
 use crate::etcd::buckets::Member;
 use crate::etcd::snap::Snapshot;
 use crate::etcd::v2::request::Change;
@@ -46,15 +46,18 @@ pub struct Replay<'a> {
     pub consistent_index: u64,
     /// The members in the database, if neither the `.snap` file nor the log has the earlier ones.
     pub known_members: Vec<Member>,
+    /// Whether the member is known to have run etcd 3.4 or earlier, which treats empty passwords differently.
+    pub is_before_3_5: bool,
 }
 
 impl Replay<'_> {
     /// Updates a store that has the database's content: loads v2's keys, and applies the log. `now`, in nanoseconds of Unix
     /// time, is for remaining TTLs in v2's events.
     pub fn apply(self, store: &mut Store, now: i64) -> Result<Report, Error> {
-        let Self { log, snapshot, begin, consistent_index, known_members } = self;
+        let Self { log, snapshot, begin, consistent_index, known_members, is_before_3_5 } = self;
         let (members, salt) = (Members::default(), log.owner.cluster.to_be_bytes());
-        let mut import = Import { store, members, now, salt, consistent_index, entries: 0 };
+        let mut import =
+            Import { store, members, now, salt, is_before_3_5, consistent_index, entries: 0 };
         match snapshot {
             Some(snapshot) => import.v2(&snapshot.data).map_err(Error::V2)?,
             None => drop(import.store.begin_v2(0, Counts::default())),
@@ -84,8 +87,9 @@ struct Import<'a> {
     store: &'a mut Store,
     members: Members,
     now: i64,
-    /// See [`Request::decode`].
+    /// See [`Hashing`].
     salt: [u8; 8],
+    is_before_3_5: bool,
     consistent_index: u64,
     entries: u64,
 }
@@ -135,7 +139,8 @@ impl Import<'_> {
             return Ok(());
         }
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
-        match Request::decode(entry.data.clone(), &salt)? {
+        let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
+        match Request::decode(entry.data.clone(), &hashing)? {
             Request::V3(command, caller) if entry.index > self.consistent_index => {
                 self.command(command, caller)?;
                 self.entries += 1;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD as BASE64};
 use bytes::Bytes;
 use prost::Message;
 use sha1::{Digest, Sha1};
@@ -25,6 +25,9 @@ use crate::store::command::{Command, LeaseCheckpoints};
 const TTL_MIN: i64 = 2;
 /// The cost of a bcrypt hash that etcd makes by default.
 const BCRYPT_COST: u32 = 10;
+/// Go's decoder ignores the unused bits of the last character.
+const GO_BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 /// etcd's `RequestHeader`.
 #[derive(Clone, PartialEq, Message)]
@@ -120,9 +123,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Decodes an entry. `salt` is unique to the entry. Password hashes depend on it, so that all members made from the same
-    /// log have the same hashes.
-    pub fn decode(data: Bytes, salt: &[u8]) -> Result<Self, String> {
+    /// Decodes an entry.
+    pub fn decode(data: Bytes, hashing: &Hashing<'_>) -> Result<Self, String> {
         if let Some(request) = V2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
         }
@@ -137,7 +139,7 @@ impl Request {
             return Ok(Self::ClusterVersion);
         }
         let header = request.header.clone().unwrap_or_default();
-        Ok(match request.command(salt)? {
+        Ok(match request.command(hashing)? {
             None => Self::None,
             // etcd checks the caller of an alarm before it proposes the request, and not again.
             Some(command @ Command::Alarm(_)) => Self::V3(command, None),
@@ -151,7 +153,7 @@ impl Request {
 }
 
 impl Internal {
-    fn command(self, salt: &[u8]) -> Result<Option<Command>, String> {
+    fn command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
         let data = self
             .put
             .map(Command::Put)
@@ -173,13 +175,13 @@ impl Internal {
                 let no_password = request.options.is_some_and(|options| options.no_password);
                 let (hashed, password) = (&mut request.hashed_password, &mut request.password);
                 if !no_password {
-                    hash(hashed, password, &request.name, salt)?;
+                    hashing.hash(hashed, password, &request.name)?;
                 }
                 Some(Auth::UserAdd(request))
             }
             (None, Some(mut request)) => {
                 let (hashed, password) = (&mut request.hashed_password, &mut request.password);
-                hash(hashed, password, &request.name, salt)?;
+                hashing.hash(hashed, password, &request.name)?;
                 Some(Auth::UserChangePassword(request))
             }
             (None, None) => None,
@@ -198,18 +200,40 @@ impl Internal {
     }
 }
 
-/// Replaces a password by its hash. Up to 3.4, etcd has passwords in its log, later their hashes.
-fn hash(hashed: &mut String, password: &mut String, user: &str, salt: &[u8]) -> Result<(), String> {
-    let password = std::mem::take(password);
-    if !hashed.is_empty() {
-        return Ok(());
+/// How the passwords of an entry become hashes.
+pub struct Hashing<'a> {
+    /// Unique to the entry, so that all members made from the same log have the same hashes.
+    pub salt: &'a [u8],
+    /// Whether the member ran etcd 3.4 or earlier.
+    pub is_before_3_5: bool,
+}
+
+impl Hashing<'_> {
+    /// Replaces a request's password by the hash that etcd has stored.
+    ///
+    /// Up to 3.4, etcd has passwords in its log and hashes each one, also an empty one. Later releases have hashes there, and
+    /// an empty hash locks the user out.
+    fn hash(&self, hashed: &mut String, password: &mut String, user: &str) -> Result<(), String> {
+        let password = std::mem::take(password);
+        let is_hashed_now = match (password.is_empty(), hashed.is_empty()) {
+            (false, true) => true,
+            (true, false) => false,
+            (true, true) | (false, false) => self.is_before_3_5,
+        };
+        if !is_hashed_now {
+            // The store would reject a hash that only Go can decode, and keep the former password.
+            if let Ok(hash) = GO_BASE64.decode(hashed.replace(['\r', '\n'], "")) {
+                *hashed = BASE64.encode(hash);
+            }
+            return Ok(());
+        }
+        // The salt must not reveal anything about the password.
+        let digest = Sha1::new().chain_update(self.salt).chain_update(user).finalize();
+        let mut salt = [0; 16];
+        salt.copy_from_slice(&digest[..16]);
+        let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);
+        let hash = hash.map_err(|error| format!("the password of user {user:?}: {error}"))?;
+        *hashed = BASE64.encode(hash.to_string());
+        Ok(())
     }
-    // The salt must not reveal anything about the password.
-    let digest = Sha1::new().chain_update(salt).chain_update(user).finalize();
-    let mut salt = [0; 16];
-    salt.copy_from_slice(&digest[..16]);
-    let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);
-    let hash = hash.map_err(|error| format!("the password of user {user:?}: {error}"))?;
-    *hashed = BASE64.encode(hash.to_string());
-    Ok(())
 }

@@ -108,16 +108,27 @@ impl Source {
             begin: self.begin,
             consistent_index: self.consistent_index,
             known_members: if is_log_cut { self.known_members()? } else { Vec::new() },
+            is_before_3_5: self.is_before_3_5()?,
         };
         replay.apply(store, now)
     }
 
     fn is_without_v2(&self) -> Result<bool, Error> {
+        Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
+    }
+
+    /// False if the database has no cluster version yet. During an upgrade, only the term shows that a member has 3.5.
+    fn is_before_3_5(&self) -> Result<bool, Error> {
+        let has_term = value(&self.path, &self.database, buckets::META, meta::TERM)?.is_some();
+        Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
+    }
+
+    /// Major and minor number. Zeros if there is no version.
+    fn cluster_version(&self) -> Result<(u64, u64), Error> {
         let version = value(&self.path, &self.database, buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
         let mut numbers = version.split('.').map_while(|number| number.parse::<u64>().ok());
-        let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-        Ok(version >= FIRST_WITHOUT_V2)
+        Ok((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)))
     }
 
     /// The members in the database.

@@ -2,8 +2,8 @@
 
 use prost::Message;
 use urd_proto::etcdserverpb::{
-    AuthUserAddRequest, CompactionRequest, LeaseCheckpoint, LeaseCheckpointRequest,
-    LeaseGrantRequest, PutRequest,
+    AuthUserAddRequest, AuthUserChangePasswordRequest, CompactionRequest, LeaseCheckpoint,
+    LeaseCheckpointRequest, LeaseGrantRequest, PutRequest,
 };
 
 use super::{Error, Replay, Report};
@@ -22,6 +22,7 @@ const COMPACTION: u32 = 7;
 const LEASE_GRANT: u32 = 8;
 const LEASE_CHECKPOINT: u32 = 11;
 const USER_ADD: u32 = 1100;
+const USER_CHANGE_PASSWORD: u32 = 1103;
 
 fn request(tag: u32, message: &impl Message) -> Vec<u8> {
     let mut request = Vec::new();
@@ -51,9 +52,17 @@ fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> Log {
 }
 
 fn apply(log: &Log, consistent_index: u64) -> Result<(Store, Report), Error> {
+    apply_as(log, consistent_index, false)
+}
+
+fn apply_as(
+    log: &Log,
+    consistent_index: u64,
+    is_before_3_5: bool,
+) -> Result<(Store, Report), Error> {
     let (snapshot, begin, known_members) = (None, 0, Vec::new());
     let mut store = Store::new();
-    let replay = Replay { log, snapshot, begin, consistent_index, known_members };
+    let replay = Replay { log, snapshot, begin, consistent_index, known_members, is_before_3_5 };
     let report = replay.apply(&mut store, 0)?;
     assert_eq!(store.check(), []);
     Ok((store, report))
@@ -119,6 +128,33 @@ fn a_password_has_the_same_hash_on_all_members() {
     });
     assert_eq!(hashes[0], hashes[1]);
     assert!(bcrypt::verify("secret", str::from_utf8(&hashes[0]).unwrap()).unwrap());
+}
+
+#[test]
+fn a_changed_password_has_the_hash_that_etcd_has_stored() {
+    let stored = |password: &str, hashed: &str, is_before_3_5| {
+        // "old" in base64.
+        let (name, hashed_password) = ("ann".to_owned(), "b2xk".to_owned());
+        let user = AuthUserAddRequest { name: name.clone(), hashed_password, ..Default::default() };
+        let (password, hashed_password) = (password.to_owned(), hashed.to_owned());
+        let change = AuthUserChangePasswordRequest { name, password, hashed_password };
+        let log = log(1, &[request(USER_ADD, &user), request(USER_CHANGE_PASSWORD, &change)], 3);
+        let (store, _) = apply_as(&log, 0, is_before_3_5).unwrap();
+        String::from_utf8(store.auth().user("ann").unwrap().password_hash().to_vec()).unwrap()
+    };
+    for (password, hashed, is_before_3_5, expected) in [
+        // The user is locked out.
+        ("", "", false, ""),
+        ("", "bmV3", false, "new"),
+        ("", "bmV3", true, "new"),
+        ("ignored", "bmV3", false, "new"),
+        ("", "bm\r\nV3\n", false, "new"),
+        ("", "IR==", false, "!"),
+        ("", "not base64", false, "old"),
+    ] {
+        assert_eq!(stored(password, hashed, is_before_3_5), expected, "{password:?} {hashed:?}");
+    }
+    assert!(bcrypt::verify("", &stored("", "", true)).unwrap());
 }
 
 #[test]

@@ -93,7 +93,14 @@ fn import(
     store: &mut Store,
 ) -> Result<usize, urd::etcd::import::Error> {
     let begin = snapshot.as_ref().map_or(0, |snapshot| snapshot.position.index);
-    let replay = Replay { log, snapshot, begin, consistent_index: 0, known_members: Vec::new() };
+    let replay = Replay {
+        log,
+        snapshot,
+        begin,
+        consistent_index: 0,
+        known_members: Vec::new(),
+        is_before_3_5: false,
+    };
     replay.apply(store, NOW).map(|report| report.entries as usize)
 }
 
