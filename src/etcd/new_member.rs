@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
@@ -92,7 +92,7 @@ fn database(view: &View, path: &Path) -> io::Result<()> {
     let mut plan = Plan::new(view.clone()).without_v2();
     while !plan.step(RECORDS_PER_STEP) {}
     let mut export = plan.finish();
-    let mut file = File::create_new(path)?;
+    let mut file = create_private(path)?;
     let mut piece = BytesMut::new();
     let mut bytes = 0;
     while export.next_bytes().is_some() {
@@ -131,9 +131,13 @@ fn cluster(view: &View) -> io::Result<Vec<Node>> {
 }
 
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
+    let mut file = create_private(path)?;
     file.write_all(bytes)?;
     file.sync_all()
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 fn parent(path: &Path) -> &Path {

@@ -8,7 +8,7 @@
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
 use std::thread;
@@ -23,6 +23,12 @@ use super::options::Rotation;
 /// The time in the name of a rotated file.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const COMPRESSED: &str = ".gz";
+/// Mode of a new file that the umask alone restricts.
+pub(super) const SHARED: u32 = 0o666;
+/// Mode of a new file that only its owner may read.
+pub(super) const PRIVATE: u32 = 0o600;
+/// The permissions of users outside the file's group.
+const OTHERS: u32 = 0o007;
 
 /// An output of the log.
 pub(super) struct LogFile {
@@ -31,6 +37,8 @@ pub(super) struct LogFile {
     /// Device and inode of the open file.
     id: (u64, u64),
     rotation: Option<Rotating>,
+    /// Mode of new files.
+    mode: u32,
 }
 
 /// How a file is rotated, and a channel that wakes the thread which compresses and removes rotated files.
@@ -40,19 +48,19 @@ struct Rotating {
 }
 
 impl LogFile {
-    /// Opens the file for appending. Creates it if it is missing, and with rotation its directory too.
-    pub(super) fn open(path: &Path, rotation: Option<&Rotation>) -> io::Result<Self> {
+    /// Opens the file for appending. Creates it with `mode` if it is missing, and with rotation its directory too.
+    pub(super) fn open(path: &Path, rotation: Option<&Rotation>, mode: u32) -> io::Result<Self> {
         if let (Some(_), Some(directory)) = (rotation, path.parent()) {
             fs::create_dir_all(directory)?;
         }
-        let (file, id) = open(path)?;
+        let (file, id) = open(path, mode)?;
         let rotation = match rotation {
             Some(rotation) if file.metadata()?.is_file() => {
                 Some(Rotating::start(path, rotation.clone())?)
             }
             _ => None,
         };
-        Ok(Self { path: path.to_owned(), file, id, rotation })
+        Ok(Self { path: path.to_owned(), file, id, rotation, mode })
     }
 
     /// Opens the file at the path if it is not the open one. Returns the size of the open file.
@@ -63,7 +71,7 @@ impl LogFile {
             // Without permission for the directory, keep writing to the open file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => {}
             _ => {
-                if let Ok((file, id)) = open(&self.path) {
+                if let Ok((file, id)) = open(&self.path, self.mode) {
                     (self.file, self.id) = (file, id);
                 }
             }
@@ -71,7 +79,8 @@ impl LogFile {
         self.file.metadata().as_ref().map_or(0, size)
     }
 
-    /// Renames the file and creates a new one with the same owner and permissions.
+    /// Renames the file and creates a new one with the same owner and permissions. A private file does not
+    /// inherit permissions that let all users read it.
     fn rotate(&mut self, is_local_time: bool) -> io::Result<()> {
         let before = self.file.metadata()?;
         let mut now = SystemTime::now();
@@ -81,9 +90,11 @@ impl LogFile {
             old = rotated_name(&self.path, now, is_local_time);
         }
         fs::rename(&self.path, old)?;
-        (self.file, self.id) = open(&self.path)?;
-        // Continue with other permissions if this fails.
-        self.file.set_permissions(before.permissions()).ok();
+        (self.file, self.id) = open(&self.path, self.mode)?;
+        if self.mode != PRIVATE || before.mode() & OTHERS == 0 {
+            // Continue with other permissions if this fails.
+            self.file.set_permissions(before.permissions()).ok();
+        }
         let new = self.file.metadata()?;
         if (new.uid(), new.gid()) != (before.uid(), before.gid()) {
             fchown(&self.file, Some(before.uid()), Some(before.gid())).ok();
@@ -139,8 +150,8 @@ impl Rotating {
     }
 }
 
-fn open(path: &Path) -> io::Result<(File, (u64, u64))> {
-    let file = OpenOptions::new().create(true).append(true).open(path)?;
+fn open(path: &Path, mode: u32) -> io::Result<(File, (u64, u64))> {
+    let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
     let id = identify(&file.metadata()?);
     Ok((file, id))
 }
@@ -229,7 +240,12 @@ fn compress(path: &Path) -> io::Result<()> {
     compressed.push(COMPRESSED);
     let copy = || {
         let mut from = File::open(path)?;
-        let to = File::create(&compressed)?;
+        let to = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(PRIVATE)
+            .open(&compressed)?;
         to.set_permissions(from.metadata()?.permissions())?;
         let mut encoder = GzEncoder::new(to, Compression::default());
         io::copy(&mut from, &mut encoder)?;

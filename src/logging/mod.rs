@@ -121,7 +121,7 @@ fn open(
         Output::Stderr => Box::new(io::stderr()),
         Output::Stdout => Box::new(io::stdout()),
         Output::File(path) => {
-            let file = LogFile::open(path, rotation);
+            let file = LogFile::open(path, rotation, file::SHARED);
             Box::new(file.map_err(|error| LogError::Open { path: path.clone(), error })?)
         }
     })

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::file::LogFile;
+use super::file::{LogFile, PRIVATE};
 use super::options::Rotation;
 use super::queue::{Loss, Sink};
 
@@ -12,9 +12,9 @@ use super::queue::{Loss, Sink};
 pub struct FileSink(Sink);
 
 impl FileSink {
-    /// Opens the file. Creates it if it is missing.
+    /// Opens the file. If it is missing, creates it so that only its owner may read it.
     pub fn open(path: &Path, rotation: Option<&Rotation>) -> io::Result<Self> {
-        Ok(Self(Sink::new(Box::new(LogFile::open(path, rotation)?))))
+        Ok(Self(Sink::new(Box::new(LogFile::open(path, rotation, PRIVATE)?))))
     }
 
     /// Writes whole lines, and returns how many of them are lost. `lost_line` makes the line that reports earlier losses.

@@ -10,6 +10,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
@@ -158,7 +159,9 @@ impl NewMember {
         let directory = self.tree_dir();
         let path = directory.join(CHECKPOINT_FILE);
         let failed = |source| Error::from(io_error("write", &path, source));
-        let file = fs::File::create(&path).map_err(failed)?;
+        let file =
+            fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let file = file.map_err(failed)?;
         let (built, written) = thread::scope(|scope| {
             let (pages, waiting) = mpsc::sync_channel(CHUNKS_WAITING);
             let writer = scope.spawn(|| write_pages(&file, waiting));

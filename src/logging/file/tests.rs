@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
 
 use flate2::read::GzDecoder;
 
@@ -22,7 +23,7 @@ fn files_are_rotated_between_lines() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new/etcd.log");
     let rotation = Rotation { file_bytes_max: 12, ..Rotation::default() };
-    let mut file = LogFile::open(&path, Some(&rotation)).unwrap();
+    let mut file = LogFile::open(&path, Some(&rotation), SHARED).unwrap();
     // The queue writes several lines at once.
     file.write_all(b"line 1\nline 2\n").unwrap();
     file.write_all(b"a line longer than a file\nx\ny\n").unwrap();
@@ -40,16 +41,35 @@ fn files_are_rotated_between_lines() {
     }
 
     // The next process appends to the same file.
-    let mut file = LogFile::open(&path, Some(&rotation)).unwrap();
+    let mut file = LogFile::open(&path, Some(&rotation), SHARED).unwrap();
     file.write_all(b"z\n").unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "x\ny\nz\n");
+}
+
+#[test]
+fn a_private_file_stays_private() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("audit.log");
+    let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
+    let rotation = Rotation { file_bytes_max: 4, ..Rotation::default() };
+    let mut file = LogFile::open(&path, Some(&rotation), PRIVATE).unwrap();
+    assert_eq!(mode(), 0o600);
+    fs::remove_file(&path).unwrap();
+    file.write_all(b"one\n").unwrap();
+    assert_eq!(mode(), 0o600);
+    // An operator may let a group read it.
+    for (before, after) in [(0o600, 0o600), (0o644, 0o600), (0o640, 0o640)] {
+        fs::set_permissions(&path, fs::Permissions::from_mode(before)).unwrap();
+        file.write_all(b"two\n").unwrap();
+        assert_eq!(mode(), after, "rotated with {before:o}");
+    }
 }
 
 #[test]
 fn a_moved_or_removed_file_is_created_again() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("etcd.log");
-    let mut file = LogFile::open(&path, None).unwrap();
+    let mut file = LogFile::open(&path, None, SHARED).unwrap();
     file.write_all(b"one\n").unwrap();
     fs::rename(&path, directory.path().join("etcd.log.1")).unwrap();
     file.write_all(b"two\n").unwrap();
@@ -65,7 +85,8 @@ fn a_moved_or_removed_file_is_created_again() {
 
 #[test]
 fn a_full_disk_is_an_error() {
-    let mut file = LogFile::open(Path::new("/dev/full"), Some(&Rotation::default())).unwrap();
+    let mut file =
+        LogFile::open(Path::new("/dev/full"), Some(&Rotation::default()), SHARED).unwrap();
     let error = file.write_all(b"line\n").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
 }

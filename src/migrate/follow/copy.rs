@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use tokio::time::Instant;
@@ -52,7 +53,8 @@ impl<M: Member> Follower<M> {
         let path = self.directory.join(FILE);
         let failed = |error| Interruption::File { path: path.clone(), error };
         let temporary = Temporary(path.clone());
-        let mut file = File::create(&path).map_err(failed)?;
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let mut file = file.map_err(failed)?;
         let request = pb::SnapshotRequest {};
         let mut responses =
             self.client.server_streaming("/etcdserverpb.Maintenance/Snapshot", request).await?;
