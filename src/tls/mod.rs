@@ -5,13 +5,14 @@
 //!                          └─ reads the files again when they change
 //! ```
 //!
-//! `rustls` does the cryptography and checks certificate chains. etcd's other checks (names, revocations, trusted end-entity
-//! certificates) are in `rules` and `verifier`. `pem` reads the files.
+//! `rustls` does the cryptography, and `trusted` finds certificate chains. `constraints` has Go's rules for them, `rules` has
+//! etcd's (names, revocations), and `verifier` applies both. `pem` reads the files.
 //!
 //! A stream works on any [`AsyncRead`](futures_lite::io::AsyncRead) and [`AsyncWrite`](futures_lite::io::AsyncWrite).
 
 pub mod authority;
 mod ciphers;
+mod constraints;
 mod error;
 mod identity;
 mod names;

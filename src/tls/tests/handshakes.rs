@@ -2,17 +2,24 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_lite::future::{block_on, zip};
 use futures_lite::io::{AsyncReadExt, AsyncWriteExt};
-use rcgen::{KeyPair, SigningKey};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SigningKey,
+};
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, HandshakeKind, ServerConfig};
 
 use super::Files;
 use super::pipe::{End, pipe};
-use crate::tls::authority::{Authority, Request, self_signed};
+use crate::tls::authority::{Authority, Issued, Request, self_signed};
+use crate::tls::constraints::Purpose;
+use crate::tls::trusted::Trusted;
 use crate::tls::{Identity, Settings, Stream, Version};
 
 type Ends = (io::Result<Stream<End>>, io::Result<Stream<End>>);
@@ -155,6 +162,78 @@ fn a_certificate_in_the_trusted_file_is_accepted() {
     let lenient = Settings { skip_server_verification: true, ..Settings::default() };
     let lenient = Identity::load(&lenient).unwrap();
     assert!(connect(server.server(), lenient.client()).1.is_ok());
+}
+
+/// A certificate for `localhost` with a new key. Without an issuer it is self-signed.
+fn certificate(
+    name: &str,
+    issuer: Option<&Issued>,
+    change: impl FnOnce(&mut CertificateParams),
+) -> Issued {
+    let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    change(&mut params);
+    let key = KeyPair::generate().unwrap();
+    let certificate = match issuer {
+        Some(Issued { certificate, key: signer, .. }) => {
+            let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(signer).unwrap());
+            params.signed_by(&key, &issuer.unwrap())
+        }
+        None => params.self_signed(&key),
+    };
+    Issued { certificate: certificate.unwrap().pem(), key: key.serialize_pem(), serial: Vec::new() }
+}
+
+/// The case `trusted-certificates` has more kinds of chains, for the certificates of clients.
+#[test]
+fn clients_obey_the_constraints_of_a_trusted_certificate() {
+    const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
+    let files = Files::new();
+    let (signs, serves) = (KeyUsagePurpose::KeyCertSign, ExtendedKeyUsagePurpose::ServerAuth);
+    for (is_ca, usage, purpose, expected) in [
+        (CA, signs, serves.clone(), ""),
+        (CA, signs, ExtendedKeyUsagePurpose::Any, ""),
+        (IsCa::ExplicitNoCa, signs, serves.clone(), "lacks the basic constraint CA:TRUE"),
+        (CA, KeyUsagePurpose::DigitalSignature, serves.clone(), "lacks keyCertSign"),
+        (CA, signs, ExtendedKeyUsagePurpose::ClientAuth, "without serverAuth"),
+        (IsCa::Ca(BasicConstraints::Constrained(0)), signs, serves, "allows 0 intermediate CAs"),
+    ] {
+        let trusted = certificate("trusted", None, |params| {
+            params.is_ca = is_ca;
+            (params.key_usages, params.extended_key_usages) = (vec![usage], vec![purpose]);
+        });
+        let between = certificate("between", Some(&trusted), |params| params.is_ca = CA);
+        let mut own = certificate("own", Some(&between), |_| ());
+        own.certificate += &between.certificate;
+        let server = Settings { trusted_ca_file: None, ..files.settings("own", &own) };
+        let trusted_ca_file = Some(files.file("trusted.pem", &trusted.certificate));
+        let client = Settings { trusted_ca_file, ..Settings::default() };
+        let [server, client] = [server, client].map(|side| Identity::load(&side).unwrap());
+        let error = connect(server.server(), client.client()).1.err();
+        let error = error.map(|error| error.to_string()).unwrap_or_default();
+        assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{error}");
+    }
+}
+
+#[test]
+fn a_ca_counts_only_while_it_is_valid() {
+    let files = Files::new();
+    let ca = certificate("ca", None, |params| {
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(3000, 1, 1);
+        params.not_after = rcgen::date_time_ymd(3010, 1, 1);
+    });
+    let own = certificate("own", Some(&ca), |_| ());
+    let own = CertificateDer::from_pem_slice(own.certificate.as_bytes()).unwrap();
+    let both = files.authority.certificate() + &ca.certificate;
+    let trusted = Trusted::read(&files.file("both.pem", both)).unwrap();
+    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+    for (year, expected) in [(2999, false), (3005, true), (3011, false)] {
+        let seconds = rcgen::date_time_ymd(year, 1, 1).unix_timestamp().unsigned_abs();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let verified = trusted.verify(&own, &[], Purpose::Client, now, &algorithms);
+        assert_eq!(verified.is_ok(), expected, "{year}: {verified:?}");
+    }
 }
 
 #[test]

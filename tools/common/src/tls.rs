@@ -161,6 +161,9 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the server's certificate is from a CA that is not trusted; --cacert names the file of one that is".into()
         }
+        rustls::Error::InvalidCertificate(CertificateError::Other(cause)) => {
+            format!("the server's certificate is not accepted: {}", cause.0)
+        }
         rustls::Error::InvalidCertificate(reason) => {
             format!("the server's certificate is not accepted: {reason}")
         }
