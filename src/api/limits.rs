@@ -27,6 +27,8 @@ pub struct Limits {
     pub gateway: bool,
     /// `--enable-v2`.
     pub v2: bool,
+    /// `--enable-v2=true` was given: v3's authentication does not guard the v2 API.
+    pub is_v2_open: bool,
     /// `--v2-history`.
     pub v2_history: u64,
     /// `--enable-pprof`.

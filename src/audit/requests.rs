@@ -16,26 +16,26 @@ pub struct Entry {
     log: Arc<AuditLog>,
     /// `None` once the line is written.
     request: Option<(Actor, Request)>,
+    user: v2::ProvenUser,
 }
 
 /// Begins to follow a request, if it may change something.
 pub fn follow(
     log: &Arc<AuditLog>,
     client: &Rc<Client>,
-    request: &HttpRequest<Bytes>,
+    request: &mut HttpRequest<Bytes>,
 ) -> Option<Entry> {
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
     let path = request.uri().path();
     if !is_write || !v2::is_ours(path) {
         return None;
     }
-    let actor = Actor {
-        user: v2::user_name(request.headers()).map(Into::into),
-        certificate: client.common_name.clone(),
-        address: client.address,
-    };
-    let request = Request::V2(request.method().clone(), path.to_owned());
-    Some(Entry { log: Arc::clone(log), request: Some((actor, request)) })
+    let actor =
+        Actor { user: None, certificate: client.common_name.clone(), address: client.address };
+    let logged = Request::V2(request.method().clone(), path.to_owned());
+    let user = v2::ProvenUser::default();
+    request.extensions_mut().insert(user.clone());
+    Some(Entry { log: Arc::clone(log), request: Some((actor, logged)), user })
 }
 
 impl Entry {
@@ -51,6 +51,7 @@ impl Entry {
 
     fn push(&mut self, outcome: Outcome) {
         if let Some((actor, request)) = self.request.take() {
+            let actor = Actor { user: self.user.0.get().cloned(), ..actor };
             self.log.0.push(Record::new(actor, request, outcome));
         }
     }

@@ -70,6 +70,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         cors: settings.read("cors", values::origins)?,
         enable_grpc_gateway: settings.read("enable-grpc-gateway", values::boolean)?,
         enable_v2: settings.read("enable-v2", values::boolean)?,
+        is_v2_open: settings.is_set("enable-v2") && settings.read("enable-v2", values::boolean)?,
         v2_history: v2_history(settings)?,
         watch_progress_notify_interval: watch_progress_notify_interval(settings, warnings)?,
         auth: auth(settings, warnings)?,

@@ -150,6 +150,8 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
     /// Whether the v2 API is served.
     pub enable_v2: bool,
+    /// Whether `--enable-v2=true` was given, so that v3's authentication does not guard the v2 API.
+    pub is_v2_open: bool,
     /// Number of v2 events that are kept; at most [`crate::limits::V2_HISTORY_EVENTS_MAX`].
     pub v2_history: u64,
     /// Interval of progress notifications for watchers without events.

@@ -179,6 +179,9 @@ fn v2_is_served_by_default() {
     assert_eq!(read(""), (true, 1000));
     assert_eq!(read("--enable-v2"), (true, 1000));
     assert_eq!(read("--enable-v2=false --v2-history 10000000"), (false, 10_000_000));
+    for (arguments, is_open) in [("", false), ("--enable-v2", true), ("--enable-v2=false", false)] {
+        assert_eq!(config(arguments).is_v2_open, is_open, "{arguments}");
+    }
     for events in ["0", "999", "10000001"] {
         let text = failure(&format!("--v2-history={events}"), &[]).to_string();
         assert!(text.contains("must be from 1000 to 10000000"), "{text}");

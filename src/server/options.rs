@@ -61,6 +61,7 @@ pub fn shared(
             election_timeout: config.election_timeout,
             gateway: config.enable_grpc_gateway,
             v2: config.enable_v2,
+            is_v2_open: config.is_v2_open,
             v2_history: config.v2_history,
             serves_profiles: config.monitoring.serves_profiles,
             console: config.monitoring.console,

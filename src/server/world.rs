@@ -21,6 +21,7 @@ use super::shard::{Shared, unix_nanoseconds};
 use super::{member_list, snapshots, tokens};
 use crate::api::operations::Operations;
 use crate::api::slow::Details;
+use crate::api::v2;
 use crate::ids::{MemberId, Revision};
 use crate::member::peer_request::{PeerRequest, PeerResponse};
 use crate::member::prefetch::Prefetched;
@@ -61,6 +62,8 @@ pub struct Last {
     v2_index: u64,
     /// Whether authentication is enabled, and its revision.
     auth: (bool, u64),
+    /// Whether guests may use the v2 API although authentication is enabled.
+    is_v2_open: bool,
 }
 
 impl World for ServerWorld {
@@ -161,12 +164,19 @@ impl World for ServerWorld {
             leader: published.leader,
             revision: view.revision(),
             v2_index: view.v2_index(),
+            is_v2_open: v2::is_open_to_guests(&shared.limits, view),
             auth: (view.auth().is_enabled(), view.auth().revision()),
         };
         let last = self.last.replace(now);
         if now.leader != last.leader {
             shared.metrics.leader_changed(now.leader.is_some());
             log_leader(&published, shared.identity.member);
+        }
+        if now.is_v2_open && !last.is_v2_open {
+            tracing::warn!(
+                "authentication is enabled, but --enable-v2=true lets anybody use the v2 API and fill the quota: \
+                 remove that setting, or enable v2's own authentication"
+            );
         }
         let bytes = published.sizes.bytes_in_use;
         shared.compaction_hashes.follow(view, bytes, &shared.cpus);
@@ -179,7 +189,7 @@ impl World for ServerWorld {
         }
         // A watcher's user may have lost a permission.
         let has_news = (now.revision, now.auth) != (last.revision, last.auth);
-        let has_v2_news = now.v2_index != last.v2_index;
+        let has_v2_news = (now.v2_index, now.auth) != (last.v2_index, last.auth);
         if has_news || has_v2_news {
             self.notify_watchers(has_news, has_v2_news);
         }

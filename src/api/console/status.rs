@@ -15,6 +15,7 @@ use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use crate::api::busiest::Sampler;
 use crate::api::http::responses;
 use crate::api::node::{Log, State, Upkeep};
+use crate::api::v2;
 use crate::api::v3::{Rank, rank};
 use crate::ids::MemberId;
 use crate::member_report::{MemberReport, Reported};
@@ -32,6 +33,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
         "time": node.unix_nanoseconds() / 1_000_000,
         "gateway": node.state().limits.gateway,
         "authentication": node.is_auth_enabled(),
+        "v2_open": v2::is_open_to_guests(&node.state().limits, &node.published().view),
         "user": rank >= Rank::User,
         "root": rank == Rank::Root,
         "members": if rank >= Rank::User { members(&**node) } else { Value::Null },

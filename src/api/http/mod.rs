@@ -17,20 +17,21 @@ use http::{Method, Request, Response, StatusCode};
 
 use self::responses::{not_found, text};
 use super::body::Body;
+use super::call::Client;
 use super::console;
 use super::node::Node;
 use super::scope::Scope;
 use super::v2;
 
-/// Answers a request to an address of `scope`. `connection` is the number of the client's connection on this shard.
+/// Answers a request to an address of `scope`.
 pub async fn serve<N: Node>(
     node: &Rc<N>,
     scope: Scope,
-    connection: u64,
+    client: &Rc<Client>,
     request: Request<Bytes>,
 ) -> Response<Body> {
     match scope {
-        Scope::Clients | Scope::Http => serve_clients(node, connection, request).await,
+        Scope::Clients | Scope::Http => serve_clients(node, client, request).await,
         Scope::Metrics if pages::is_monitoring(&paths::clean(request.uri().path())) => {
             pages::serve(node, &request).await.map(Body::Whole)
         }
@@ -46,7 +47,7 @@ pub async fn serve<N: Node>(
 
 async fn serve_clients<N: Node>(
     node: &Rc<N>,
-    connection: u64,
+    client: &Rc<Client>,
     request: Request<Bytes>,
 ) -> Response<Body> {
     let (path, limits) = (request.uri().path(), &node.state().limits);
@@ -54,7 +55,7 @@ async fn serve_clients<N: Node>(
         // A browser asks for the header fields. The path does not matter.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
-        v2::serve(node, connection, &request).await
+        v2::serve(node, client, &request).await
     } else if limits.serves_profiles && profiles::is_ours(path) {
         profiles::serve(&request).await.map(Body::Whole)
     } else if limits.console && console::is_ours(path) {

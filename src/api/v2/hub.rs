@@ -30,6 +30,8 @@ pub struct Hub {
     by_path: BTreeMap<String, BTreeSet<usize>>,
     /// Index of the next event to read.
     next: u64,
+    /// Whether v3's authentication was enabled, its revision, and whether v2's was enabled, in the last view.
+    auth: (bool, u64, bool),
 }
 
 struct Watch {
@@ -128,7 +130,7 @@ impl Hub {
         Poll::Pending
     }
 
-    /// Wakes all watches, so that they end when the member stops.
+    /// Wakes all watches, so that they end if the member stops or their user has lost access.
     pub fn wake_all(&mut self) {
         for (_, watch) in &mut self.watches {
             watch.wake();
@@ -137,6 +139,10 @@ impl Hub {
 
     /// Sends some of the new events. Returns whether there are more.
     pub(super) fn follow(&mut self, view: &View) -> bool {
+        let auth = (view.auth().is_enabled(), view.auth().revision(), view.v2_auth_enabled());
+        if std::mem::replace(&mut self.auth, auth) != auth {
+            self.wake_all();
+        }
         let read = view.v2_for_each_event(self.next, EVENTS_PER_SLICE, |seen| {
             self.send(&seen);
             true

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use super::auth::access;
+use super::guard::{Admission, Denied, NEEDS_ROOT};
 use super::json;
 use super::parameters::Parameters;
 use super::refusal::INSUFFICIENT;
@@ -32,30 +33,35 @@ pub(super) async fn serve<N: Log + Watching>(
     connection: u64,
     request: &Request<Bytes>,
     named: &str,
+    admitted: Result<Admission, Denied>,
 ) -> Response<Body> {
     let methods = [Method::HEAD, Method::GET, Method::PUT, Method::POST, Method::DELETE];
     if !methods.contains(request.method()) {
         return responses::method_not_allowed("HEAD,GET,PUT,POST,DELETE").map(Body::Whole);
     }
-    let asked = Parameters::read(request).map(|parameters| (Path::new(named), parameters));
+    let asked = admitted
+        .map_err(denial)
+        .and_then(|admission| Ok((Path::new(named), Parameters::read(request)?, admission)));
     let outcome = match asked {
         Err(error) => Err(error),
-        Ok((path, _)) if path.is_too_long() => {
+        Ok((path, ..)) if path.is_too_long() => {
             let cause = "the key is too long".to_owned();
             Err(Error { code: ErrorCode::InvalidField, cause, index: 0 })
         }
-        Ok((_, parameters))
+        Ok((_, parameters, _))
             if !access::is_permitted(node, request, named, parameters.recursive).await =>
         {
             let cause = INSUFFICIENT.to_owned();
             Err(Error { code: ErrorCode::Unauthorized, cause, index: 0 })
         }
-        Ok((path, parameters)) => match request.method() {
-            &Method::GET if parameters.wait && !parameters.quorum => wait(node, path, &parameters),
+        Ok((path, parameters, admission)) => match request.method() {
+            &Method::GET if parameters.wait && !parameters.quorum => {
+                wait(node, path, &parameters, admission)
+            }
             &Method::GET | &Method::HEAD => {
                 let quorum = parameters.quorum && request.method() == Method::GET;
                 let share = Share { user: None, connection };
-                read(node, path, &parameters, quorum, &share).await
+                read(node, path, &parameters, quorum, &share, &admission).await
             }
             method => write(node, method, &path, &parameters).await,
         },
@@ -71,11 +77,15 @@ async fn read<N: Log>(
     parameters: &Parameters,
     quorum: bool,
     share: &Share,
+    admission: &Admission,
 ) -> Result<Response<Body>, Error> {
     if quorum {
         linearizable(node).await.map_err(|unavailable| internal(&unavailable.into()))?;
     }
     let published = node.published();
+    if !admission.holds(&node.state().limits, &published.view) {
+        return Err(denial(Denied::NotRoot));
+    }
     let read = list(node, &published, path, parameters.recursive, share).await;
     let tally = &node.state().v2_tally;
     let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
@@ -127,10 +137,11 @@ fn wait<N: Tasks + Watching>(
     node: &Rc<N>,
     path: Path,
     parameters: &Parameters,
+    admission: Admission,
 ) -> Result<Response<Body>, Error> {
     let published = node.published();
     let Parameters { recursive, stream, wait_index, .. } = *parameters;
-    let watch = Watch::new(node, path, recursive, stream, wait_index)?;
+    let watch = Watch::new(node, path, recursive, stream, wait_index, admission)?;
     let mut response = Response::new(Body::Pieces(Box::new(watch)));
     add_indexes(&mut response, &published, published.view.v2_index());
     Ok(response)
@@ -216,6 +227,15 @@ fn refusal(error: &Error) -> Response<Bytes> {
     let mut response = responses::json(status, json::error(error));
     response.headers_mut().insert("x-etcd-index", error.index.into());
     response
+}
+
+fn denial(denied: Denied) -> Error {
+    match denied {
+        Denied::NotRoot => {
+            Error { code: ErrorCode::Unauthorized, cause: NEEDS_ROOT.to_owned(), index: 0 }
+        }
+        Denied::Unavailable(status) => internal(&status),
+    }
 }
 
 /// etcd has no such limit.

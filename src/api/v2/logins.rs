@@ -1,4 +1,6 @@
-//! Passwords of v2's users that a shard has verified.
+//! What a shard has verified about the users of v2's requests.
+
+use std::cell::Cell;
 
 use crate::auth::Passwords;
 
@@ -8,6 +10,8 @@ pub struct Logins {
     pub(super) passwords: Passwords,
     /// bcrypt's cost of new passwords.
     pub(super) cost: u32,
+    /// Start of the last linearizable read that has confirmed the users, in nanoseconds of Unix time.
+    pub(super) confirmed: Cell<i64>,
 }
 
 impl Default for Logins {
@@ -19,6 +23,6 @@ impl Default for Logins {
 impl Logins {
     #[must_use]
     pub fn with_cost(cost: u32) -> Self {
-        Self { passwords: Passwords::default(), cost }
+        Self { passwords: Passwords::default(), cost, confirmed: Cell::new(0) }
     }
 }

@@ -10,6 +10,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::auth::access;
+use super::guard::Admission;
 use super::refusal::{Refusal, refusal};
 use super::{form, json};
 use crate::api::encoded::Encoded;
@@ -28,6 +29,7 @@ pub(super) async fn serve<N: Log>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     rest: &str,
+    admission: &Admission,
 ) -> Response<Bytes> {
     let method = request.method();
     if ![Method::GET, Method::POST, Method::DELETE, Method::PUT].contains(method) {
@@ -38,13 +40,15 @@ pub(super) async fn serve<N: Log>(
     }
     let mut response = match *method {
         Method::GET => get(&**node, rest),
-        Method::POST => add(node, request).await.unwrap_or_else(Refusal::into_response),
+        Method::POST => add(node, request, admission).await.unwrap_or_else(Refusal::into_response),
         // As etcd's router.
         Method::DELETE | Method::PUT if ["", "/"].contains(&rest) => {
             responses::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
         }
-        Method::DELETE => remove(node, rest).await.unwrap_or_else(Refusal::into_response),
-        _ => update(node, request, rest).await.unwrap_or_else(Refusal::into_response),
+        Method::DELETE => {
+            remove(node, rest, admission).await.unwrap_or_else(Refusal::into_response)
+        }
+        _ => update(node, request, rest, admission).await.unwrap_or_else(Refusal::into_response),
     };
     responses::add_cluster(node.state().identity.cluster, &mut response);
     response
@@ -81,9 +85,13 @@ fn get<N: State>(node: &N, rest: &str) -> Response<Bytes> {
     }
 }
 
-async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Result<Response<Bytes>, Refusal> {
+async fn add<N: Log>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+    admission: &Admission,
+) -> Result<Response<Bytes>, Refusal> {
     let peer_urls = peer_urls(request)?;
-    check_permission(&**node)?;
+    check_permission(&**node, admission)?;
     let change = Command::MemberAdd(MemberAdd {
         id: added_member_id(&peer_urls, node.unix_seconds()).0,
         peer_urls,
@@ -97,9 +105,13 @@ async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Result<Response<
     Ok(responses::json(StatusCode::CREATED, member(&added) + "\n"))
 }
 
-async fn remove<N: Log>(node: &Rc<N>, rest: &str) -> Result<Response<Bytes>, Refusal> {
+async fn remove<N: Log>(
+    node: &Rc<N>,
+    rest: &str,
+    admission: &Admission,
+) -> Result<Response<Bytes>, Refusal> {
     let (id, text) = named(rest)?;
-    check_permission(&**node)?;
+    check_permission(&**node, admission)?;
     check_known(&**node, id, text)?;
     let change = Command::MemberRemove(MemberRemoveRequest { id: id.0 });
     reconfigure(node, &change).await.map_err(|status| failure(&status, text))?;
@@ -110,10 +122,11 @@ async fn update<N: Log>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     rest: &str,
+    admission: &Admission,
 ) -> Result<Response<Bytes>, Refusal> {
     let (id, text) = named(rest)?;
     let peer_ur_ls = peer_urls(request)?;
-    check_permission(&**node)?;
+    check_permission(&**node, admission)?;
     check_known(&**node, id, text)?;
     let update = MemberUpdateRequest { id: id.0, peer_ur_ls };
     let message = update.encode_to_vec().into();
@@ -122,10 +135,13 @@ async fn update<N: Log>(
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-/// Rejects changes while v3's authentication is enabled, as etcd does: requests of v2 cannot prove to be v3's root
-/// user.
-fn check_permission<N: State>(node: &N) -> Result<(), Refusal> {
+/// Rejects changes while v3's authentication is enabled, as etcd does, unless the request has proven a user of v3
+/// with the role `root`.
+fn check_permission<N: State>(node: &N, admission: &Admission) -> Result<(), Refusal> {
     let published = node.published();
+    if admission.is_root(&published.view) {
+        return Ok(());
+    }
     published.view.auth().check_root(None).map_err(|rejected| failure(&rejected.into(), ""))
 }
 

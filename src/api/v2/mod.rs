@@ -3,7 +3,7 @@
 //! - `form` and `parameters` read requests, with Go's and etcd's error texts.
 //! - `keys` is `/v2/keys`. `watch` and [`hub`] are for requests that wait for events. `members` and `stats` are the
 //!   rest.
-//! - `auth` has users, roles and permissions.
+//! - `auth` has users, roles and permissions. `guard` asks for a user of v3 instead, if only v3 has authentication.
 //! - `json` writes the same bytes as etcd.
 //!
 //! Reads are served from this member's newest state; with `quorum=true` they are linearizable. Writes go through the
@@ -11,6 +11,7 @@
 
 mod auth;
 mod form;
+mod guard;
 pub(crate) mod hub;
 mod json;
 mod keys;
@@ -26,12 +27,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 
+pub(crate) use auth::access::ProvenUser;
 pub(super) use auth::access::is_root;
-pub(crate) use auth::access::user_name;
+pub use guard::is_open_to_guests;
 pub use hub::Tally;
 pub use watch::follow;
 
+use self::refusal::Refusal;
 use super::body::Body;
+use super::call::Client;
 use super::http::paths::{clean, redirect_to};
 use super::http::responses;
 use super::node::Node;
@@ -45,7 +49,7 @@ pub fn is_ours(path: &str) -> bool {
 /// Answers a request if its path [`is_ours`].
 pub async fn serve<N: Node>(
     node: &Rc<N>,
-    connection: u64,
+    client: &Rc<Client>,
     request: &Request<Bytes>,
 ) -> Response<Body> {
     let Some(path) = unescape(request.uri().path()) else {
@@ -60,11 +64,16 @@ pub async fn serve<N: Node>(
     let below = |root: &str| {
         path.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
+    let admitted = guard::admit(node, client, request, below("/v2/auth").is_some()).await;
     if let Some(key) = below("/v2/keys") {
-        return keys::serve(node, connection, request, key).await;
+        return keys::serve(node, client.connection, request, key, admitted).await;
     }
+    let admission = match admitted {
+        Ok(admission) => admission,
+        Err(denied) => return Refusal::from(denied).into_response().map(Body::Whole),
+    };
     let response = if let Some(member) = below("/v2/members") {
-        members::serve(node, request, member).await
+        members::serve(node, request, member, &admission).await
     } else if let Some(rest) = below("/v2/auth") {
         auth::serve(node, request, rest).await
     } else {

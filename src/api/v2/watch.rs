@@ -2,6 +2,8 @@
 //!
 //! A watch reads the history first, and then waits in the shard's [`Hub`](super::hub::Hub). etcd's stream gets no more
 //! events if its first event was in the history. This one does.
+//!
+//! A watch ends without an event when its [`Admission`] no longer holds.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,6 +11,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
+use super::guard::Admission;
 use super::hub::Missed;
 use super::json;
 use crate::api::body::Pieces;
@@ -34,6 +37,7 @@ pub(super) struct Watch<N: Tasks + Watching> {
     /// The key in the hub, while it waits there.
     place: Option<usize>,
     has_ended: bool,
+    admission: Admission,
 }
 
 impl<N: Tasks + Watching> Watch<N> {
@@ -47,6 +51,7 @@ impl<N: Tasks + Watching> Watch<N> {
         recursive: bool,
         is_stream: bool,
         since: u64,
+        admission: Admission,
     ) -> Result<Self, Error> {
         let index = node.published().view.v2_index();
         let mut watch = Self {
@@ -56,6 +61,7 @@ impl<N: Tasks + Watching> Watch<N> {
             next: if since == 0 { index + 1 } else { since },
             place: None,
             has_ended: false,
+            admission,
         };
         if watch.next > index {
             watch.enter(index);
@@ -116,10 +122,8 @@ impl<N: Tasks + Watching> Watch<N> {
         self.leave();
         Poll::Ready(None)
     }
-}
 
-impl<N: Tasks + Watching> Pieces for Watch<N> {
-    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.has_ended || self.node.is_draining() {
             return self.end();
         }
@@ -152,6 +156,17 @@ impl<N: Tasks + Watching> Pieces for Watch<N> {
                 self.leave();
             }
             return Poll::Ready(Some(bytes));
+        }
+    }
+}
+
+impl<N: Tasks + Watching> Pieces for Watch<N> {
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let event = self.poll_event(context);
+        // Checked afterwards, so that the view is at least as new as the event.
+        match self.admission.holds(&self.node.state().limits, &self.node.published().view) {
+            true => event,
+            false => self.end(),
         }
     }
 }

@@ -35,6 +35,8 @@ const LOGGED_NAME_BYTES: usize = 64;
 enum Need {
     /// None. The credentials are not read.
     Nobody,
+    /// Any user or none. The requests that the service makes for its caller are checked, with the same credentials.
+    CheckedLater,
     /// Any user or none, but credentials must be valid. The service checks permissions.
     Anybody,
     /// As [`Need::Anybody`], for each request of the stream.
@@ -51,14 +53,13 @@ fn need(method: Method, message: &Bytes) -> Need {
         Method::Authenticate | Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
             Need::Nobody
         }
-        // The requests that these services make for their caller are checked.
         Method::Lock
         | Method::Unlock
         | Method::Campaign
         | Method::Proclaim
         | Method::Leader
         | Method::Observe
-        | Method::Resign => Need::Nobody,
+        | Method::Resign => Need::CheckedLater,
         // `kv` and the store check permissions for keys. The store checks changes of users and roles.
         Method::Range
         | Method::RangeStream
@@ -141,6 +142,9 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof) {
     if let Ok(Some(caller)) = &caller {
         call.reply.identified(caller);
     }
+    if need == Need::CheckedLater {
+        return serve(node, call);
+    }
     call.reply = Box::new(Identified {
         node: Rc::clone(node),
         method: call.method,
@@ -185,7 +189,7 @@ fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
 }
 
 /// The user of a request in a stream with these credentials. `Ok(None)` if there are none.
-pub(super) fn identify<N: Tasks>(
+pub(in crate::api) fn identify<N: Tasks>(
     node: &N,
     auth: &Auth,
     credentials: &Credentials,

@@ -272,7 +272,8 @@ async fn login<N: Log>(
     }
 }
 
-async fn is_password<N: Tasks>(
+/// Compares a password on another thread, unless the shard has verified it lately.
+pub(in crate::api) async fn is_password<N: Tasks>(
     node: &Rc<N>,
     user: &User,
     password: &Secret<Bytes>,

@@ -24,7 +24,7 @@ use std::rc::Rc;
 use futures_lite::future::or;
 use urd_proto::etcdserverpb::RangeRequest;
 
-pub(super) use self::access::{Rank, is_root, rank};
+pub(super) use self::access::{Rank, identify, is_root, rank};
 
 use super::call::Call;
 use super::method::Method;

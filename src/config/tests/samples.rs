@@ -91,6 +91,7 @@ fn sample_files_are_valid() {
             config_file: Some(path),
             snapshot_count: 10_000,
             strict_reconfig_check: false,
+            is_v2_open: minor <= 5,
             ..Config::default()
         };
         expected.monitoring.serves_profiles = true;

@@ -354,11 +354,11 @@ impl Service for Shard {
         self: &Rc<Self>,
         scope: Scope,
         client: &Rc<crate::api::Client>,
-        request: ::http::Request<Bytes>,
+        mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());
-        let entry = audit.and_then(|audit| audit::requests::follow(audit, client, &request));
-        let response = http::serve(self, scope, client.connection, request).await;
+        let entry = audit.and_then(|audit| audit::requests::follow(audit, client, &mut request));
+        let response = http::serve(self, scope, client, request).await;
         if let Some(entry) = entry {
             entry.end(&response);
         }

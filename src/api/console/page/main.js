@@ -13,6 +13,8 @@ const TITLES = new Map([
   [keys, "Keys"],
   [watch, "Watch"],
 ]);
+const V2_OPEN =
+  "Authentication is enabled, but --enable-v2=true lets anybody use the v2 API and fill the quota. Remove that setting.";
 const content = document.getElementById("content");
 let open = null;
 
@@ -58,6 +60,7 @@ function showNotice() {
   else if (status && !status.gateway) {
     text = "The JSON gateway is off (--enable-grpc-gateway=false), so this page cannot show keys.";
   }
+  if (!error && status?.v2_open) text = `${V2_OPEN} ${text}`.trim();
   notice.hidden = !text;
   notice.classList.toggle("bad", Boolean(error));
   say(notice, text);

@@ -1,6 +1,7 @@
 //! The user that makes a request, and its permissions.
 
 use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -49,15 +50,19 @@ fn caller(headers: &HeaderMap) -> Caller {
     basic(value).map_or(Caller::Unknown, |(name, password)| Caller::Named(name, password))
 }
 
-/// The name of the user that a request names, which may not have proven it.
-pub(crate) fn user_name(headers: &HeaderMap) -> Option<String> {
-    match caller(headers) {
-        Caller::Named(name, _) => Some(name),
-        Caller::Guest | Caller::Unknown => None,
+/// An extension of a request that gets the name of its user, once the credentials have proven it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProvenUser(pub(crate) Arc<OnceLock<Arc<str>>>);
+
+/// Sets the request's [`ProvenUser`], if it has one.
+pub(in crate::api::v2) fn report_user(request: &Request<Bytes>, name: &str) {
+    if let Some(ProvenUser(user)) = request.extensions().get() {
+        user.get_or_init(|| name.into());
     }
 }
 
-fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
+/// The name and password of HTTP's Basic authentication.
+pub(in crate::api::v2) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;
     if !scheme.eq_ignore_ascii_case(SCHEME) {
@@ -70,10 +75,18 @@ fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
 }
 
 /// The user with this name and password.
-async fn user<N: Tasks>(node: &Rc<N>, name: String, password: Vec<u8>) -> Option<User> {
+async fn user<N: Tasks>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+    name: String,
+    password: Vec<u8>,
+) -> Option<User> {
     let view = node.published().view.clone();
     let user = node.aside(move || records::user(&view, &name)).await?.0;
-    is_password(node, &user, password).await.then_some(user)
+    is_password(node, &user, password).await.then(|| {
+        report_user(request, &user.name);
+        user
+    })
 }
 
 /// Whether a request has the rights of root. While authentication is disabled, all have.
@@ -83,7 +96,7 @@ pub(in crate::api) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<By
     }
     match caller(request.headers()) {
         Caller::Named(name, password) => {
-            user(node, name, password).await.is_some_and(|user| user.has_role(ROOT))
+            user(node, request, name, password).await.is_some_and(|user| user.has_role(ROOT))
         }
         Caller::Guest | Caller::Unknown => false,
     }
@@ -105,7 +118,7 @@ pub(in crate::api::v2) async fn is_permitted<N: Tasks>(
     let (roles, recursive) = match caller(request.headers()) {
         Caller::Guest => (vec![GUEST.to_owned()], false),
         Caller::Unknown => return false,
-        Caller::Named(name, password) => match user(node, name, password).await {
+        Caller::Named(name, password) => match user(node, request, name, password).await {
             Some(user) => (user.roles.unwrap_or_default(), recursive),
             None => return false,
         },

@@ -13,8 +13,8 @@ use http::{Method, Request, Response, StatusCode};
 
 use model::{GUEST, Malformed, ROOT, Role, User, conflict};
 
-use super::json;
 use super::refusal::{Refusal, refusal};
+use super::{guard, json};
 use crate::api::http::responses;
 use crate::api::node::{Log, State, linearizable};
 use crate::store::View;
@@ -118,8 +118,13 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 return Err(conflict("No root user available, please create one"));
             }
             if find_role(node, GUEST).await?.is_none() {
+                // etcd's role has all permissions, which would open a guarded API.
+                let guest = match guard::is_guarded(&node.state().limits, &view) {
+                    true => Role::guest_without_permissions(),
+                    false => Role::guest(),
+                };
                 // Another request may have created it.
-                create(node, records::ROLES, GUEST, Role::guest().write()).await?;
+                create(node, records::ROLES, GUEST, guest.write()).await?;
             }
             AUTH_IS_ENABLED
         }

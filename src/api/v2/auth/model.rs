@@ -113,6 +113,11 @@ impl Role {
         Self { name: GUEST.to_owned(), access: Access::everything(), ..Self::default() }
     }
 
+    pub(super) fn guest_without_permissions() -> Self {
+        let access = Access { read: Some(Vec::new()), write: Some(Vec::new()) };
+        Self { access, ..Self::guest() }
+    }
+
     pub(super) fn parse(body: &[u8]) -> Result<Self, Malformed> {
         let fields = fields(&first_value(body)?)?;
         Ok(Self {

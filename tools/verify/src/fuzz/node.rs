@@ -76,6 +76,7 @@ impl Member {
             lease_ttl_min: 2,
             election_timeout: Duration::from_secs(1),
             v2: true,
+            is_v2_open: false,
             gateway: true,
             v2_history: 20,
             serves_profiles: false,

@@ -215,11 +215,11 @@ impl Service for Front {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        _: &Rc<urd::api::Client>,
+        client: &Rc<urd::api::Client>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         self.methods.borrow_mut().push_back(request.method().clone());
-        urd::api::http::serve(&self.member, scope, 0, request).await
+        urd::api::http::serve(&self.member, scope, client, request).await
     }
 }
 

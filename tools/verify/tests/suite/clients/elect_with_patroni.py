@@ -1,6 +1,6 @@
 """Lets Patroni's client of the cluster store elect a leader among two nodes. PostgreSQL is not needed.
 
-elect_with_patroni.py KIND PORT, where KIND is `etcd3` (the JSON gateway) or `etcd` (the v2 API).
+elect_with_patroni.py KIND PORT [USER PASSWORD], where KIND is `etcd3` (the JSON gateway) or `etcd` (the v2 API).
 """
 
 import logging
@@ -16,8 +16,8 @@ STATE = {"conn_url": "postgres://127.0.0.1:1/postgres", "state": "running"}
 
 
 def node(name, scope, ttl):
-    kind, port = sys.argv[1:]
-    store = {kind: {"host": f"127.0.0.1:{port}"}}
+    kind, port, *login = sys.argv[1:]
+    store = {kind: {"host": f"127.0.0.1:{port}", **dict(zip(["username", "password"], login))}}
     return get_dcs({"scope": scope, "name": name, "ttl": ttl, "loop_wait": 1, "retry_timeout": PATIENCE, **store})
 
 

@@ -95,7 +95,7 @@ async fn users_have_the_same_permissions_through_urd() {
 
     let refused = http::request(&urd.endpoint(), "PUT", "/v2/keys/a?value=1");
     let refused = refused.expect("an answer to a request of v2");
-    assert!(refused.body.contains("the cluster is being migrated"), "{}", refused.body);
+    assert!(refused.body.contains("needs a v3 user with the role root"), "{}", refused.body);
 
     let request = urdpb::FinishRequest { dry_run: false };
     let finished: urdpb::FinishResponse =

@@ -1,0 +1,161 @@
+//! Guards the v2 API with v3's users, while v3's authentication is enabled and v2's own is not.
+//!
+//! Both APIs share the log and the quota, so a guest of v2 could stop the writes of v3's users. Every request therefore needs
+//! a user of v3 with the role `root`. Only an explicit `--enable-v2=true` leaves the API open, as in etcd 3.4.
+//!
+//! Entries of v2 have no user, so the store cannot check a write. The member checks it before it proposes it, after a
+//! linearizable read: a lagging member must not accept a guest because it has not applied `auth enable` yet. To spare
+//! clusters without users that read, a view without the user `root` is trusted for [`CONFIRMED_NANOSECONDS`].
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Method, Request, header};
+
+use super::auth::access::{self, basic};
+use crate::api::call::{Client, Credentials};
+use crate::api::limits::Limits;
+use crate::api::node::{Log, Tasks, linearizable};
+use crate::api::status::Status;
+use crate::api::v3;
+use crate::auth::Secret;
+use crate::store::View;
+use crate::store::auth::{ROOT, User};
+
+/// Time after a linearizable read in which writes need no other one, unless the user `root` exists.
+const CONFIRMED_NANOSECONDS: i64 = 1_000_000_000;
+
+/// Error text of a denied request.
+pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \
+     with the role root";
+
+/// Why a request is not served.
+pub(super) enum Denied {
+    /// It has no valid credentials of a user with the role `root`.
+    NotRoot,
+    /// The credentials cannot be checked now.
+    Unavailable(Status),
+}
+
+/// The proof that a request was admitted. It has the user's name and password hash, if a user was needed.
+#[derive(Clone, Default)]
+pub(super) struct Admission(Option<(Arc<str>, Bytes)>);
+
+impl Admission {
+    /// Whether the request may read this view. False after authentication was enabled, or after the user has lost the role
+    /// or got another password.
+    pub(super) fn holds(&self, limits: &Limits, view: &View) -> bool {
+        !is_guarded(limits, view) || self.is_root(view)
+    }
+
+    /// Whether the request has proven a user of v3 with the role `root`.
+    pub(super) fn is_root(&self, view: &View) -> bool {
+        self.0.as_ref().is_some_and(|(name, hash)| {
+            let user = view.auth().user(name);
+            user.is_some_and(|user| user.has_role(ROOT) && user.password_hash() == hash)
+        })
+    }
+}
+
+fn has_only_v3_users(view: &View) -> bool {
+    view.auth().is_enabled() && !view.v2_auth_enabled()
+}
+
+/// Whether requests need a user of v3 with the role `root`.
+pub(super) fn is_guarded(limits: &Limits, view: &View) -> bool {
+    !limits.is_v2_open && has_only_v3_users(view)
+}
+
+/// Whether `--enable-v2=true` lets guests use the v2 API although v3's authentication is enabled.
+pub fn is_open_to_guests(limits: &Limits, view: &View) -> bool {
+    limits.is_v2_open && has_only_v3_users(view)
+}
+
+/// Checks the user of a request. `is_linearizable`: the request reads the newest state, although it changes nothing.
+pub(super) async fn admit<N: Log>(
+    node: &Rc<N>,
+    client: &Rc<Client>,
+    request: &Request<Bytes>,
+    is_linearizable: bool,
+) -> Result<Admission, Denied> {
+    if node.state().limits.is_v2_open {
+        return Ok(Admission::default());
+    }
+    // A guest is denied without a read.
+    let admission = check(node, client, request).await?;
+    let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
+    let (now, confirmed) = (node.unix_nanoseconds(), &node.state().v2_logins.confirmed);
+    let is_trusted = node.published().view.auth().user(ROOT).is_none()
+        && (0..CONFIRMED_NANOSECONDS).contains(&now.saturating_sub(confirmed.get()));
+    if !is_linearizable && (!is_write || is_trusted) {
+        return Ok(admission);
+    }
+    linearizable(node).await.map_err(|unavailable| Denied::Unavailable(unavailable.into()))?;
+    confirmed.set(now);
+    check(node, client, request).await
+}
+
+/// Checks a request against this member's view.
+async fn check<N: Log>(
+    node: &Rc<N>,
+    client: &Rc<Client>,
+    request: &Request<Bytes>,
+) -> Result<Admission, Denied> {
+    let limits = &node.state().limits;
+    if !is_guarded(limits, &node.published().view) {
+        return Ok(Admission::default());
+    }
+    let admission = Admission(identify(node, client, request).await?);
+    let user = admission.0.as_ref().map(|(name, _)| name);
+    if let Some(user) = user {
+        access::report_user(request, user);
+    }
+    if admission.holds(limits, &node.published().view) {
+        return Ok(admission);
+    }
+    log_denial(&**node, client, user.map_or("", |user| user));
+    Err(Denied::NotRoot)
+}
+
+/// The name and password hash of the user that a request proves: by a password, by a token, or else by its certificate.
+async fn identify<N: Log>(
+    node: &Rc<N>,
+    client: &Rc<Client>,
+    request: &Request<Bytes>,
+) -> Result<Option<(Arc<str>, Bytes)>, Denied> {
+    let proven = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
+    let authorization = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
+    if let Some((name, password)) = authorization.and_then(basic) {
+        let published = node.published();
+        let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
+        let Some(user) = user else { return Ok(None) };
+        let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await;
+        return Ok(is_right.map_err(Denied::Unavailable)?.then(|| proven(user)));
+    }
+    // A browser presents its certificate for the scripts and forms of any site.
+    if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
+        return Ok(None);
+    }
+    let token = authorization.map(|token| Secret(Bytes::copy_from_slice(token)));
+    let credentials = Credentials { token, client: Rc::clone(client) };
+    let find = || {
+        let published = node.published();
+        let auth = published.view.auth();
+        let caller = v3::identify(&**node, auth, &credentials).ok()??;
+        // As for v3's keys, a signed token ends with each change of users or roles.
+        auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
+    };
+    let found = find();
+    // This shard has new tokens after a read.
+    let may_be_new = found.is_none() && credentials.token.is_some();
+    Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
+}
+
+/// Logs at a limited rate.
+fn log_denial<N: Tasks>(node: &N, client: &Client, user: &str) {
+    if let Some(left_out) = node.state().authenticator.may_log_refusal(node.unix_seconds()) {
+        let address = client.address.map(|address| address.to_string()).unwrap_or_default();
+        tracing::warn!(user, address, reason = NEEDS_ROOT, left_out, "refused a request of v2");
+    }
+}
