@@ -62,10 +62,10 @@ for program in "${ETCD:-etcd}" "$URD"; do
         runs || wrong "$program does not start: $(last_words)"
         sleep 0.1
     done
-    for port in $C $P; do
-        for name in "${accepted[@]}"; do as "$name" "$port/version" || wrong "$program refuses $name at port $port"; done
-        for name in "${refused[@]}"; do ! as "$name" "$port/version" || wrong "$program accepts $name at port $port"; done
-    done
+    for name in "${accepted[@]}"; do as "$name" $C/version || wrong "$program refuses $name"; done
+    for name in "${refused[@]}"; do ! as "$name" $C/version || wrong "$program accepts $name"; done
+    as leaf $P/version || wrong "$program refuses a listed peer"
+    ! as by-leaf $P/version || wrong "$program accepts a peer that a listed one has issued"
 done
 
 for command in "user add root --no-password" "user grant-role root root" "auth enable"; do

@@ -19,7 +19,7 @@ patiently() {
 }
 has_root() { etcdctl user add root:secret; etcdctl user grant-role root root; }
 patiently has_root
-patiently etcdctl --endpoints 127.0.0.1:2579 user get root
+ETCDCTL_ENDPOINTS=127.0.0.1:2579 patiently etcdctl user get root
 kill -STOP $paused
 patiently etcdctl --user root:secret auth enable
 exec 3<>/dev/tcp/127.0.0.1/2579
