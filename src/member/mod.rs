@@ -305,6 +305,7 @@ impl<W: World> Member<W> {
         self.respond(applied, published);
         self.respond_about_leases();
         self.send_notices();
+        self.report_defragmentation();
         self.follow_transfers();
         next.is_now |= !self.driver.free_pages() || self.driver.has_unpublished();
         self.prepare_segment();

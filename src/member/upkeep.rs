@@ -30,6 +30,8 @@ pub(super) struct Upkeep<D: Disk> {
     /// Defragmentations that shards have requested.
     requests: Arc<Requests>,
     defragmentation: Option<(Instant, Defragmentation)>,
+    /// A defragmentation that has ended and is not reported yet, and whether it was completed.
+    ended: Option<(Defragmentation, bool)>,
     /// A checkpoint that somebody waits for, and whether to shorten the file after it.
     wanted: Option<bool>,
 }
@@ -44,6 +46,7 @@ impl<D: Disk> Upkeep<D> {
             compaction: Compaction::default(),
             requests,
             defragmentation: None,
+            ended: None,
             wanted: None,
         }
     }
@@ -155,6 +158,10 @@ impl<W: World> Member<W> {
 
     /// Continues a defragmentation. Returns whether it has more to do at once.
     pub(super) fn defragment(&mut self) -> bool {
+        if self.upkeep.ended.is_some() {
+            // Another one may have been requested meanwhile.
+            return true;
+        }
         if self.upkeep.defragmentation.is_none()
             && let Some(begun) = Defragmentation::begin(&self.upkeep.requests)
         {
@@ -193,9 +200,17 @@ impl<W: World> Member<W> {
     pub(super) fn end_defragmentation(&mut self, is_done: bool) {
         self.upkeep.wanted = None;
         if let Some((begun, defragmentation)) = self.upkeep.defragmentation.take() {
-            defragmentation.end(&self.upkeep.requests, is_done);
+            self.upkeep.ended = Some((defragmentation, is_done));
             let took = self.world.now().duration_since(begun);
             self.world.measure(Measurement::DefragmentationEnded(took));
+        }
+    }
+
+    /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
+    /// of such a client must see the new size of the file, or that the disk is full.
+    pub(super) fn report_defragmentation(&mut self) {
+        if let Some((defragmentation, is_done)) = self.upkeep.ended.take() {
+            defragmentation.end(&self.upkeep.requests, is_done);
         }
     }
 
