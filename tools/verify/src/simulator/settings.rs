@@ -250,6 +250,12 @@ impl Settings {
         settings
     }
 
+    /// The same run without its planted bug. A violation proves that the bug was found only if this run has none.
+    #[must_use]
+    pub fn without_canary(self) -> Self {
+        Self { canary: None, ..self }
+    }
+
     /// Many clients write large values, with a small quota.
     pub(super) fn fill_up(&mut self) {
         self.space = Space {

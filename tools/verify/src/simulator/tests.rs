@@ -80,15 +80,19 @@ fn a_seed_gives_the_same_run_every_time() {
     assert_eq!(run(), run());
 }
 
-/// A seed finds the bug, by a checker or an assertion. The first one tried found it when it was last looked up with
-/// `simulate --canary`. If the code has changed since, others are tried.
+/// A seed finds the bug, by a checker or an assertion, and violates nothing without it. The first one tried found it when it was
+/// last looked up with `simulate --canary`. If the code has changed since, others are tried.
 fn finds(canary: Canary, first: u64) {
     let is_found = |seed: &u64| {
         let settings = Settings::of(*seed, Some(canary));
         catch_unwind(|| run(settings)).map_or(true, |outcome| outcome.is_err())
     };
-    let found = (first..SEEDS).chain(0..first).any(|seed| is_found(&seed));
-    assert!(found, "{canary:?} is not found by {SEEDS} seeds");
+    let found = (first..SEEDS).chain(0..first).find(is_found);
+    let seed = found.unwrap_or_else(|| panic!("{canary:?} is not found by {SEEDS} seeds"));
+    println!("seed {seed}");
+    if let Err(violation) = run(Settings::of(seed, Some(canary)).without_canary()) {
+        panic!("seed {seed} of {canary:?}, without the planted bug: {violation}");
+    }
 }
 
 #[test]

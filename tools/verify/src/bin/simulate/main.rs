@@ -31,7 +31,7 @@ struct Arguments {
     #[arg(long)]
     hours: Option<f64>,
 
-    /// Plant a bug, and stop at the first seed that finds it
+    /// Plant a bug, and stop at the first seed that finds it. That seed must violate nothing without the bug
     #[arg(long)]
     canary: Option<Canary>,
 
@@ -130,6 +130,16 @@ fn main() -> ExitCode {
     let (seeds, report) = shared.sum.into_inner().unwrap_or_default();
     print(seeds, &report, begin.elapsed());
     let found = shared.found.into_inner().unwrap_or_default();
+    if let (Some((seed, _)), Some(_)) = (&found, arguments.canary) {
+        SEED.set(*seed);
+        if let Err(failure) = run(plan.settings(*seed).without_canary()) {
+            if arguments.history {
+                print_history(&failure);
+            }
+            println!("seed {seed}, also without the planted bug: {failure}");
+            return ExitCode::FAILURE;
+        }
+    }
     if arguments.history
         && let Some((_, failure)) = &found
     {

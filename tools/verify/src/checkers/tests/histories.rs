@@ -104,6 +104,7 @@ fn both_object(text: &str, spoil: impl Fn(&mut Case) -> bool) {
     for seed in 0.. {
         assert!(seed < 4_000, "only {spoiled} histories could be spoiled");
         let mut case = Case::new(seed);
+        check(&case.operations, &case.timeline).expect("it is not spoiled yet");
         if !spoil(&mut case) {
             continue;
         }
@@ -284,6 +285,7 @@ fn check_objects(text: &str, spoil: impl Fn(&mut Case) -> bool) {
         let mut rng = Rng::with_seed(seed);
         let (operations, timeline) = history(&mut rng, LARGE);
         let mut case = Case { model: Model::of(&timeline), operations, timeline, rng };
+        check(&case.operations, &case.timeline).expect("it is not spoiled yet");
         if !spoil(&mut case) {
             continue;
         }
