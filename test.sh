@@ -6,6 +6,9 @@
 #
 # It works as root on a bare Debian or Ubuntu with a Rust toolchain and a C compiler, or without root if all packages are
 # installed. The tests compare Urd with etcd, so they need etcd and etcdctl. A client library in the tests needs protoc.
+# No service is enabled, started or stopped.
+#
+# No failed test is repeated. With CI=true, a test that cannot run here fails, unless .ci/ignored names it.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -60,22 +63,13 @@ install_packages() {
         printf 'missing, and there is no apt-get to install them: %s\n' "${packages[*]}" >&2
         return 1
     fi
-    export DEBIAN_FRONTEND=noninteractive
-    # The package lists may be missing or outdated: the second attempt updates them.
-    if ! as_root apt-get install -y --no-install-recommends "${packages[@]}"; then
-        as_root apt-get update
-        as_root apt-get install -y --no-install-recommends "${packages[@]}"
-    fi
-    # Debian's package starts a server, which the tests do not need.
-    if [ -d /run/systemd/system ] && systemctl is-active --quiet etcd; then
-        as_root systemctl disable --now etcd
-    fi
+    as_root tools/install-packages.sh "${packages[@]}"
 }
 
-# The tests of the console are skipped without it.
+# The tests of the console are ignored without it. Ubuntu has it only as a snap, which brings a service.
 install_browser() {
-    if ! command -v chromium >/dev/null && command -v apt-get >/dev/null; then
-        as_root apt-get install -y --no-install-recommends chromium
+    if ! command -v chromium >/dev/null && grep -qx ID=debian /etc/os-release; then
+        as_root tools/install-packages.sh chromium
     fi
 }
 
@@ -89,34 +83,51 @@ check_dependencies() {
         # Not the advisories: they need the network, and change without a commit.
         cargo deny --all-features check bans licenses sources
     else
-        echo 'cargo-deny is not installed: licences, sources and bans stay unchecked (`cargo install cargo-deny --locked`)'
+        echo 'test cargo-deny ... ignored, it is not installed: licences, sources and bans stay unchecked'
     fi
 }
 
 # The output of the tests.
 test_output=$scratch/tests
 
-# Runs all tests but those in comments, of which there are none. Tests with processes share the machine with each other and with
-# other load, and etcd has short deadlines. So if only a few of these fail, each runs once more alone.
-run_tests() {
-    local status=0 failed
-    # Tests wait for disks, timeouts and other processes most of the time.
-    export RUST_TEST_THREADS=$(($(nproc) * 5 / 2))
-    cargo test --workspace --tests --locked --no-fail-fast 2>&1 | tee "$test_output" || status=$?
-    local targets
-    targets=$(sed -n '/^error: [0-9]* targets\? failed:/,$p' "$test_output" | grep -c '^ *`' || true)
-    mapfile -t failed < <(sed -n '/Running tests\/suite\/main.rs/,/Running/p' "$test_output" |
-        sed -n 's/^test \([^ ]*\) \.\.\. FAILED$/\1/p' | sort -u)
-    [ "$status" != 0 ] || return 0
-    if [ "$targets" != 1 ] || [ ${#failed[@]} = 0 ] || [ ${#failed[@]} -gt "$SECOND_CHANCES" ]; then
-        return "$status"
-    fi
-    printf '\n== UNSTEADY, once more alone: %s\n' "${failed[@]}"
-    cargo test --workspace --test suite --locked -- --exact --test-threads=1 "${failed[@]}"
+# Copies the output of tests. One that finds that it cannot run prints that it is ignored, and then passes for Rust's harness
+# (tools/verify/tests/suite/harness/ignore.rs). This drops the line that says so, and corrects the counts.
+count_ignored() {
+    local line moved=0
+    local -A ignored=()
+    while IFS= read -r line; do
+        if [[ $line =~ test\ ([^ ]+)\ \.\.\.\ ignored ]]; then
+            ignored[${BASH_REMATCH[1]}]=1
+        elif [[ $line =~ ^test\ ([^ ]+)\ \.\.\.\ ok$ && ${ignored[${BASH_REMATCH[1]}]:-} ]]; then
+            moved=$((moved + 1))
+            continue
+        elif [[ $line =~ ^(test\ result:\ [^ ]+)\ ([0-9]+)(\ passed.*\;\ )([0-9]+)(\ ignored.*) ]]; then
+            set -- "${BASH_REMATCH[@]:1}"
+            line="$1 $(($2 - moved))$3$(($4 + moved))$5" moved=0 ignored=()
+        fi
+        printf '%s\n' "$line"
+    done
 }
 
-# With more failures than this, none is repeated.
-SECOND_CHANCES=3
+# Runs all tests but those in comments, of which there are none.
+run_tests() {
+    # Tests wait for disks, timeouts and other processes most of the time.
+    export RUST_TEST_THREADS=$(($(nproc) * 5 / 2))
+    cargo test --workspace --locked --tests --no-fail-fast 2>&1 | count_ignored | tee "$test_output"
+}
+
+# Lists what was ignored according to these files. With CI=true, fails unless .ci/ignored names all of it.
+check_ignored() {
+    local name reason status=0
+    while read -r _ name _ reason; do
+        echo "$name: $reason"
+        if [ "${CI:-}" = true ] && ! grep -qxF "$name" .ci/ignored; then
+            echo "error: $name must run with CI=true, as .ci/ignored does not name it"
+            status=1
+        fi
+    done < <(grep -ohE 'test [^ ]+ \.\.\. ignored.*' "$@")
+    return $status
+}
 
 document() {
     # There are no examples, but --examples selects the features of the lints, so no dependency is checked again.
@@ -124,10 +135,11 @@ document() {
         cargo doc --workspace --no-deps --document-private-items --lib --bins --examples --locked
 }
 
-# What needs only the sources. It runs beside the tests, with the processor time that they leave.
-check_sources() {
+# Runs beside the tests: first what some of the last tests wait for, then the checks, with the CPU time that the tests leave.
+beside_tests() {
     # Cargo builds for one command at a time, and the tests come first.
     until grep -q '^ *Running ' "$test_output"; do sleep 1; done
+    step released tools/released.sh
     renice -n 19 $BASHPID > /dev/null
     step lint cargo clippy --workspace --all-targets --locked -- -D warnings
     step document document
@@ -148,11 +160,9 @@ else
     browser=$!
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked
-    # For the tests that upgrade the first release.
-    step released tools/released.sh
     wait "$browser" || cat "$scratch/browser"
     : > "$test_output"
-    check_sources > "$scratch/sources" 2>&1 &
+    beside_tests > "$scratch/sources" 2>&1 &
     sources=$! status=0
     (step test run_tests) || status=$?
     # If the tests could not be built, the checks still wait.
@@ -164,6 +174,7 @@ else
         grep -hE '^test .* FAILED$|^== .* FAILED|^error' "$test_output" "$scratch/sources" || true
         exit $status
     fi
+    step ignored check_ignored "$test_output" "$scratch/sources"
 fi
 
 printf '\n== all passed\n'
