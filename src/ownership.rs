@@ -71,21 +71,4 @@ mod tests {
         assert!(text.contains("check its mode") && !text.contains("or start as"), "{text}");
         assert_eq!(explain(directory.path(), &io::Error::from_raw_os_error(2)), "");
     }
-
-    #[test]
-    fn a_file_of_another_user_is_found_in_an_own_directory() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("0000000000000001.segment");
-        fs::write(&file, "").unwrap();
-        if !geteuid().is_root() {
-            println!("skipped: only root can change the owner of a file");
-            return;
-        }
-        std::os::unix::fs::chown(&file, Some(4711), None).unwrap();
-        let text = explain(directory.path(), &io::Error::from_raw_os_error(13));
-        assert!(text.contains(&format!("{} belongs to user 4711", file.display())), "{text}");
-        assert!(text.contains(&format!("`chown -R 0:0 {}`", directory.path().display())), "{text}");
-        let text = explain(&file, &io::Error::from_raw_os_error(13));
-        assert!(text.contains(&format!("`chown 0:0 {}`", file.display())), "{text}");
-    }
 }

@@ -1,6 +1,9 @@
 //! The log on real file systems, through io_uring: the one of the build directory, tmpfs, and, for
 //! root, small ones that become full or do not support O_DIRECT.
 
+#[path = "../../tools/verify/tests/suite/harness/ignore.rs"]
+mod ignore;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,6 +12,8 @@ use glommio::{LocalExecutor, executor, spawn_local};
 use rustix::fs::OFlags;
 use urd_wal::disk::uring::UringDisk;
 use urd_wal::{AppendError, Checked, Entry, Log, Options, Recovered, Waiting, check};
+
+use ignore::{has_loop_devices, ignore};
 
 type UringLog = Log<UringDisk>;
 
@@ -115,13 +120,11 @@ fn a_directory_on_the_build_disk() {
 #[test]
 fn tmpfs_works_with_a_warning() {
     let Ok(directory) = tempfile::tempdir_in("/dev/shm") else {
-        println!("skipped: no /dev/shm here");
-        return;
+        return ignore("it needs /dev/shm");
     };
     let kind = rustix::fs::statfs(directory.path()).expect("statfs").f_type as u64;
     if kind != 0x0102_1994 {
-        println!("skipped: /dev/shm is not tmpfs but {kind:#x}");
-        return;
+        return ignore(&format!("it needs tmpfs at /dev/shm, not the file system {kind:#x}"));
     }
     let path = directory.path().to_owned();
     LocalExecutor::default().run(async move {
@@ -175,10 +178,9 @@ struct Mount {
 }
 
 impl Mount {
-    /// `None` if it cannot be mounted; the reason is printed.
+    /// `None`, and the test is reported as ignored, if this user or kernel may not mount one.
     fn new(mebibytes: u64, options: &str) -> Option<Mount> {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: only root can mount");
+        if !has_loop_devices() {
             return None;
         }
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
@@ -187,22 +189,14 @@ impl Mount {
         file.set_len(mebibytes << 20).expect("an image");
         let path = directory.path().join("mounted");
         std::fs::create_dir(&path).expect("a directory");
-        let run = |command: &mut Command| match command.output() {
-            Ok(output) if output.status.success() => true,
-            Ok(output) => {
-                println!("skipped: {command:?}: {}", String::from_utf8_lossy(&output.stderr));
-                false
-            }
-            Err(error) => {
-                println!("skipped: {command:?}: {error}");
-                false
-            }
+        let run = |command: &mut Command| {
+            let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success(), "{command:?}: {error}");
         };
-        let made = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
-        let options = format!("loop,{options}");
-        let mounted =
-            made && run(Command::new("mount").args(["-o", &options]).args([&image, &path]));
-        mounted.then_some(Mount { _image: directory, path })
+        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
+        run(Command::new("mount").args(["-o", &format!("loop,{options}")]).args([&image, &path]));
+        Some(Mount { _image: directory, path })
     }
 }
 

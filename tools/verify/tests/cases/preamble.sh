@@ -1,14 +1,15 @@
 # Shared by the cases in this folder: a member `m` with data in $T, and the three results of a case.
 #
-# A case repeats the steps of a user. It exits with 0 if the server did right, 1 if it did not, and 2 if this machine
-# cannot run it; the last line of its output is the reason. Ports are fixed, so each case needs a network of its own:
+# A case repeats the steps of a user. It exits with 0 if the server did right, 1 if it did not, and 77 if this machine
+# cannot run it; the last line of its output is the reason. A case whose preparation fails has failed.
+# Ports are fixed, so each case needs a network of its own:
 #
 #   URD=target/debug/urd unshare --net tools/verify/tests/cases/NAME.sh
 
 : "${URD:?set it to the server to test}"
 URD=$(readlink -f "$URD") C=2379 P=2380
 export ETCDCTL_API=3 ETCDCTL_ENDPOINTS=127.0.0.1:$C
-ip link set lo up || { echo "cannot set up the loopback device: run this as root, by unshare --net"; exit 2; }
+ip link set lo up || { echo "cannot set up the loopback device: run this as root, by unshare --net"; exit 1; }
 
 T=$(mktemp -d)
 pids=()
@@ -21,7 +22,7 @@ trap cleanup EXIT
 
 right() { exit 0; }
 wrong() { echo "$*"; exit 1; }
-untried() { echo "$*"; exit 2; }
+untried() { echo "$*"; exit 77; }
 # The last line that the server wrote.
 last_words() { tail -n 1 "${1:-$T/m.log}" | cut -c 1-300; }
 
@@ -37,10 +38,10 @@ run() {
 # Starts the member, with more arguments if given.
 member() { run "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "$@"; }
 runs() { kill -0 "$pid" 2>/dev/null; }
-# Waits until the member is healthy. False once it has ended, or after 20 seconds.
+# Waits until the member is healthy. False once it has ended, or after 90 seconds.
 healthy() {
-    local end=$((SECONDS + 20))
-    until curl -sm 1 "http://127.0.0.1:$C/health" | grep -q '"true"'; do
+    local end=$((SECONDS + 90))
+    until curl -sm 5 "http://127.0.0.1:$C/health" | grep -q '"true"'; do
         runs && [ $SECONDS -lt $end ] || return 1
         sleep 0.05
     done

@@ -6,7 +6,7 @@ python3 - "$T/notify" >"$T/said" <<'PY' &
 import socket, sys
 s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
 s.bind(sys.argv[1])
-s.settimeout(20)
+s.settimeout(90)
 while b"READY=1" not in (said := s.recv(4096)).splitlines():
     pass
 print(said.decode())

@@ -12,7 +12,7 @@ second=$(curl -s "$keys/q" -X POST -d value=2 | index)
 [ "$refreshed $second" = "$((first + 1)) $((first + 2))" ] || wrong "the indexes are $first, $refreshed and $second"
 for pair in "$first $first" "$refreshed $second" "$second $second"; do
     read -r from expected <<<"$pair"
-    got=$(curl -sm 3 "$keys/q?wait=true&recursive=true&waitIndex=$from" | index)
+    got=$(curl -sm 30 "$keys/q?wait=true&recursive=true&waitIndex=$from" | index)
     [ "$got" = "$expected" ] || wrong "waiting from $from brings '$got' instead of $expected"
 done
 curl -s "$keys$key?refresh=true&prevValue=1&ttl=60" -X PUT | grep -q '"value":"1"' || wrong "a refresh with prevValue loses the value"

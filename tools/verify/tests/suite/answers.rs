@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::grpc_health_v1 as health;
 
 use crate::harness::grpc::{get_request, prefix_request, put_request};
-use crate::harness::{Client, Program, Server};
+use crate::harness::{Client, Program, Server, ignore};
 
 /// The sort target `VALUE` of a range request.
 const BY_VALUE: i32 = 4;
@@ -23,7 +23,7 @@ async fn start() -> Option<(Server, Client)> {
     let mut client = Client::connect(&server.endpoint()).await;
     let version = client.status(pb::StatusRequest {}).await.expect("status").version;
     if version.starts_with("3.4.") {
-        println!("skipped: etcd {version} is not what is described here");
+        ignore(&format!("the subject is etcd {version}, whose responses differ"));
         return None;
     }
     Some((server, client))

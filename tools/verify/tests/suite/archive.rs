@@ -8,11 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fastrand::Rng;
 use serde_json::Value;
 use urd_proto::etcdserverpb as pb;
-use urd_verify::lab::disk::{self, Disk};
+use urd_verify::lab::disk;
 
 use crate::harness::{
-    Client, Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, READY_TIMEOUT, SETTLE_TIMEOUT, built,
-    get_request, http, only_urd, put_request, scratch_directory, wait_for,
+    Client, Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, READY_TIMEOUT, SETTLE_TIMEOUT,
+    assert_logged, built, get_request, http, incompressible, only_urd, put_request,
+    scratch_directory, small_disk, wait_for,
 };
 use crate::urdutl;
 
@@ -245,10 +246,7 @@ async fn a_full_archive_disk_does_not_stop_puts() {
         return;
     }
     let directory = scratch_directory();
-    let disk = match Disk::mount(directory.path(), "disk", DISK_BYTES) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("skipped, no disk of our own to fill: {reason}"),
-    };
+    let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
     let archive = Archive::beside(disk.path());
     let mut server = Launch::new(Program::Subject)
         .argument(flag("archive-dir", archive.directory.display()))
@@ -260,7 +258,7 @@ async fn a_full_archive_disk_does_not_stop_puts() {
     disk::fill(disk.path(), 100 << 10).expect("fill the disk");
     let endpoint = server.endpoint();
     let is_failing = || http::metric(&endpoint, "urd_archive_failing") == 1.0;
-    let value = vec![b'x'; 64 << 10];
+    let value = incompressible(64 << 10);
     let mut puts = 0;
     while !is_failing() {
         client.put(put_request(&format!("full/{}", puts % 8), &value)).await.expect("put");
@@ -270,7 +268,7 @@ async fn a_full_archive_disk_does_not_stop_puts() {
     for nth in 0..50 {
         client.put(put_request(&format!("full/{}", nth % 8), &value)).await.expect("put");
     }
-    assert!(server.log().contains("cannot archive: "), "{}", server.log());
+    assert_logged("cannot archive: ", || server.log());
     // The server also starts with a full archive disk.
     server.kill();
     server.restart();
@@ -308,7 +306,7 @@ async fn a_follower_continues_its_archive_after_a_snapshot() {
     let first = client.put(put_request("first", b"1")).await.expect("put");
     archive.wait_for(first.header.expect("every answer has a header").revision);
     cluster.kill(&follower);
-    let value = vec![7; 32 << 10];
+    let value = incompressible(32 << 10);
     for nth in 0..MANY_PUTS {
         client.put(put_request(&format!("large/{}", nth % 20), &value)).await.expect("put");
     }
@@ -317,7 +315,7 @@ async fn a_follower_continues_its_archive_after_a_snapshot() {
     client.put(put_request("last", b"1")).await.expect("put");
     let (revision, expected) = hash(&mut client).await;
     archive.wait_for(revision);
-    assert!(cluster.log(&follower).contains("installed a snapshot"));
+    assert_logged("installed a snapshot", || cluster.log(&follower));
     assert_eq!(archive.list().len(), 2, "a gap where the snapshot was installed");
     archive.restore(&flag("to-revision", revision)).expect("restore");
     assert_eq!(archive.hash(), expected);

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use urd_proto::etcdserverpb as pb;
@@ -34,7 +33,7 @@ fn await_line(path: &Path, fields: &Value) -> Value {
 
 fn send(endpoint: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
     let request = http::Request { method, path, headers, body: body.as_bytes() };
-    http::exchange(endpoint, Duration::from_secs(5), &request).expect("an answer").status
+    http::exchange(endpoint, READY_TIMEOUT, &request).expect("an answer").status
 }
 
 #[tokio::test]

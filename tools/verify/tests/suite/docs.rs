@@ -19,10 +19,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::harness::{Program, etcdctl_path, scratch_directory};
+use super::harness::{Program, etcdctl_path, ignore, scratch_directory};
 
 /// Longer than any page takes, also on a busy machine.
-const PAGE_SECONDS_MAX: &str = "60";
+const PAGE_SECONDS_MAX: &str = "240";
 
 /// Begins the script of each page. `$0` is the folder with the programs.
 const PRELUDE: &str = r#"set -euo pipefail
@@ -41,7 +41,7 @@ cargo() {
 }
 # Waits until a member answers requests: healthy [HOST:PORT]
 healthy() {
-    for _ in $(seq 600); do
+    for _ in $(seq 2400); do
         if curl -s "http://${1:-localhost:2379}/health" | grep -q '"health":"true"'; then return; fi
         sleep 0.05
     done
@@ -253,8 +253,8 @@ fn links_lead_somewhere() {
 fn commands_run_as_printed() {
     let probe = in_namespaces().arg("true").output().expect("run unshare (util-linux)");
     if !probe.status.success() {
-        println!("skipped: cannot make namespaces: {}", String::from_utf8_lossy(&probe.stderr));
-        return;
+        let error = String::from_utf8_lossy(&probe.stderr);
+        return ignore(&format!("it needs namespaces: {error}"));
     }
     let programs = Program::Subject.path();
     let programs = programs.parent().expect("a program is in a folder");

@@ -15,7 +15,7 @@
 //! | [`cluster`] | are acknowledged writes kept and reads current while members and links fail? |
 //! | [`console`] | does the console's page work in a browser, with the rights of its user? |
 //! | [`crash`] | are acknowledged writes kept after `kill -9`? |
-//! | [`data`] | does a data directory of the first release open with all its data? |
+//! | [`data`] | do the files of earlier releases open with all their data? |
 //! | [`differential`] | do random requests get equal responses from Urd and etcd? |
 //! | [`docs`] | do the commands of the documentation have the documented results? |
 //! | [`etcdctl`] | does Debian's etcdctl print the same with Urd as with etcd? |
@@ -44,7 +44,7 @@
 //!
 //! The server under test is the *subject*: the `urd` in the directory of this program, or `URD_BIN`.
 //! `URD_TEST_SUBJECT=/usr/bin/etcd` makes etcd the subject, to check the tests themselves. In that mode tests of newer
-//! or other features print that and pass.
+//! or other features are ignored.
 //!
 //! The tests do not use the server's code, except for wire messages, the shared library of the tools, and the list of
 //! gRPC methods, which ensures a permission test for each method.

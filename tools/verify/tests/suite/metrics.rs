@@ -10,7 +10,7 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::harness::{
     Client, Cluster, Launch, Program, READY_TIMEOUT, Server, get_request, http, only_urd,
-    put_request, wait_for,
+    put_request, subject_is_etcd, wait_for,
 };
 
 #[derive(Debug)]
@@ -181,7 +181,8 @@ async fn etcds_alerts_and_dashboards_find_their_metrics() {
     ] {
         assert!(page.sum(name, &[(label, &other)]) > 0.0, "{name}: {:?}", page.series.get(name));
     }
-    if !only_urd("the files have metrics that only Urd has") {
+    // Not with etcd: the files have metrics that only Urd has.
+    if !subject_is_etcd() {
         find_metrics_of_files(&page);
     }
 }

@@ -7,10 +7,11 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use urd_proto::etcdserverpb as pb;
-use urd_verify::lab::disk::{self, Disk};
+use urd_verify::lab::disk;
 
 use crate::harness::{
     Client, Cluster, Program, Server, built, etcdctl_path, put_request, scratch_directory,
+    small_disk,
 };
 
 /// Seconds. No lease expires during a test.
@@ -265,10 +266,7 @@ async fn incomplete_backups_are_refused() {
 #[tokio::test]
 async fn a_restore_to_a_full_disk_leaves_no_files() {
     let directory = scratch_directory();
-    let disk = match Disk::mount(directory.path(), "disk", 64 << 20) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("skipped, no disk of our own to fill: {reason}"),
-    };
+    let Some(disk) = small_disk(directory.path(), 64 << 20) else { return };
     let (_etcd, file, _) = backed_up(directory.path()).await;
     disk::fill(disk.path(), 64 << 10).expect("fill the disk");
     let text = refusal(&file, &disk.path().join("data"), &[]);

@@ -3,16 +3,18 @@
 use std::ffi::OsStr;
 use std::process::Command;
 
-use crate::harness::{Program, only_urd, released_is_there};
+use crate::harness::{
+    Program, READY_TIMEOUT, has_loop_devices, has_namespaces, is_built, only_urd, try_wait_for,
+};
 
-/// Exit code of a failed preparation.
-const CANNOT: i32 = 3;
+/// Whether `torture` can run here. If not, reports the test as ignored. As root it makes namespaces, without root it needs none.
+fn is_possible() -> bool {
+    !only_urd("it starts members with flags of Urd's")
+        && (!rustix::process::geteuid().is_root() || has_namespaces())
+}
 
-/// Runs `torture` to its end, which must be a success, and returns its output. `None` if it cannot run here.
-fn torture(arguments: &[&OsStr]) -> Option<String> {
-    if only_urd("it starts members with flags of Urd's") {
-        return None;
-    }
+/// Runs `torture` to its end, which must be a success, and returns its output.
+fn torture(arguments: &[&OsStr]) -> String {
     let directory = crate::harness::scratch_directory();
     let output = Command::new(env!("CARGO_BIN_EXE_torture"))
         .args(arguments)
@@ -25,44 +27,39 @@ fn torture(arguments: &[&OsStr]) -> Option<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     println!("{stdout}\n{stderr}");
-    if output.status.code() == Some(CANNOT) {
-        println!("skipped: namespaces cannot be made here");
-        return None;
-    }
     assert!(output.status.success(), "torture ended with {}", output.status);
     assert!(stdout.contains("right: "), "it judged nothing");
-    Some(stdout)
+    stdout
 }
 
 #[test]
 fn a_short_run_finds_no_error() {
-    if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root makes network namespaces");
-        return;
+    if is_possible() && has_loop_devices() {
+        let output = torture(&["--seconds".as_ref(), "15".as_ref()]);
+        assert!(!output.contains("no full disks"), "it could not mount its disks");
     }
-    torture(&["--seconds".as_ref(), "15".as_ref()]);
 }
 
 /// `torture` also fails if more requests failed than the changes of the leader explain.
 #[test]
 fn members_of_the_first_release_are_replaced_and_go_back_under_load() {
-    if released_is_there() {
-        torture(&["--upgrade-from".as_ref(), Program::Released.path().as_ref()]);
+    if is_possible() && is_built(Program::FirstRelease) {
+        torture(&["--upgrade-from".as_ref(), Program::FirstRelease.path().as_ref()]);
     }
 }
 
 /// Requests wait for the next leader, or go to another member.
 #[test]
 fn restarts_one_by_one_fail_no_request() {
-    let subject = Program::Subject.path();
-    if let Some(output) = torture(&["--upgrade-from".as_ref(), subject.as_ref()]) {
+    if is_possible() {
+        let output = torture(&["--upgrade-from".as_ref(), Program::Subject.path().as_ref()]);
         assert!(output.contains("\n0 failed requests, "));
     }
 }
 
 #[test]
 fn an_interrupted_run_cleans_up() {
-    if only_urd("it starts members with flags of Urd's") {
+    if !is_possible() {
         return;
     }
     let mut child = Command::new(env!("CARGO_BIN_EXE_torture"))
@@ -76,17 +73,16 @@ fn an_interrupted_run_cleans_up() {
         // Only the inner run. The signal below is for its parent.
         arguments.filter(|(parent, _)| *parent == child.id()).map(|(_, line)| line).next()
     };
-    let found = crate::harness::try_wait_for(crate::harness::READY_TIMEOUT, inner_run);
+    let found = try_wait_for(READY_TIMEOUT, inner_run);
     let Some(line) = found else {
         child.kill().expect("kill our child");
         child.wait().expect("wait for our child");
-        println!("skipped: the preparation failed");
-        return;
+        panic!("torture has not finished its preparation");
     };
     let directory = line.split('\0').skip_while(|word| *word != "--directory").nth(1);
     let directory = directory.expect("the directory is given").to_owned();
     let members = || processes().filter(|(_, line)| line.contains(&directory)).count();
-    let running = crate::harness::try_wait_for(crate::harness::READY_TIMEOUT, || {
+    let running = try_wait_for(READY_TIMEOUT, || {
         // The inner run and three members.
         (members() >= 4).then_some(())
     });

@@ -11,7 +11,8 @@ use tonic::Request;
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::{
-    Client, Launch, Program, READY_TIMEOUT, Server, http, only_urd, ports, put_request, wait_for,
+    Client, Launch, Program, READY_TIMEOUT, Server, assert_logged, http, only_urd, ports,
+    put_request, wait_for,
 };
 
 /// The parts of OpenTelemetry's messages that the tests look at, numbered as there.
@@ -225,5 +226,6 @@ async fn an_absent_collector_costs_nothing_but_spans() {
         (http::metric(&endpoint, "urd_traces_spans_lost_total") >= 512.0).then_some(())
     });
     assert_eq!(http::metric(&endpoint, "urd_traces_spans_exported_total"), 0.0);
+    assert_logged("spans are lost", || server.log());
     assert_eq!(server.log().matches("spans are lost").count(), 1, "{}", server.log());
 }

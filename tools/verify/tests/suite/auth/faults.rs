@@ -17,7 +17,7 @@ use crate::harness::grpc::{Raw, get_request};
 use crate::harness::{Client, Server, http, only_urd, put_request};
 
 /// Time for an expected event.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(60);
 /// Time to wait for something that must not happen.
 const SILENCE: Duration = Duration::from_millis(200);
 

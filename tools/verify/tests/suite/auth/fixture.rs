@@ -20,7 +20,7 @@ use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::Raw;
-use crate::harness::{Client, Launch, Program, Server, put_request};
+use crate::harness::{Client, Launch, Program, Server, ignore, put_request};
 
 pub(super) const PASSWORD: &str = "pw";
 
@@ -32,12 +32,12 @@ pub(super) fn launch(program: Program) -> Launch {
     Launch::new(program).argument("--bcrypt-cost=4")
 }
 
-/// Whether a server is an etcd 3.4, which checks less. Then prints a line.
+/// Whether a server is an etcd 3.4, which checks less. Then reports the test as ignored.
 pub(super) async fn is_old(client: &mut Client) -> bool {
     let version = client.status(pb::StatusRequest {}).await.expect("status").version;
     let is_old = version.starts_with("3.4.");
     if is_old {
-        println!("skipped: etcd {version} is not what is described here");
+        ignore(&format!("the subject is etcd {version}, which checks less"));
     }
     is_old
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::load::Load;
-use crate::harness::{Cluster, FEW_ENTRIES, MANY_PUTS, Program, only_urd, put_request};
+use crate::harness::{
+    Cluster, FEW_ENTRIES, MANY_PUTS, Program, assert_logged, incompressible, only_urd, put_request,
+};
 
 /// The snapshot has several chunks.
 const VALUE_BYTES: usize = 32 * 1024;
@@ -12,7 +14,7 @@ const VALUE_BYTES: usize = 32 * 1024;
 async fn write_much(cluster: &Cluster) {
     let leader = cluster.wait_for_leader().await;
     let mut client = cluster.client(&leader).await;
-    let value = vec![7; VALUE_BYTES];
+    let value = incompressible(VALUE_BYTES);
     for nth in 0..MANY_PUTS {
         client.put(put_request(&format!("large/{nth}"), &value)).await.expect("put");
     }
@@ -31,7 +33,7 @@ async fn a_member_rejoins_after_a_long_stop() {
     cluster.restart(&follower);
     load.wait_for_progress(200).await;
     load.check(&cluster).await;
-    assert!(cluster.log(&follower).contains("installed a snapshot"));
+    assert_logged("installed a snapshot", || cluster.log(&follower));
 
     // It must also continue after a crash.
     cluster.kill(&follower);

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use urd_proto::etcdserverpb as pb;
 
@@ -14,7 +15,7 @@ const TTL: i64 = 3;
 const SLEEP: Duration = Duration::from_millis(4_500);
 const ROUNDS: usize = 2;
 
-/// Keeps all leases alive through a member until `time` is over.
+/// Keeps all leases alive through a member until `time` is over, and renews them at least once.
 async fn keep_alive_for(cluster: &Cluster, by: &str, time: Duration) {
     let mut client = cluster.client(by).await;
     let until = Instant::now() + time;
@@ -26,11 +27,17 @@ async fn keep_alive_for(cluster: &Cluster, by: &str, time: Duration) {
         .await
         .expect("a stream of keep-alives");
     answers.message().await.expect("an answer").expect("one");
-    while Instant::now() < until {
+    loop {
+        // All at once: on a busy machine, a round trip for each would take longer than the TTL.
         for id in 1..=LEASES {
             requests.send(pb::LeaseKeepAliveRequest { id }).expect("the stream is open");
+        }
+        for id in 1..=LEASES {
             let answer = answers.message().await.expect("an answer").expect("one");
             assert_eq!((answer.id, answer.ttl), (id, TTL), "it was renewed in time");
+        }
+        if Instant::now() >= until {
+            return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -42,12 +49,19 @@ async fn a_paused_leader_revokes_no_renewed_lease() {
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);
     for round in 0..ROUNDS {
         let old = cluster.wait_for_leader().await;
-        let mut client = cluster.client(&old).await;
+        let client = cluster.client(&old).await;
+        let mut grants = JoinSet::new();
         for id in 1..=LEASES {
-            client.lease_grant(pb::LeaseGrantRequest { id, ttl: TTL }).await.expect("grant");
-            let put = pb::PutRequest { lease: id, ..put_request(&format!("{round}/{id}"), b"") };
-            client.put(put).await.expect("put");
+            let mut client = client.clone();
+            grants.spawn(async move {
+                client.lease_grant(pb::LeaseGrantRequest { id, ttl: TTL }).await.expect("grant");
+                let put =
+                    pb::PutRequest { lease: id, ..put_request(&format!("{round}/{id}"), b"") };
+                client.put(put).await.expect("put");
+            });
         }
+        grants.join_all().await;
+        keep_alive_for(&cluster, &old, Duration::ZERO).await;
         cluster.pause(&old);
         let new = cluster.wait_for_leader_but(&old).await;
         keep_alive_for(&cluster, &new, SLEEP).await;
@@ -61,8 +75,13 @@ async fn a_paused_leader_revokes_no_renewed_lease() {
             ..pb::RangeRequest::default()
         };
         assert_eq!(client.range(range).await.expect("range").count, LEASES, "keys of leases");
+        let mut revocations = JoinSet::new();
         for id in 1..=LEASES {
-            client.lease_revoke(pb::LeaseRevokeRequest { id }).await.expect("revoke");
+            let mut client = client.clone();
+            revocations.spawn(async move {
+                client.lease_revoke(pb::LeaseRevokeRequest { id }).await.expect("revoke");
+            });
         }
+        revocations.join_all().await;
     }
 }

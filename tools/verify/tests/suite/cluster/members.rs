@@ -3,7 +3,7 @@
 use urd_proto::etcdserverpb as pb;
 
 use super::load::Load;
-use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, only_urd};
+use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, assert_logged, only_urd};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_are_replaced_under_load() {
@@ -16,8 +16,7 @@ async fn all_members_are_replaced_under_load() {
         let new = cluster.add(&by, nth % 2 == 0).await;
         load.set_endpoints(cluster.endpoints());
         load.wait_for_progress(100).await;
-        let log = cluster.log(&new);
-        assert!(log.contains("installed a snapshot"), "{new} had no state:\n{log}");
+        assert_logged("installed a snapshot", || cluster.log(&new));
         let log_path = cluster.log_path(&old);
         cluster.remove(&new, &old).await;
         load.set_endpoints(cluster.endpoints());

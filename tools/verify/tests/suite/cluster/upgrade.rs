@@ -1,15 +1,18 @@
-//! Two versions of the program in one cluster: the first release, and the one under test. Members that go back are tested in
-//! [`torture`](crate::torture).
+//! Two versions of the program in one cluster: an earlier release, and the one under test. Members that go back to the first
+//! release are tested in [`torture`](crate::torture).
 
 use std::time::Duration;
 
 use urd::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
+use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::etcdserverpb::response_op::Response;
 
 use super::load::Load;
+use crate::harness::grpc::prefix_request;
 use crate::harness::{
-    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, http, only_urd, put_request,
-    released_is_there, wait_for,
+    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, get_request, http, incompressible,
+    is_built, only_urd, put_request, wait_for,
 };
 use crate::urdutl;
 
@@ -21,12 +24,23 @@ const LARGE: (usize, usize) = (1 << 20, 72);
 const SMALL: (usize, usize) = (1 << 10, MANY_PUTS);
 /// The puts use few keys, so that the snapshot is small.
 const KEYS: usize = 8;
+/// The highest cluster version that the last release understands.
+const LAST_RELEASE_VERSION: u64 = 9;
 
 /// The cluster version that a member reports. `None` from the first release.
 fn version(cluster: &Cluster, name: &str) -> Option<u64> {
     let answer = http::get(&cluster.endpoint(name), "/version").ok()?;
     let (_, number) = answer.body.split_once(r#""urdcluster":"#)?;
     number.trim_end_matches(['}', '\n']).parse().ok()
+}
+
+/// Waits until all members report this cluster version.
+fn wait_for_version(cluster: &Cluster, expected: u64) {
+    for name in cluster.names() {
+        wait_for("the cluster version to be raised", SETTLE_TIMEOUT, || {
+            (version(cluster, &name) == Some(expected)).then_some(())
+        });
+    }
 }
 
 /// Stops a member, which transfers the leadership if it has it, and starts another program on its data. At most two
@@ -60,7 +74,7 @@ async fn hand_over(cluster: &Cluster, to: &str) {
 /// Writes so much that a stopped member needs a snapshot, and compacts it.
 async fn outrun(cluster: &Cluster, leader: &str, (value_bytes, puts): (usize, usize)) {
     let mut client = cluster.client(leader).await;
-    let value = vec![7; value_bytes];
+    let value = incompressible(value_bytes);
     let mut revision = 0;
     for nth in 0..puts {
         let put = put_request(&format!("large/{}", nth % KEYS), &value);
@@ -97,7 +111,7 @@ async fn put_text(cluster: &Cluster, name: &str, key: &str) {
 /// All members return the texts as they were put.
 async fn check_texts(cluster: &Cluster) {
     for name in cluster.names() {
-        for key in ["text/plain", "text/compressed"] {
+        for key in ["text/earlier", "text/later"] {
             let request = pb::RangeRequest { key: key.into(), ..Default::default() };
             let found = cluster.client(&name).await.range(request).await.expect("a range");
             assert_eq!(found.kvs[0].value, text(), "{key} of {name}");
@@ -107,10 +121,10 @@ async fn check_texts(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_of_the_first_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !released_is_there() {
+    if only_urd("it upgrades Urd") || !is_built(Program::FirstRelease) {
         return;
     }
-    let mut cluster = Cluster::start(Program::Released, 3, &[FEW_ENTRIES]);
+    let mut cluster = Cluster::start(Program::FirstRelease, 3, &[FEW_ENTRIES]);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
 
@@ -119,30 +133,26 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     send_snapshot(&mut cluster, &two, &one, LARGE).await;
     send_snapshot(&mut cluster, &one, &two, SMALL).await;
     assert_eq!(version(&cluster, &one), Some(2));
-    put_text(&cluster, &one, "text/plain").await;
+    put_text(&cluster, &one, "text/earlier").await;
 
     for name in [&two, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }
     let newest = u64::from(UNDERSTOOD.highest.0);
-    for name in [&one, &two, &three] {
-        wait_for("the cluster version to be raised", SETTLE_TIMEOUT, || {
-            (version(&cluster, name) == Some(newest)).then_some(())
-        });
-    }
+    wait_for_version(&cluster, newest);
 
     // The members compress it, since all can read it.
-    put_text(&cluster, &two, "text/compressed").await;
+    put_text(&cluster, &two, "text/later").await;
     check_texts(&cluster).await;
 
     // From now on members refuse the first release and report the reason. Its data stay intact.
     cluster.stop(&two);
     let status = urdutl::json(&["status", "-w", "json"], &cluster.data(&two));
     assert_eq!(status["cluster_version"], newest, "{status}");
-    cluster.set_program(&two, Program::Released);
+    cluster.set_program(&two, Program::FirstRelease);
     cluster.launch(&two);
     let stranger = cluster.make_stranger(&one);
-    cluster.set_program(&stranger, Program::Released);
+    cluster.set_program(&stranger, Program::FirstRelease);
     cluster.launch(&stranger);
     cluster.wait_exit(&stranger);
     let text = format!(
@@ -156,6 +166,83 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     cluster.set_program(&two, Program::Subject);
     cluster.restart(&two);
     load.wait_for_progress(50).await;
+    check_texts(&cluster).await;
+    load.check(&cluster).await;
+}
+
+/// The values that the ranges of a transaction have returned, in their order, and the previous values of its deletions.
+fn values(response: &pb::TxnResponse) -> Vec<String> {
+    let texts = |pairs: &[urd_proto::mvccpb::KeyValue]| {
+        let values = pairs.iter().map(|pair| String::from_utf8_lossy(&pair.value));
+        vec![values.collect::<Vec<_>>().join(" ")]
+    };
+    let responses = response.responses.iter().filter_map(|step| step.response.as_ref());
+    let found = responses.flat_map(|response| match response {
+        Response::ResponseRange(range) => texts(&range.kvs),
+        Response::ResponseDeleteRange(deletion) => texts(&deletion.prev_kvs),
+        Response::ResponseTxn(nested) => values(nested),
+        Response::ResponsePut(_) => Vec::new(),
+    });
+    found.collect()
+}
+
+/// Sends leases and a nested transaction through each member. Whichever release responds, the results are the same, and all
+/// members have the same data.
+async fn write_through_all(cluster: &Cluster, round: &str) {
+    for name in cluster.names() {
+        let mut client = cluster.client(&name).await;
+        let key = |end: &str| format!("{round}/{name}/{end}");
+        let grant = pb::LeaseGrantRequest { id: 0, ttl: 3600 };
+        let lease = client.lease_grant(grant).await.expect("grant").id;
+        client.put(put_request(&key("a"), b"old")).await.expect("put");
+
+        let step = |request| pb::RequestOp { request: Some(request) };
+        let list = || step(Request::RequestRange(prefix_request(&key(""))));
+        let put = pb::PutRequest { lease, ..put_request(&key("b"), b"new") };
+        let delete =
+            pb::DeleteRangeRequest { key: key("a").into(), prev_kv: true, ..Default::default() };
+        let success = vec![list(), step(Request::RequestDeleteRange(delete))];
+        let nested = Request::RequestTxn(pb::TxnRequest { success, ..Default::default() });
+        let success = vec![list(), step(Request::RequestPut(put)), step(nested), list()];
+        let response = client.txn(pb::TxnRequest { success, ..Default::default() }).await;
+        let found = values(&response.expect("a transaction"));
+        assert_eq!(found, ["old", "old new", "old", "new"], "{round}, through {name}");
+
+        client.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.expect("revoke");
+        assert_eq!(client.range(get_request(&key("b"))).await.expect("get").count, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_the_last_release_are_upgraded_one_by_one() {
+    if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::LastRelease, 3, &[FEW_ENTRIES]);
+    wait_for_version(&cluster, LAST_RELEASE_VERSION);
+    let load = Load::start(&cluster, WRITERS);
+    let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
+    put_text(&cluster, &one, "text/earlier").await;
+
+    // Each of the two leads, and sends the other a snapshot.
+    exchange(&mut cluster, &load, &one, Program::Subject).await;
+    send_snapshot(&mut cluster, &two, &one, SMALL).await;
+    write_through_all(&cluster, "older leader").await;
+    send_snapshot(&mut cluster, &one, &two, SMALL).await;
+    write_through_all(&cluster, "newer leader").await;
+    put_text(&cluster, &one, "text/later").await;
+
+    // While one member has the last release, the others can go back to it.
+    exchange(&mut cluster, &load, &two, Program::Subject).await;
+    exchange(&mut cluster, &load, &one, Program::LastRelease).await;
+    assert_eq!(version(&cluster, &two), Some(LAST_RELEASE_VERSION));
+    check_texts(&cluster).await;
+
+    for name in [&one, &three] {
+        exchange(&mut cluster, &load, name, Program::Subject).await;
+    }
+    wait_for_version(&cluster, u64::from(UNDERSTOOD.highest.0));
+    write_through_all(&cluster, "upgraded").await;
     check_texts(&cluster).await;
     load.check(&cluster).await;
 }

@@ -15,7 +15,7 @@ use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
 use urd_tools::process::Child;
 
-use crate::harness::{READY_TIMEOUT, scratch_directory, try_wait_for, wait_for};
+use crate::harness::{READY_TIMEOUT, ignore, scratch_directory, try_wait_for, wait_for};
 
 /// Time for a change on the page, on a cold, busy machine.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub(super) struct Browser {
     _profile: TempDir,
 }
 
-/// The browser's file: `URD_TEST_CHROMIUM`, or `chromium` on `PATH`. Prints a line if there is none.
+/// The browser's file: `URD_TEST_CHROMIUM`, or `chromium` on `PATH`. If there is none, reports the test as ignored.
 pub(super) fn installed() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = || {
@@ -53,7 +53,7 @@ pub(super) fn installed() -> Option<PathBuf> {
     };
     let found = std::env::var_os("URD_TEST_CHROMIUM").map(PathBuf::from).or_else(on_path);
     if found.is_none() {
-        println!("skipped: chromium is not installed");
+        ignore("it needs chromium");
     }
     found
 }

@@ -1,6 +1,6 @@
 //! The console: its routes and rights, and the page in headless Chromium.
 //!
-//! With `URD_CONSOLE_PICTURES=1`, the test `pictures` writes the pictures of `docs/console.md`.
+//! With `--ignored`, the test `pictures` writes the pictures of `docs/console.md`.
 
 mod browser;
 mod page;

@@ -1,4 +1,4 @@
-//! Writes the pictures of `docs/console.md`, if `URD_CONSOLE_PICTURES` is set: three members with the keys of a Kubernetes
+//! Writes the pictures of `docs/console.md`, if it is run with `--ignored`: three members with the keys of a Kubernetes
 //! cluster, under load.
 
 use std::path::Path;
@@ -24,11 +24,8 @@ const LOAD: Duration = Duration::from_secs(75);
 const PICTURE_BYTES_MAX: usize = 100_000;
 
 #[test]
+#[ignore = "it writes the pictures of the documentation"]
 fn pictures() {
-    if std::env::var_os("URD_CONSOLE_PICTURES").is_none() {
-        println!("skipped: URD_CONSOLE_PICTURES is not set");
-        return;
-    }
     let program = installed().expect("the pictures need chromium");
     let cluster = Cluster::start(Program::Subject, 3, &["--enable-console"]);
     let endpoints = cluster.endpoints();

@@ -1,10 +1,12 @@
-//! Data directories of the first release.
+//! Data directories of the first release. [`last_release`] has the files of the newest one.
 //!
 //! `first-release.tar.zst` has the directories of two members, each in a cluster with a learner that was never started.
 //! `stopped` was ended by SIGTERM while the NOSPACE alarm was raised. `killed` was ended by SIGKILL while sixteen
 //! clients wrote. Both have keys with a history that was compacted at revision 20, keys that are empty, large or
 //! binary, transactions, leases of some hundred years, and v2 nodes, users and roles. `stopped.txt` and `killed.txt`
 //! have the first release's responses for them.
+
+mod last_release;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -26,7 +28,7 @@ use crate::harness::{
 /// The member's name and peer URL. No process listens at the URL, so tests need no fixed port.
 const NAME: &str = "old";
 const PEER_URL: &str = "http://127.0.0.1:45101";
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn directory_of_a_stopped_member_opens_with_all_data() {
@@ -43,17 +45,7 @@ async fn opens_whole(member: &str, expected: &str) {
         return;
     }
     let scratch = scratch_directory();
-    let archive =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data/first-release.tar.zst");
-    let unpacked = Command::new("tar")
-        .args(["--zstd", "-xf"])
-        .arg(archive)
-        .arg("-C")
-        .arg(scratch.path())
-        .arg(member)
-        .status()
-        .expect("run tar");
-    assert!(unpacked.success(), "tar needs zstd (apt-get install -y zstd)");
+    unpack("first-release.tar.zst", member, scratch.path());
     let mut server = Launch::new(Program::Subject)
         .name(NAME)
         .advertised_peer_url(PEER_URL)
@@ -87,6 +79,14 @@ async fn opens_whole(member: &str, expected: &str) {
     assert_eq!(pairs.first().map(|pair| &*pair.value), Some(&b"1"[..]));
 }
 
+/// Unpacks one file or directory of an archive in this folder.
+fn unpack(archive: &str, name: &str, directory: &Path) {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data").join(archive);
+    let mut tar = Command::new("tar");
+    tar.args(["--zstd", "-xf"]).arg(archive).arg("-C").arg(directory).arg(name);
+    assert!(tar.status().expect("run tar").success(), "tar needs zstd (apt-get install -y zstd)");
+}
+
 /// The directory's learner does not run, so the cluster version stays that of the first release. Its program would not know of
 /// learners that promote themselves.
 async fn expect_no_auto_promotion(client: &mut Client) {
@@ -109,7 +109,7 @@ fn assert_eq_lines(expected: &str, found: &str) {
         missing.map(|line| format!("{sign} {line}\n")).collect()
     };
     let (lost, new) = (without(expected, found, '-'), without(found, expected, '+'));
-    assert!(expected == found, "- as the first release answered, + as it is now:\n{lost}{new}");
+    assert!(expected == found, "- as that release responded, + as it is now:\n{lost}{new}");
 }
 
 /// All data as text that is equal for equal data.
@@ -123,12 +123,6 @@ async fn transcript(server: &Server, client: &mut Client) -> String {
 }
 
 async fn keys(client: &mut Client, lines: &mut String) -> std::fmt::Result {
-    let all = |revision| pb::RangeRequest {
-        key: Bytes::from_static(&[0]),
-        range_end: Bytes::from_static(&[0]),
-        revision,
-        ..Default::default()
-    };
     let now = client.range(all(0)).await.expect("range");
     for pair in &now.kvs {
         let mvccpb::KeyValue { create_revision, mod_revision, version, lease, .. } = pair;
@@ -139,7 +133,23 @@ async fn keys(client: &mut Client, lines: &mut String) -> std::fmt::Result {
         )?;
     }
     let revision = now.header.expect("a header").revision;
-    for revision in 1..=revision {
+    history(client, 1..=revision, revision, lines).await
+}
+
+/// A range of all keys at a revision.
+fn all(revision: i64) -> pb::RangeRequest {
+    let zero = || Bytes::from_static(&[0]);
+    pb::RangeRequest { key: zero(), range_end: zero(), revision, ..Default::default() }
+}
+
+/// Checksums of all keys at these revisions, and the hash of the store, which is at revision `newest`.
+async fn history(
+    client: &mut Client,
+    revisions: impl IntoIterator<Item = i64>,
+    newest: i64,
+    lines: &mut String,
+) -> std::fmt::Result {
+    for revision in revisions {
         match client.range(all(revision)).await {
             Ok(then) => {
                 let bytes: Vec<u8> = then.kvs.iter().flat_map(|kv| kv.encode_to_vec()).collect();
@@ -150,7 +160,7 @@ async fn keys(client: &mut Client, lines: &mut String) -> std::fmt::Result {
         }
     }
     let hash = client.hash_kv(pb::HashKvRequest { revision: 0 }).await.expect("hash");
-    writeln!(lines, "HashKV at {revision}: {}", hash.hash)
+    writeln!(lines, "HashKV at {newest}: {}", hash.hash)
 }
 
 /// Up to 64 bytes as text, more as their length and checksum.

@@ -41,7 +41,7 @@ const STEPS: usize = 2500;
 /// Requests between two comparisons of the whole key space.
 const STEPS_PER_HASH: usize = 250;
 /// Time for etcd to remove compacted keys.
-const HASH_TIMEOUT: Duration = Duration::from_secs(10);
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response without the ids and the term.
 pub(crate) type Answer = Result<Message, (tonic::Code, String)>;

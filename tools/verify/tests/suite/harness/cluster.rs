@@ -22,8 +22,10 @@ pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const FEW_ENTRIES: &str = "--snapshot-catchup-entries=100";
 /// More puts than [`FEW_ENTRIES`], one after the other.
 pub(crate) const MANY_PUTS: usize = 150;
-/// A member that takes longer is paused or cut off.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for a response on a busy machine.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A member that takes longer does not count in one search for the leader.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A change of the membership waits for a majority. etcd also refuses it for a while after a start.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -268,7 +270,8 @@ impl Cluster {
         let mut leader = None;
         let mut term = 0;
         for member in self.members.iter().filter(|m| m.child.is_some() && !m.paused) {
-            let Some(status) = self.status(&member.name).await else { continue };
+            let status = tokio::time::timeout(SEARCH_TIMEOUT, self.status(&member.name)).await;
+            let Ok(Some(status)) = status else { continue };
             let own = status.header.map_or(0, |header| header.member_id);
             if own != 0 && own == status.leader && status.raft_term > term {
                 (leader, term) = (Some(member.name.clone()), status.raft_term);

@@ -28,8 +28,7 @@ pub(crate) fn get(endpoint: &str, path: &str) -> std::io::Result<Answer> {
 
 /// A request without a body on its own connection.
 pub(crate) fn request(endpoint: &str, method: &str, path: &str) -> std::io::Result<Answer> {
-    let timeout = Duration::from_secs(5);
-    exchange(endpoint, timeout, &Request { method, path, headers: &[], body: b"" })
+    exchange(endpoint, super::READY_TIMEOUT, &Request { method, path, headers: &[], body: b"" })
 }
 
 #[derive(Debug, Clone, Copy)]

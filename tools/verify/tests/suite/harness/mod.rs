@@ -3,11 +3,13 @@
 //! [`Server`] is a single member, [`Cluster`] has several. Dropping them ends the processes and removes the
 //! directories. If a test panics, the ends of the logs are printed.
 //!
-//! If a program is missing, the test fails with the command that installs it.
+//! If a program is missing, the test fails with the command that installs it. A test that needs more than this machine or this
+//! user has, such as root, is reported as [ignored](mod@ignore).
 
 mod cluster;
 pub(crate) mod grpc;
 pub(crate) mod http;
+pub(crate) mod ignore;
 pub(crate) mod names;
 mod network;
 
@@ -18,8 +20,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use urd_verify::lab::disk::Disk;
+
 pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT};
 pub(crate) use grpc::{Client, get_request, put_request};
+pub(crate) use ignore::{has_loop_devices, has_namespaces, ignore};
 pub(crate) use network::{Network, in_network};
 pub(crate) use server::{Form, Launch, Server, scratch_directory};
 pub(crate) use urd_tools::ports;
@@ -37,8 +42,10 @@ pub(crate) enum Program {
     Subject,
     /// etcd, the reference: `URD_TEST_ETCD`, or the installed one.
     Etcd,
-    /// The first release of Urd. Check [`released_is_there`] before use.
-    Released,
+    /// The first release of Urd. Check [`is_built`] before use.
+    FirstRelease,
+    /// The newest release of Urd. Check [`is_built`] before use.
+    LastRelease,
 }
 
 impl Program {
@@ -48,7 +55,8 @@ impl Program {
                 Some(path) => PathBuf::from(path),
                 None => installed("etcd", "etcd-server"),
             },
-            Program::Released => released_path(),
+            Program::FirstRelease => releases().join("first/urd"),
+            Program::LastRelease => releases().join("last/urd"),
             Program::Subject => std::env::var_os("URD_TEST_SUBJECT")
                 .or_else(|| std::env::var_os("URD_BIN"))
                 .map_or_else(|| built("urd"), PathBuf::from),
@@ -62,31 +70,46 @@ pub(crate) fn subject_is_etcd() -> bool {
     name.file_name().is_some_and(|name| name.to_string_lossy().starts_with("etcd"))
 }
 
-/// Whether the subject is etcd. Then prints why the test does not apply.
+/// Whether the subject is etcd. Then reports the test as ignored.
 pub(crate) fn only_urd(reason: &str) -> bool {
-    let skip = subject_is_etcd();
-    if skip {
-        println!("skipped, the subject is etcd: {reason}");
+    let is_etcd = subject_is_etcd();
+    if is_etcd {
+        ignore(&format!("the subject is etcd: {reason}"));
     }
-    skip
+    is_etcd
 }
 
-/// Whether `tools/released.sh` has built the first release. Prints a line if not.
-pub(crate) fn released_is_there() -> bool {
-    let path = released_path();
+/// Whether `tools/released.sh` has built a release. If not, reports the test as ignored.
+pub(crate) fn is_built(release: Program) -> bool {
+    let path = release.path();
+    // `test.sh` builds the releases beside the tests. The script holds this lock meanwhile.
+    if let Ok(lock) = std::fs::File::open(releases().join("lock")) {
+        lock.lock_shared().expect("wait for tools/released.sh");
+    }
     let is_there = path.is_file();
     if !is_there {
-        println!("skipped: {} is not there, which tools/released.sh builds", path.display());
+        ignore(&format!("it needs {}, which tools/released.sh builds", path.display()));
     }
     is_there
 }
 
-/// `URD_RELEASED`, or where `tools/released.sh` puts it in cargo's target directory.
-fn released_path() -> PathBuf {
-    match std::env::var_os("URD_RELEASED") {
-        Some(path) => PathBuf::from(path),
-        None => Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join("urd"),
-    }
+/// The folder with the releases: `URD_RELEASED`, or where `tools/released.sh` puts them in cargo's target directory.
+fn releases() -> PathBuf {
+    let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released");
+    std::env::var_os("URD_RELEASED").map_or_else(built, PathBuf::from)
+}
+
+/// A value that takes its full length in the log and on the disk. Members compress others once the cluster version allows it,
+/// which is some seconds after their start.
+pub(crate) fn incompressible(bytes: usize) -> Vec<u8> {
+    let mut value = vec![0; bytes];
+    fastrand::Rng::with_seed(0).fill(&mut value);
+    value
+}
+
+/// Mounts a disk of `bytes` in `directory`. `None`, and the test is reported as ignored, if this user or kernel may not.
+pub(crate) fn small_disk(directory: &Path, bytes: u64) -> Option<Disk> {
+    has_loop_devices().then(|| Disk::mount(directory, "disk", bytes).expect("mount a small disk"))
 }
 
 /// etcdctl's file: `URD_TEST_ETCDCTL`, or the installed one.
@@ -133,7 +156,13 @@ pub(crate) fn wait_for<T>(what: &str, timeout: Duration, poll: impl FnMut() -> O
     try_wait_for(timeout, poll).unwrap_or_else(|| panic!("waited {timeout:?} for {what}"))
 }
 
-/// The same. Returns `None` after `timeout`.
+/// Waits until `log` returns a text with `words`. A server writes its log in the background, so a line may come after a response.
+pub(crate) fn assert_logged(words: &str, log: impl Fn() -> String) {
+    let found = try_wait_for(READY_TIMEOUT, || log().contains(words).then_some(()));
+    assert!(found.is_some(), "{words:?} is not in the log:\n{}", log());
+}
+
+/// Calls `poll` until it returns something. Returns `None` after `timeout`.
 pub(crate) fn try_wait_for<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + timeout;
     loop {

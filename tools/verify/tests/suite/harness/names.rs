@@ -110,9 +110,7 @@ pub(crate) fn with_names(test: &str, body: impl FnOnce(Names)) {
         names.serve();
         return body(names);
     }
-    let probe = Command::new("unshare").args(["--net", "--mount", "true"]).output();
-    if !probe.as_ref().is_ok_and(|output| output.status.success()) {
-        println!("skipped: cannot make namespaces, which takes root: {probe:?}");
+    if !super::has_namespaces() {
         return;
     }
     let directory = scratch_directory();

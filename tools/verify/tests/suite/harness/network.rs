@@ -2,14 +2,14 @@
 //!
 //! [`in_network`] creates the namespaces and runs the test program again in the hub with only the calling test.
 //!
-//! Without root the test prints that and does nothing.
+//! Without root the test is ignored.
 
 use std::process::Command;
 
 use urd_tools::member::Member;
 use urd_verify::lab::network::{self, Namespaces};
 
-use super::run_again;
+use super::{has_namespaces, run_again};
 
 /// Passes the prefix of the namespaces to the inner run.
 const PREFIX_VARIABLE: &str = "URD_TEST_NETWORK";
@@ -56,8 +56,7 @@ pub(crate) fn in_network(test: &str, members: usize, body: impl FnOnce(Network))
     if let Ok(prefix) = std::env::var(PREFIX_VARIABLE) {
         return body(Network(network::Network::new(&prefix, members)));
     }
-    if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root makes network namespaces");
+    if !has_namespaces() {
         return;
     }
     let namespaces = Namespaces::create(PREFIX, members).expect("make network namespaces");

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinSet;
 use urd_proto::etcdserverpb as pb;
 
 use super::{Bench, PATIENCE};
@@ -32,6 +33,13 @@ async fn grant(mut client: Client, ids: impl Iterator<Item = i64>, ttl: i64) {
     }
 }
 
+/// Grants leases 1 to `leases` from many clients at once.
+async fn grant_all(client: &Client, leases: i64, ttl: i64) {
+    let ids = |nth: i64| (1 + nth..=leases).step_by(CLIENTS as usize);
+    let tasks: JoinSet<()> = (0..CLIENTS).map(|nth| grant(client.clone(), ids(nth), ttl)).collect();
+    tasks.join_all().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_leases_expire_at_once() {
     if only_urd("etcd revokes a thousand leases a second") {
@@ -40,19 +48,16 @@ async fn thousands_of_leases_expire_at_once() {
     let tested = usize::from(std::env::var_os("URD_LEASES").is_none());
     let leases: i64 = std::env::var("URD_LEASES")
         .map_or(LEASES, |leases| leases.parse().expect("URD_LEASES is a number"));
+    // The TTL must be much longer than the grants take on this machine. A tenth of them, on another server, shows how long.
+    let sample = Bench::start(Program::Subject).await;
+    let begin = Instant::now();
+    grant_all(&sample.client, leases / 10, 3600).await;
+    let ttl = (8 + leases / 2000).max((begin.elapsed() * 30).as_secs() as i64);
+    drop(sample);
+
     let mut bench = Bench::start(Program::Subject).await;
-    // Much longer than the grants take.
-    let ttl = 8 + leases / 2000;
     let granted = Instant::now();
-    let granting: Vec<_> = (0..CLIENTS)
-        .map(|nth| {
-            let ids = (1 + nth..=leases).step_by(CLIENTS as usize);
-            tokio::spawn(grant(bench.client.clone(), ids, ttl))
-        })
-        .collect();
-    for task in granting {
-        task.await.expect("all were granted");
-    }
+    grant_all(&bench.client, leases, ttl).await;
     println!("{leases} leases with a key each were granted in {:?}", granted.elapsed());
     bench.server.kill();
     let until = Instant::now() + Duration::from_secs(ttl.unsigned_abs());

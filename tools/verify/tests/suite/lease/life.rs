@@ -80,8 +80,10 @@ async fn keepalives_extend_a_lease() {
     bench.grant(7, 2).await;
     bench.put("k", 7).await;
     let (requests, mut answers) = keep_alives(&mut bench.client).await;
+    let mut renewed = Instant::now();
     for _ in 0..10 {
         tokio::time::sleep(Duration::from_millis(500)).await;
+        renewed = Instant::now();
         requests.send(pb::LeaseKeepAliveRequest { id: 7 }).expect("the stream is open");
         let answer = answers.message().await.expect("an answer").expect("one");
         assert_eq!((answer.id, answer.ttl), (7, 2));
@@ -94,7 +96,7 @@ async fn keepalives_extend_a_lease() {
         assert!(begin.elapsed() < Duration::from_secs(2) + LATE_MAX, "it does not end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(begin.elapsed() > Duration::from_millis(1800), "after {:?}", begin.elapsed());
+    assert!(renewed.elapsed() >= Duration::from_secs(2), "after {:?}", renewed.elapsed());
     requests.send(pb::LeaseKeepAliveRequest { id: 7 }).expect("the stream is open");
     let answer = answers.message().await.expect("an answer").expect("one");
     assert_eq!((answer.id, answer.ttl), (7, 0));
@@ -145,7 +147,7 @@ async fn the_remaining_time_survives_a_stop() {
     }
     tokio::time::sleep(Duration::from_millis(2200)).await;
     bench.server.signal(Signal::TERM);
-    assert!(bench.server.wait_exit(Duration::from_secs(5)).success());
+    assert!(bench.server.wait_exit(PATIENCE).success());
     bench.restart().await;
     for id in [1, 1000] {
         let left = bench.remaining(id).await;

@@ -5,7 +5,7 @@ use tonic::Code;
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::put_request;
-use crate::harness::{Client, Launch, Program, Server, http, only_urd, ports};
+use crate::harness::{Client, Launch, Program, Server, http, only_urd, ports, subject_is_etcd};
 
 const MONITORING: [&str; 5] =
     ["/metrics", "/health", "/livez", "/readyz?verbose", "/livez/serializable_read"];
@@ -90,7 +90,8 @@ fn the_peer_port_serves_version_and_members() {
     for path in ["/", "/metrics", "/v2/keys/", "/members/"] {
         assert_eq!(status(&peer, "GET", path), 404, "{path}");
     }
-    if !only_urd("it has no health there") {
+    // Not with etcd: it has no health there.
+    if !subject_is_etcd() {
         assert_eq!(status(&peer, "GET", "/health"), 200);
     }
 }

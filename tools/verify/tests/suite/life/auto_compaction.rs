@@ -11,10 +11,10 @@ use crate::harness::{Client, Launch, Program};
 async fn revisions_older_than_the_period_are_compacted() {
     let server = Launch::new(Program::Subject).argument("--auto-compaction-retention=1s").start();
     let mut client = Client::connect(&server.endpoint()).await;
+    let begin = Instant::now();
     for number in 0..5 {
         client.put(put_request("k", &[number])).await.expect("put");
     }
-    let begin = Instant::now();
     let old = pb::RangeRequest { revision: 3, ..get_request("k") };
     let refused = loop {
         match client.range(old.clone()).await {

@@ -3,19 +3,20 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use urd_tools::certificates::Certificates;
 
-use crate::harness::{Launch, Program, etcdctl_path, only_urd, ports, scratch_directory, wait_for};
+use crate::harness::{
+    Launch, Program, READY_TIMEOUT, etcdctl_path, only_urd, ports, scratch_directory, wait_for,
+};
 
-/// Whether a client with these certificates can write.
-fn can_write(url: &str, certificates: &Certificates) -> bool {
+/// Whether a client with these certificates can write within `time`. With refused ones, etcdctl tries for all that time.
+fn can_write(url: &str, certificates: &Certificates, time: &str) -> bool {
     let files = certificates.client_files();
     let files = files.iter().map(|(name, path)| format!("--{name}={}", path.display()));
     let output = Command::new(etcdctl_path())
         .env("ETCDCTL_API", "3")
-        .args(["--dial-timeout=1s", "--command-timeout=1s", "--endpoints", url])
+        .args(["--dial-timeout", time, "--command-timeout", time, "--endpoints", url])
         .args(files)
         .args(["put", "a", "b"])
         .output();
@@ -44,7 +45,7 @@ fn changed_certificates_are_used_without_a_restart() {
         launch = launch.argument(flag);
     }
     let _server = launch.start();
-    assert!(can_write(&url, &used_certificates));
+    assert!(can_write(&url, &used_certificates, "60s"));
 
     let old = directory.path().join("old");
     fs::create_dir(&old).expect("make a directory");
@@ -53,13 +54,16 @@ fn changed_certificates_are_used_without_a_restart() {
         fs::copy(&path, old.join(path.file_name().expect("a file"))).expect("copy a certificate");
     }
     let new_certificates = create(&new);
-    assert!(!can_write(&url, &new_certificates), "their CA is not known yet");
+    assert!(!can_write(&url, &new_certificates, "1s"), "their CA is not known yet");
     for file in fs::read_dir(&new).expect("list the certificates") {
         let path = file.expect("list the certificates").path();
         fs::rename(&path, used.join(path.file_name().expect("a file"))).expect("replace a file");
     }
-    wait_for("the new certificates", Duration::from_secs(30), || {
-        can_write(&url, &used_certificates).then_some(())
+    wait_for("the new certificates", READY_TIMEOUT, || {
+        can_write(&url, &used_certificates, "3s").then_some(())
     });
-    assert!(!can_write(&url, &Certificates::at(&old)), "the former CA is not trusted any more");
+    assert!(
+        !can_write(&url, &Certificates::at(&old), "1s"),
+        "the former CA is not trusted any more"
+    );
 }

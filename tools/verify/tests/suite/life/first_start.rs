@@ -10,8 +10,8 @@ use urd_proto::etcdserverpb as pb;
 
 use super::start::refuses_to_start;
 use crate::harness::{
-    Client, Launch, Program, Server, get_request, only_urd, ports, put_request, scratch_directory,
-    wait_for,
+    Client, Launch, Program, Server, assert_logged, get_request, only_urd, ports, put_request,
+    scratch_directory, subject_is_etcd, wait_for,
 };
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
@@ -88,8 +88,9 @@ async fn later_starts_ignore_flags_of_the_first_start() {
         let answer = client.range(get_request("key")).await.expect("get");
         assert_eq!(answer.kvs[0].value, &b"value"[..], "{flags:?}");
     }
-    if !only_urd("its words are its own") {
-        assert!(server.log().contains("counts for a first start only"), "{}", server.log());
+    // Not with etcd: its words are its own.
+    if !subject_is_etcd() {
+        assert_logged("counts for a first start only", || server.log());
     }
 }
 

@@ -1,7 +1,6 @@
 //! A full disk: puts are refused, reads continue, no acknowledged write is lost, and free space allows writes again.
 //!
-//! The disk is a small ext4 image on a loop device. Without root, or if the kernel forbids mounts, the test prints that
-//! and passes.
+//! The disk is a small ext4 image on a loop device. Without root, or if the kernel forbids mounts, the tests are ignored.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,12 +12,12 @@ use urd_verify::lab::run;
 
 use crate::harness::grpc::{get_request, put_request};
 use crate::harness::{
-    Client, Cluster, Launch, Program, READY_TIMEOUT, SETTLE_TIMEOUT, Server, http, only_urd,
-    scratch_directory, wait_for,
+    Client, Cluster, Launch, Program, READY_TIMEOUT, SETTLE_TIMEOUT, Server, assert_logged, http,
+    incompressible, only_urd, scratch_directory, small_disk, wait_for,
 };
 
 /// Space for the log's first segments (64 MiB each, created in advance) and a little more.
-const DISK_BYTES: u64 = 320 << 20;
+pub(super) const DISK_BYTES: u64 = 320 << 20;
 /// Space that stays free.
 const FREE_BYTES: u64 = 2 << 20;
 const VALUE_BYTES: usize = 1 << 20;
@@ -26,13 +25,6 @@ const VALUE_BYTES: usize = 1 << 20;
 const FULL: &str = "etcdserver: no space left on the member's disk: free some space there";
 /// More puts than the disk can hold.
 const PUTS_MAX: usize = 400;
-
-/// A small disk. `None`, with the reason printed, if this user or kernel cannot mount one.
-pub(super) fn small_disk(directory: &Path) -> Option<Disk> {
-    Disk::mount(directory, "disk", DISK_BYTES)
-        .inspect_err(|reason| println!("skipped, no disk of our own to fill: {reason}"))
-        .ok()
-}
 
 #[tokio::test]
 async fn a_full_disk_refuses_writes_and_loses_none() {
@@ -57,11 +49,11 @@ async fn a_disk_is_reported_full_only_while_it_is() {
         return;
     }
     let directory = scratch_directory();
-    let Some(disk) = small_disk(directory.path()) else { return };
+    let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
     let server = start(&disk.path().join("data"));
     let mut client = Client::connect(&server.endpoint()).await;
     for number in 0..10 {
-        let put = put_request(&format!("key/{number}"), &vec![b'x'; VALUE_BYTES]);
+        let put = put_request(&format!("key/{number}"), &incompressible(VALUE_BYTES));
         client.put(put).await.expect("put");
     }
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
@@ -105,7 +97,7 @@ async fn a_leader_with_a_full_disk_transfers_the_leadership() {
         return;
     }
     let directory = scratch_directory();
-    let Some(disk) = small_disk(directory.path()) else { return };
+    let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
     let (cluster, name) = led_from(&disk).await;
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let others: Vec<String> = cluster.names().into_iter().filter(|other| *other != name).collect();
@@ -114,18 +106,17 @@ async fn a_leader_with_a_full_disk_transfers_the_leadership() {
     let mut acknowledged = 0;
     // More than the log's last segment can hold.
     while acknowledged < 100 {
-        let put = put_request(&format!("full/{acknowledged}"), &vec![b'x'; VALUE_BYTES]);
+        let put = put_request(&format!("full/{acknowledged}"), &incompressible(VALUE_BYTES));
         match client.put(put).await {
             Ok(_) => acknowledged += 1,
             Err(status) => assert!(Instant::now() < deadline, "{acknowledged} puts, then {status}"),
         }
     }
     assert!(others.contains(&cluster.wait_for_leader().await));
-    let log = cluster.log(&name);
-    assert!(log.contains("the disk is full: transferring leadership"), "{log}");
+    assert_logged("the disk is full: transferring leadership", || cluster.log(&name));
     // This member cannot learn the outcome of a put, as its log has no space for the entry.
     let refused =
-        cluster.client(&name).await.put(put_request("key", &vec![b'x'; VALUE_BYTES])).await;
+        cluster.client(&name).await.put(put_request("key", &incompressible(VALUE_BYTES))).await;
     assert_eq!(refused.expect_err("a put without room").message(), FULL);
 }
 
@@ -135,7 +126,7 @@ async fn fill_and_restart(before_it: impl FnOnce(&Path)) {
         return;
     }
     let directory = scratch_directory();
-    let Some(disk) = small_disk(directory.path()) else { return };
+    let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
     let data = disk.path().join("data");
     let mut server = start(&data);
     let mut client = Client::connect(&server.endpoint()).await;
@@ -176,7 +167,7 @@ fn assert_told(server: &Server, is_full: bool) {
     let alone = get("/readyz/disk_space");
     assert_eq!(alone.status, if is_full { 503 } else { 200 }, "{alone:?}");
     if is_full {
-        assert!(server.log().contains("the disk is full: "), "{}", server.log());
+        assert_logged("the disk is full: ", || server.log());
     }
 }
 
@@ -187,7 +178,7 @@ fn start(data: &Path) -> Server {
 /// Returns the number of acknowledged puts. The error must name the disk, not the quota.
 async fn put_until_refused(client: &mut Client) -> usize {
     for number in 0..PUTS_MAX {
-        let put = put_request(&format!("full/{number}"), &vec![b'x'; VALUE_BYTES]);
+        let put = put_request(&format!("full/{number}"), &incompressible(VALUE_BYTES));
         if let Err(status) = client.put(put).await {
             assert_eq!((status.code(), status.message()), (tonic::Code::ResourceExhausted, FULL));
             return number;

@@ -29,15 +29,12 @@ async fn many_clients_list_more_data_than_memory() {
         return;
     }
     // Declared before the server and so dropped after it: the group can be removed only when the server has ended.
-    let group = Group::create("large-answers", LIMIT);
+    let Some(group) = Group::create("large-answers", LIMIT) else { return };
     let mut server = load().await;
     // After a restart the member reads the data from its file.
     server.kill();
     server.restart();
-    match &group {
-        Some(group) => group.take(server.pid()),
-        None => println!("without a memory limit: no memory control group can be made here"),
-    }
+    group.take(server.pid());
     let mut client = Client::connect(&server.endpoint()).await;
     let count = pb::RangeRequest { count_only: true, ..prefix_request("key/") };
     let counted = client.range(count).await.expect("count");

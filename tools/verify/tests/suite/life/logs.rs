@@ -77,7 +77,7 @@ async fn a_log_file_may_be_moved_and_another_output_may_be_full() {
             headers: &[],
             body: body.as_bytes(),
         };
-        http::exchange(&server.endpoint(), Duration::from_secs(5), &request).expect("an answer")
+        http::exchange(&server.endpoint(), READY_TIMEOUT, &request).expect("an answer")
     };
     assert_eq!(set_level("loud").status, 400);
     assert_eq!(set_level("INFO").status, 204);

@@ -1,18 +1,19 @@
 //! More data than memory: a member in a memory control group that can hold only a part of its file.
 //!
 //! The group counts the page cache of the member, so the kernel evicts pages of the checkpoint file all the time.
-//! Without root, or without the memory controller, the test prints that and passes.
+//! Without root, or without the memory controller, the test is ignored.
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use rustix::process::Pid;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 
 use crate::harness::grpc::{get_request, prefix_request, put_request};
-use crate::harness::{Client, Launch, Program, Server, http, only_urd, wait_for};
+use crate::harness::{
+    Client, Launch, Program, READY_TIMEOUT, Server, http, ignore, only_urd, wait_for,
+};
 
 const LIMIT: u64 = 96 << 20;
 const KEYS: usize = 120_000;
@@ -27,17 +28,14 @@ async fn more_data_than_memory() {
     if only_urd("how etcd's file is read is its own affair") {
         return;
     }
-    let Some(group) = Group::create("more-data", LIMIT) else {
-        println!("skipped: no memory control group can be made here");
-        return;
-    };
+    let Some(group) = Group::create("more-data", LIMIT) else { return };
     let mut server = Launch::new(Program::Subject).argument("--snapshot-count=50").start();
     group.take(server.pid());
     let mut client = Client::connect(&server.endpoint()).await;
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
         load(&mut client, first..first + KEYS_PER_TXN).await;
     }
-    wait_for("a file that is larger than the limit", Duration::from_secs(30), || {
+    wait_for("a file that is larger than the limit", READY_TIMEOUT, || {
         (file_bytes(&server) > LIMIT + LIMIT / 4).then_some(())
     });
 
@@ -143,18 +141,19 @@ fn file_bytes(server: &Server) -> u64 {
 pub(super) struct Group(PathBuf);
 
 impl Group {
+    /// `None`, and the test is reported as ignored, if this user or kernel cannot make one.
     pub(super) fn create(test: &str, limit_bytes: u64) -> Option<Group> {
         let name = format!("urd-test-{}-{test}", std::process::id());
         let versions =
             [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")];
         for (root, limit) in versions {
             let group = Group(PathBuf::from(root).join(&name));
-            if fs::create_dir(&group.0).is_ok()
-                && fs::write(group.0.join(limit), limit_bytes.to_string()).is_ok()
-            {
+            if fs::create_dir(&group.0).is_ok() && group.0.join(limit).exists() {
+                fs::write(group.0.join(limit), limit_bytes.to_string()).expect("set the limit");
                 return Some(group);
             }
         }
+        ignore("it needs root and the memory controller of cgroups");
         None
     }
 

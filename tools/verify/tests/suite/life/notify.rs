@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::harness::{Launch, Program, READY_TIMEOUT, only_urd, scratch_directory};
+use crate::harness::{
+    Launch, Program, READY_TIMEOUT, only_urd, scratch_directory, subject_is_etcd,
+};
 
 const STOP_MAX: Duration = Duration::from_secs(20);
 
@@ -32,7 +34,8 @@ fn start_and_stop_are_notified() {
         let mut server = Launch::new(Program::Subject).environment("NOTIFY_SOCKET", &place).start();
         let first = next_notification(&socket, READY_TIMEOUT).expect("it says that it is ready");
         assert!(first.starts_with("READY=1"), "{place}: {first}");
-        if only_urd("it says nothing more") {
+        // etcd sends nothing more.
+        if subject_is_etcd() {
             continue;
         }
         server.signal(Signal::TERM);

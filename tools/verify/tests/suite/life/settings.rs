@@ -2,7 +2,7 @@
 //! have no effect.
 
 use crate::harness::grpc::put_request;
-use crate::harness::{Client, Form, Launch, Program, only_urd};
+use crate::harness::{Client, Form, Launch, Program, assert_logged, only_urd};
 
 #[tokio::test]
 async fn common_settings_of_unit_files_and_clusters_are_accepted() {
@@ -27,14 +27,13 @@ async fn common_settings_of_unit_files_and_clusters_are_accepted() {
         .environment("ETCD_ON_K8S", "yes")
         .environment("ETCD_PROXY", "off");
     let server = launch.start();
-    let log = server.log();
     for text in [
         "--max-request-bytes=33554432 is above the maximum of 16777216",
         "--snapshot was removed from etcd and has no effect",
         "--experimental-watch-progress-notify-interval is now called --watch-progress-notify-interval",
         "unrecognized environment variable ETCD_SERVICE_HOST",
     ] {
-        assert!(log.contains(text), "no word of {text:?} in\n{log}");
+        assert_logged(text, || server.log());
     }
     let mut client = Client::connect(&server.endpoint()).await;
     let request = put_request("large", &vec![b'x'; 10_000_000]);

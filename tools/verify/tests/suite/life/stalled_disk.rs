@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use urd_verify::lab::disk::Frozen;
 
-use super::full_disk::{led_from, small_disk};
+use super::full_disk::{DISK_BYTES, led_from};
 use crate::harness::grpc::put_request;
-use crate::harness::{READY_TIMEOUT, http, only_urd, scratch_directory, wait_for};
+use crate::harness::{READY_TIMEOUT, http, only_urd, scratch_directory, small_disk, wait_for};
 
 const WRITERS: usize = 4;
 /// Much less than the timeout of a request, and much more than an election timeout, for a busy machine.
@@ -18,7 +18,7 @@ async fn a_leader_with_a_stalled_disk_hands_over() {
         return;
     }
     let directory = scratch_directory();
-    let Some(disk) = small_disk(directory.path()) else { return };
+    let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
     let (cluster, former) = led_from(&disk).await;
     let other = cluster.names().into_iter().find(|name| *name != former).expect("another one");
     let mut writers = Vec::new();

@@ -5,7 +5,10 @@ use std::net::TcpListener;
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::put_request;
-use crate::harness::{Client, Form, Launch, Program, Server, only_urd, ports, scratch_directory};
+use crate::harness::{
+    Client, Form, Launch, Program, Server, assert_logged, incompressible, only_urd, ports,
+    scratch_directory, subject_is_etcd,
+};
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
@@ -28,11 +31,7 @@ async fn settings_are_accepted_in_every_form() {
             server.data_directory().is_dir(),
             "{form:?}: the data directory is where it was asked for"
         );
-        assert!(
-            server.log().contains("ready to serve client requests"),
-            "{form:?}: {}",
-            server.log()
-        );
+        assert_logged("ready to serve client requests", || server.log());
     }
 }
 
@@ -59,7 +58,7 @@ fn flags_without_effect_are_accepted_and_logged() {
         .argument("-enable-pprof")
         .start();
     for flag in ["max-wals", "backend-batch-interval"] {
-        assert!(server.log().contains(flag), "no warning names {flag}:\n{}", server.log());
+        assert_logged(flag, || server.log());
     }
 }
 
@@ -194,7 +193,8 @@ async fn large_puts_are_accepted_from_the_start() {
     let server = Server::start_fresh(Program::Subject);
     let mut client = Client::connect(&server.endpoint()).await;
     for number in 0..48 {
-        let put = client.put(put_request(&format!("large/{number}"), &vec![b'x'; 1_400_000])).await;
+        let put =
+            client.put(put_request(&format!("large/{number}"), &incompressible(1_400_000))).await;
         put.unwrap_or_else(|status| panic!("put {number} of 1.4 MB: {status}"));
     }
 }
@@ -244,7 +244,8 @@ fn prints_its_version() {
     let version = ended.stdout.lines().find_map(|line| line.strip_prefix("etcd Version: "));
     // Test harnesses of client libraries look for this line.
     assert!(version.is_some(), "no line `etcd Version: ...`:\n{}", ended.stdout);
-    if !only_urd("it has no other version") {
+    // Not with etcd: it has no other version.
+    if !subject_is_etcd() {
         assert_eq!(version, Some("3.7.1"));
         // Scripts read etcd's version from the first line with "Version".
         assert!(ended.stdout.starts_with("etcd Version: "), "{}", ended.stdout);

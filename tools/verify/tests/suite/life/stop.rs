@@ -8,7 +8,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::grpc::{get_request, put_request};
-use crate::harness::{Client, Program, Server, only_urd, subject_is_etcd, wait_for};
+use crate::harness::{
+    Client, Program, Server, incompressible, only_urd, subject_is_etcd, wait_for,
+};
 
 const WRITERS: usize = 16;
 /// Puts before the signal.
@@ -119,7 +121,7 @@ async fn an_orderly_stop_writes_a_checkpoint() {
     let mut server = Server::start_fresh(Program::Subject);
     let mut client = Client::connect(&server.endpoint()).await;
     for number in 0..8 {
-        let put = put_request(&format!("large/{number}"), &vec![b'x'; 1 << 20]);
+        let put = put_request(&format!("large/{number}"), &incompressible(1 << 20));
         client.put(put).await.expect("put");
     }
     server.signal(Signal::TERM);

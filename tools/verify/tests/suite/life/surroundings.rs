@@ -7,7 +7,7 @@ use rustix::process::geteuid;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, apply_filter};
 
 use super::start::refuses_to_start;
-use crate::harness::{Launch, Program, only_urd, scratch_directory};
+use crate::harness::{Launch, Program, ignore, only_urd, scratch_directory};
 
 /// `io_uring_setup`, `io_uring_enter` and `io_uring_register`, with the same numbers on x86-64 and arm64.
 const IO_URING_CALLS: [i64; 3] = [425, 426, 427];
@@ -80,8 +80,7 @@ fn the_cpu_quota_determines_the_number_of_shards() {
         return;
     }
     let Some(group) = Group::of_one_processor() else {
-        println!("skipped: no processor control group can be made here");
-        return;
+        return ignore("it needs root and the CPU controller of cgroups");
     };
     let enter = format!("echo $$ > {}/cgroup.procs && exec \"$@\"", group.0.display());
     let server = Launch::new(Program::Subject).through(&["sh", "-c", &enter, "sh"]).start();
@@ -103,7 +102,9 @@ impl Group {
         ] {
             let above = PathBuf::from(root).join(&name);
             let group = Group(above.join("inner"));
-            if fs::create_dir_all(&group.0).is_ok() && fs::write(above.join(file), quota).is_ok() {
+            if fs::create_dir(&above).is_ok() && above.join(file).exists() {
+                fs::write(above.join(file), quota).expect("set the quota");
+                fs::create_dir(&group.0).expect("make a cgroup in ours");
                 return Some(group);
             }
         }

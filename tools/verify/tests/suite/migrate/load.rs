@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::harness::grpc::prefix_request;
-use crate::harness::{Client, put_request};
+use crate::harness::{Client, SETTLE_TIMEOUT, put_request};
 
 const PREFIX: &str = "load/";
 /// Limit of a write during failures.
@@ -111,27 +111,28 @@ async fn write(
 /// Watchers of all written keys.
 pub(super) struct Watchers {
     tasks: Vec<JoinHandle<BTreeMap<i64, String>>>,
-    enough: Arc<AtomicBool>,
+    /// The last revision that they wait for.
+    last: Arc<AtomicI64>,
 }
 
 impl Watchers {
     pub(super) fn start(endpoints: &[String], count: usize, revision: i64) -> Watchers {
-        let enough = Arc::new(AtomicBool::new(false));
+        let last = Arc::new(AtomicI64::new(i64::MAX));
         let mut tasks = Vec::new();
         for nth in 0..count {
             let endpoint = endpoints[nth % endpoints.len()].clone();
-            let enough = Arc::clone(&enough);
-            tasks.push(tokio::spawn(async move { watch(&endpoint, revision, &enough).await }));
+            let last = Arc::clone(&last);
+            tasks.push(tokio::spawn(async move { watch(&endpoint, revision, &last).await }));
         }
-        Watchers { tasks, enough }
+        Watchers { tasks, last }
     }
 
     /// Checks that each watcher has received each acknowledged write once.
     pub(super) async fn assert_saw(self, written: &Acknowledged) {
-        sleep(Duration::from_millis(500)).await;
-        self.enough.store(true, Ordering::SeqCst);
+        self.last.store(written.keys().next_back().copied().unwrap_or(0), Ordering::SeqCst);
         for task in self.tasks {
-            let seen = task.await.expect("a watcher does not panic");
+            let seen = timeout(SETTLE_TIMEOUT, task).await.expect("a watcher sees the last write");
+            let seen = seen.expect("a watcher does not panic");
             let missing = written.iter().find(|(revision, key)| seen.get(revision) != Some(key));
             assert_eq!(missing, None, "a watcher has not seen an acknowledged write");
         }
@@ -152,9 +153,9 @@ pub(super) async fn open_watch(
 }
 
 /// After a failure it continues from its last revision on another connection, as etcd's clients do.
-async fn watch(endpoint: &str, from: i64, enough: &AtomicBool) -> BTreeMap<i64, String> {
+async fn watch(endpoint: &str, from: i64, last: &AtomicI64) -> BTreeMap<i64, String> {
     let (mut seen, mut next) = (BTreeMap::new(), from);
-    while !enough.load(Ordering::SeqCst) {
+    while next <= last.load(Ordering::SeqCst) {
         let Ok(mut client) = Client::try_connect(endpoint).await else {
             sleep(Duration::from_millis(20)).await;
             continue;
@@ -170,7 +171,7 @@ async fn watch(endpoint: &str, from: i64, enough: &AtomicBool) -> BTreeMap<i64, 
             sleep(Duration::from_millis(20)).await;
             continue;
         };
-        while !enough.load(Ordering::SeqCst) {
+        while next <= last.load(Ordering::SeqCst) {
             let Ok(answer) = timeout(Duration::from_millis(100), answers.message()).await else {
                 continue;
             };

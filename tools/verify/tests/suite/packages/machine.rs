@@ -3,14 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::{scratch_directory, try_wait_for};
+use crate::harness::{READY_TIMEOUT, has_namespaces, ignore, scratch_directory, try_wait_for};
 
 const BOOT: &str = include_str!("boot.sh");
-const BOOT_MAX: Duration = Duration::from_secs(30);
 const COMMAND_SECONDS_MAX: &str = "120";
 
 pub(crate) struct Machine {
@@ -22,13 +20,18 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Boots the machine, which has this directory as `/files`. `None`, with a line that says why, if this user or kernel
-    /// cannot.
-    pub(crate) fn boot(files: &Path) -> Option<Machine> {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: only root boots systemd in namespaces");
-            return None;
+    /// Whether this user and kernel have what a machine needs. If not, reports the test as ignored.
+    pub(crate) fn is_possible() -> bool {
+        let known = fs::read_to_string("/proc/filesystems").expect("list the file systems");
+        if !known.split_whitespace().any(|name| name == "cgroup2") {
+            ignore("it needs version 2 of cgroups");
+            return false;
         }
+        has_namespaces()
+    }
+
+    /// Boots the machine, which has this directory as `/files`. Check [`Machine::is_possible`] before.
+    pub(crate) fn boot(files: &Path) -> Machine {
         let directory = scratch_directory();
         fs::write(directory.path().join("boot.sh"), BOOT).expect("write the script");
         let log = fs::File::create(directory.path().join("boot.log")).expect("create the log");
@@ -41,18 +44,17 @@ impl Machine {
             .stderr(log)
             .spawn()
             .expect("run unshare (util-linux)");
-        let booted = try_wait_for(BOOT_MAX, || match script.try_wait().expect("wait") {
+        let booted = try_wait_for(READY_TIMEOUT, || match script.try_wait().expect("wait") {
             Some(_) => Some(None),
             None => systemd_below(script.id()).filter(|pid| is_up(*pid)).map(Some),
         });
         let Some(Some(pid)) = booted else {
             let log = fs::read_to_string(directory.path().join("boot.log"));
-            println!("skipped: systemd does not boot here: {}", log.unwrap_or_default());
             drop(script.stdin.take());
             script.wait().expect("wait for the script");
-            return None;
+            panic!("systemd does not boot: {}", log.unwrap_or_default());
         };
-        Some(Machine { script, pid, _directory: directory })
+        Machine { script, pid, _directory: directory }
     }
 
     /// Runs commands of a shell, and returns their output. They must succeed.

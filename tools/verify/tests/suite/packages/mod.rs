@@ -54,12 +54,12 @@ echo "${COMPREPLY[@]}"'"#;
 
 #[test]
 fn packages_keep_data_and_service() {
-    if only_urd("it has other packages") {
+    if only_urd("it has other packages") || !Machine::is_possible() {
         return;
     }
     let directory = scratch_directory();
     build_packages(directory.path());
-    let Some(machine) = Machine::boot(directory.path()) else { return };
+    let machine = Machine::boot(directory.path());
     let dpkg = |arguments: &str| machine.run(&format!("cd /files && {DPKG} {arguments}"));
     // On a busy machine the installation does not wait until the member serves.
     let install_next = || dpkg("--install next.deb && systemctl start urd");
@@ -94,6 +94,46 @@ fn packages_keep_data_and_service() {
     let purged = dpkg("--purge urd && test ! -e /etc/default/urd");
     assert!(purged.contains("rm -r /var/lib/urd"), "it names the data: {purged}");
     machine.run("test -d /var/lib/urd/data/wal");
+}
+
+/// Makes versions 1 to 3 of a package whose script enables and starts its service as that of Debian's etcd does.
+const PROBE: &str = r#"cd /files && mkdir -p probe/DEBIAN probe/lib/systemd/system probe/etc/init.d
+printf '[Service]\nExecStart=sleep 1000\n[Install]\nWantedBy=multi-user.target\n' > probe/lib/systemd/system/probe.service
+printf '### BEGIN INIT INFO\n# Default-Start: 2\n# Default-Stop: 0\n### END INIT INFO\n' > probe/etc/init.d/probe
+sed '2,/^# Automatically added/d; s/etcd/probe/g' /var/lib/dpkg/info/etcd-server.postinst > probe/DEBIAN/postinst
+chmod +x probe/DEBIAN/postinst probe/etc/init.d/probe
+for version in 1 2 3; do
+    printf "Package: probe\nVersion: $version\nArchitecture: all\nMaintainer: a\nDescription: a\n" > probe/DEBIAN/control
+    dpkg-deb --build probe $version.deb
+done
+# Without lists and other packages, apt and dpkg have little to read.
+rm -rf /var/lib/apt/lists/* /etc/apt/sources.list* && : > /var/lib/dpkg/status"#;
+
+/// `test.sh` installs packages with services, on machines that may run the same services.
+#[test]
+fn the_installation_of_test_packages_touches_no_service() {
+    if !Machine::is_possible() {
+        return;
+    }
+    let directory = scratch_directory();
+    let script = repository().join("tools/install-packages.sh");
+    fs::copy(script, directory.path().join("install")).expect("copy the script");
+    let machine = Machine::boot(directory.path());
+    machine.run(PROBE);
+    let state = || machine.run("systemctl show --value -p MainPID -p UnitFileState probe");
+
+    machine.run("/files/install /files/1.deb && test -L /etc/rc2.d/K01probe");
+    assert_eq!(state(), "0\ndisabled\n");
+    machine.run(&format!("{DPKG} --install /files/2.deb"));
+    assert_eq!(state(), "0\ndisabled\n", "after an ordinary upgrade");
+
+    // apt may upgrade a package that the missing ones depend on.
+    machine.run("systemctl enable --now probe");
+    let running = state();
+    machine.run("/files/install --upgrade /files/3.deb && dpkg --status probe | grep 'Version: 3'");
+    assert_eq!(state(), running);
+    machine.run(&format!("{DPKG} --install /files/3.deb"));
+    assert_ne!(state(), running, "an ordinary installation restarts the service");
 }
 
 /// The members of the example for Kubernetes, with addresses on one machine.
@@ -147,15 +187,13 @@ systemctl start MEMBER";
 
 #[test]
 fn containers_make_a_cluster() {
-    if only_urd("it has another image") {
+    if only_urd("it has another image") || !Machine::is_possible() {
         return;
     }
     let directory = scratch_directory();
-    if rustix::process::geteuid().is_root() {
-        let mut root = Command::new(repository().join("packaging/container/root"));
-        run(root.arg(programs()).arg(directory.path().join("image")));
-    }
-    let Some(machine) = Machine::boot(directory.path()) else { return };
+    let mut root = Command::new(repository().join("packaging/container/root"));
+    run(root.arg(programs()).arg(directory.path().join("image")));
+    let machine = Machine::boot(directory.path());
     let calls = allowed_calls();
     for (member, address) in MEMBERS {
         let container = CONTAINER

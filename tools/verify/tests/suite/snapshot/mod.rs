@@ -7,14 +7,14 @@ mod contents;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 
 use self::contents::{Contents, fill};
 use crate::harness::{
-    Client, Launch, Program, Server, etcdctl_path, get_request, http, put_request, wait_for,
+    Client, Launch, Program, READY_TIMEOUT, Server, etcdctl_path, get_request, http, put_request,
+    wait_for,
 };
 
 /// Runs a program of etcd, which must succeed. Returns its output.
@@ -167,7 +167,7 @@ async fn messages_have_the_remaining_size() {
         client.first(path, pb::SnapshotRequest {}).await.expect("a snapshot");
     assert_eq!(first.remaining_bytes + first.blob.len() as u64, remaining);
     let metrics = || http::get(&urd.endpoint(), "/metrics").expect("metrics").body;
-    wait_for("the end of the snapshot in the metrics", Duration::from_secs(5), || {
+    wait_for("the end of the snapshot in the metrics", READY_TIMEOUT, || {
         metrics().contains("\nurd_snapshots_under_way 0\n").then_some(())
     });
     assert!(metrics().contains("\netcd_disk_backend_snapshot_duration_seconds_count 2\n"));

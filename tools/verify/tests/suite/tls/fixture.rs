@@ -134,7 +134,8 @@ impl Secured {
         certificate: Option<&Certificate>,
         arguments: &[&str],
     ) -> String {
-        let output = self.etcdctl(files, certificate, arguments);
+        let patient = [&["--dial-timeout=60s", "--command-timeout=60s"], arguments].concat();
+        let output = self.etcdctl(files, certificate, &patient);
         let printed = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "etcdctl {arguments:?}: {printed}");
         String::from_utf8_lossy(&output.stdout).into_owned()

@@ -56,7 +56,7 @@ fn endpoint_commands_use_each_endpoint() {
     let dead = nobody();
     let both = format!("{dead},{}", server.endpoint());
     for command in ["health", "status", "hashkv"] {
-        let printed = urdctl(&both, &["endpoint", command, "--dial-timeout=300ms"]);
+        let printed = urdctl(&both, &["endpoint", command]);
         assert_eq!(printed.code, Some(1), "{command}: {}", printed.stderr());
         assert!(
             printed.stdout().starts_with(&server.endpoint()),
@@ -65,7 +65,7 @@ fn endpoint_commands_use_each_endpoint() {
         );
         assert!(printed.stderr().contains(&dead), "{command}: {}", printed.stderr());
     }
-    let printed = urdctl(&both, &["defrag", "--dial-timeout=300ms"]);
+    let printed = urdctl(&both, &["defrag"]);
     assert_eq!(printed.code, Some(1));
     assert!(printed.stderr().starts_with(&format!("Failed to defragment etcd member[{dead}]")));
     assert!(printed.stdout().starts_with("Finished defragmenting etcd member["));
@@ -76,7 +76,7 @@ fn the_leader_is_found_while_a_member_is_down() {
     let server = Server::start_fresh(Program::Subject);
     let (dead, leader) = (nobody(), server.endpoint());
     for endpoints in [format!("{dead},{leader}"), format!("{leader},{dead}")] {
-        let printed = urdctl(&endpoints, &["move-leader", "1234", "--dial-timeout=300ms"]);
+        let printed = urdctl(&endpoints, &["move-leader", "1234"]);
         assert!(printed.stderr().contains("bad leader transferee"), "{}", printed.stderr());
     }
     let printed = urdctl(&dead, &["move-leader", "1234", "--dial-timeout=300ms"]);
@@ -148,10 +148,10 @@ fn a_paused_server_is_skipped() {
         (Server::start_fresh(Program::Subject), Server::start_fresh(Program::Subject));
     paused.signal(rustix::process::Signal::STOP);
     let both = format!("{},{}", paused.endpoint(), server.endpoint());
-    let put = urdctl(&both, &["put", "a", "1", "--dial-timeout=1s"]);
+    let put = urdctl(&both, &["put", "a", "1", "--dial-timeout=3s"]);
     paused.signal(rustix::process::Signal::CONT);
     assert_eq!(put.expect(0), "OK\n");
-    let named = format!("{} is unreachable (no response within 1s)", paused.endpoint());
+    let named = format!("{} is unreachable (no response within 3s)", paused.endpoint());
     assert!(put.stderr().contains(&named), "{}", put.stderr());
     assert_eq!(urdctl(&server.endpoint(), &["get", "a"]).expect(0), "a\n1\n");
     assert_eq!(urdctl(&paused.endpoint(), &["get", "a"]).expect(0), "");

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use super::{Ctl, Printed, urdctl};
-use crate::harness::{Program, Server, only_urd};
+use crate::harness::{Program, Server, only_urd, subject_is_etcd};
 
 fn with(variables: &[(&str, &str)], arguments: &[&str]) -> Printed {
     Ctl::Urdctl.run(Ctl::Urdctl.command(variables).args(arguments), b"")
@@ -172,7 +172,8 @@ fn new_features_of_3_7_exist() {
     );
     let hash = printed(&["endpoint", "hashkv"]).expect(0);
     assert_eq!(hash.trim_end().split(", ").count(), 3, "{hash}");
-    assert!(hash.ends_with(", 6\n") || only_urd("etcd 3.4 has no hash revision"), "{hash}");
+    // etcd 3.4 has no hash revision.
+    assert!(hash.ends_with(", 6\n") || subject_is_etcd(), "{hash}");
     let status = printed(&["endpoint", "status"]).expect(0);
     assert_eq!(status.trim_end_matches('\n').split(", ").count(), 16, "{status}");
     let table = printed(&["endpoint", "hashkv", "-w", "table"]).expect(0);

@@ -39,9 +39,10 @@ impl Secure {
         files.map(|(name, path)| format!("--{name}={}", path.display())).collect()
     }
 
-    fn run(&self, ctl: Ctl, endpoint: &str, flags: &[String]) -> Printed {
+    /// Runs a put. A tool whose connection is refused may try for all of `time`.
+    fn run(&self, ctl: Ctl, endpoint: &str, flags: &[String], time: &str) -> Printed {
         let mut command = ctl.command(&[("ETCDCTL_API", "3")]);
-        command.args(["--dial-timeout=1s", "--command-timeout=2s", "--endpoints", endpoint]);
+        command.args(["--dial-timeout", time, "--command-timeout", time, "--endpoints", endpoint]);
         ctl.run(command.args(flags).args(["put", "a", "b"]), b"")
     }
 }
@@ -65,8 +66,9 @@ fn endpoints_and_flags_determine_tls_as_in_etcdctl() {
             (&secure.url, secure.flags(&["cacert", "cert"]), false, "must both be present"),
             (&secure.url, unverified.concat(), true, ""),
         ] {
-            let etcdctl = secure.run(Ctl::Etcdctl, endpoint, &flags);
-            let urdctl = secure.run(Ctl::Urdctl, endpoint, &flags);
+            let time = if works { "60s" } else { "1s" };
+            let etcdctl = secure.run(Ctl::Etcdctl, endpoint, &flags, time);
+            let urdctl = secure.run(Ctl::Urdctl, endpoint, &flags, time);
             let what = format!("{program:?}, {endpoint} {flags:?}: {}", urdctl.stderr());
             assert_eq!(etcdctl.code == Some(0), works, "etcdctl: {}", etcdctl.stderr());
             assert_eq!(urdctl.code == Some(0), works, "{what}");

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::pair::{ANSWER_TIMEOUT, Asked, index, index_at, set};
 use crate::harness::http::{self, Answer, Request};
-use crate::harness::{Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, try_wait_for, wait_for};
+use crate::harness::{
+    Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, assert_logged, try_wait_for, wait_for,
+};
 
 const FLAGS: &[&str] = &["--enable-v2=true"];
 
@@ -200,7 +202,7 @@ async fn a_snapshot_for_a_member_includes_v2() {
     cluster.restart(&follower);
     let (index, _) = until_equal(&cluster);
     assert_eq!(index, happened);
-    assert!(cluster.log(&follower).contains("installed a snapshot"));
+    assert_logged("installed a snapshot", || cluster.log(&follower));
     let path = format!("/v2/keys/last?wait=true&waitIndex={happened}");
     let endpoint = cluster.endpoint(&follower);
     let mut poll = http::Poll::open(&endpoint, &path, ANSWER_TIMEOUT).expect("open");
