@@ -57,7 +57,7 @@ pub(crate) struct Common {
     /// Print a line of comma-separated figures for every second
     #[arg(long, global = true)]
     pub(crate) sample: bool,
-    /// Connect only to the leader
+    /// Connect only to the leader, which any endpoint finds in the list of members
     #[arg(long, global = true)]
     pub(crate) target_leader: bool,
     /// Continue when members fail. A request whose error another member would not give is sent again on a new

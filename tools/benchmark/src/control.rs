@@ -1,15 +1,16 @@
-//! Requests beside the load: login, status, compaction and hash.
+//! Requests beside the load: login, members, status, compaction and hash.
 
 use std::time::{Duration, Instant};
 use urd_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, RangeRequest,
-    RangeResponse,
+    CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, MemberListRequest,
+    MemberListResponse, RangeRequest, RangeResponse,
 };
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::login::Login;
 use urd_tools::grpc::unary::{UnaryError, call};
 use urd_tools::login::Credentials;
 use urd_tools::members;
+use urd_tools::tls::ClientTls;
 
 /// A hash over many keys takes long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,13 +38,38 @@ pub(crate) async fn log_in(
     Err(format!("--user: no endpoint responds{reasons}"))
 }
 
-/// The leader among `endpoints`.
-pub(crate) async fn leader(endpoints: &[Endpoint]) -> Result<Endpoint, String> {
-    let responses = members::statuses(endpoints, STATUS_TIMEOUT).await;
-    if let Some(nth) = members::leader(responses.iter().map(|response| response.as_ref().ok())) {
-        return Ok(endpoints[nth].clone());
+/// The leader, and the endpoints of all members: `given`, and the client URLs in the list of members. The given ones come
+/// first, since they may be the only way to reach a member.
+pub(crate) async fn leader(
+    given: &[Endpoint],
+    tls: &ClientTls,
+) -> Result<(Endpoint, Vec<Endpoint>), String> {
+    let mut responses = members::statuses(given, STATUS_TIMEOUT).await;
+    let Some(asked) = responses.iter().position(Result::is_ok).map(|nth| &given[nth]) else {
+        return Err(format!("--target-leader: no endpoint responds{}", errors(&responses)));
+    };
+    let (path, request) = ("/etcdserverpb.Cluster/MemberList", MemberListRequest::default());
+    let list = call::<_, MemberListResponse>(asked, path, &request, STATUS_TIMEOUT).await;
+    let mut all = given.to_vec();
+    let urls = list.iter().flat_map(|list| &list.members).flat_map(|member| &member.client_ur_ls);
+    for endpoint in urls.filter_map(|url| asked.of_member(url, tls)) {
+        if all.iter().all(|known| known.authority != endpoint.authority) {
+            all.push(endpoint);
+        }
     }
-    Err(format!("--target-leader: none of the endpoints is the leader{}", errors(&responses)))
+    let find =
+        |responses: &[Result<_, _>]| members::leader(responses.iter().map(|it| it.as_ref().ok()));
+    if find(&responses).is_none() {
+        responses.extend(members::statuses(&all[given.len()..], STATUS_TIMEOUT).await);
+    }
+    match find(&responses) {
+        Some(nth) => Ok((all[nth].clone(), all)),
+        None => {
+            let tried: Vec<&str> = all.iter().map(|endpoint| &*endpoint.authority).collect();
+            let (tried, errors) = (tried.join(", "), errors(&[list]) + &errors(&responses));
+            Err(format!("--target-leader: no leader responds at {tried}{errors}"))
+        }
+    }
 }
 
 /// A line for each failed request.

@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::login::Credentials;
+use urd_tools::tls::HTTP_2;
 
 fn main() -> ExitCode {
     let cli = urd_tools::flags::parse::<Cli>();
@@ -72,11 +73,17 @@ fn benchmark(
     page: Option<Page>,
 ) -> Result<(u64, u64), String> {
     let endpoints = log_in(cli, endpoints)?;
-    let others = endpoints.clone();
-    let endpoints = match (cli.common.target_leader, cli.common.survive_failover) {
-        (true, _) => vec![run::executor(Duration::ZERO)?.run(control::leader(&endpoints))?],
-        (false, true) => run::executor(Duration::ZERO)?.run(control::reachable(&endpoints))?,
-        (false, false) => endpoints,
+    let (endpoints, others) = match (cli.common.target_leader, cli.common.survive_failover) {
+        (true, _) => {
+            let tls = cli.common.tls(HTTP_2)?;
+            let (leader, all) =
+                run::executor(Duration::ZERO)?.run(control::leader(&endpoints, &tls))?;
+            (vec![leader], all)
+        }
+        (false, true) => {
+            (run::executor(Duration::ZERO)?.run(control::reachable(&endpoints))?, endpoints)
+        }
+        (false, false) => (endpoints.clone(), endpoints),
     };
     let finished = run::run(cli, &endpoints, &others, task)?;
     let report = &finished.report;

@@ -78,6 +78,13 @@ impl Endpoint {
         Endpoint { login, ..self }
     }
 
+    /// The endpoint at a client URL of the same cluster, with this one's login. `None` if the URL is unusable, or would send
+    /// the token without the TLS that this endpoint has.
+    pub fn of_member(&self, url: &str, tls: &ClientTls) -> Option<Endpoint> {
+        let other = Endpoint::new(url, tls).ok()?.with_login(self.login.clone());
+        (other.encryption.is_some() || self.encryption.is_none()).then_some(other)
+    }
+
     /// Prepares connections for calls of `paths` (`/package.Service/Method` each). Blocks if the host must be looked up
     /// in DNS.
     pub fn dial(&self, paths: &[&'static str], timeout: Duration) -> Result<Dial, EndpointError> {
