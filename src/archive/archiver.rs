@@ -105,7 +105,7 @@ impl Work {
                 writer.complete(begun);
                 // A small store gets its first base here, however short the member ran.
                 while begun.elapsed() < LAST_BASE_TIMEOUT && writer.write_base(begun) {}
-                return;
+                return writer.close();
             }
             let rest = match writer.write_base(begun) {
                 true if is_busy => begun.elapsed().min(REST_MAX),

@@ -148,8 +148,18 @@ impl Span {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NotArchived {
     /// There is no base.
-    #[error("the archive has no complete base yet, so nothing can be restored from it")]
+    #[error(
+        "the archive has no complete base yet, or its file is missing, so nothing can be restored from it"
+    )]
     Nothing,
+    /// The archive has a later file than the end of its newest span, or had one.
+    #[error(
+        "the archive lacks a file: it goes up to revision {} ({}), but nothing after revision {} of {} (entry {}) can be \
+         restored. Copy the missing file, or wait if the member is writing a base, or choose the last complete state with \
+         --to-revision={}",
+        newest.end.revision, newest.name(), reached.revision, reached.time, reached.index, reached.revision
+    )]
+    Incomplete { reached: Moment, newest: Piece },
     /// No span has the revision.
     #[error("revision {revision} is not in the archive, which has {}", revisions(spans))]
     Revision {
@@ -230,15 +240,31 @@ impl Catalogue {
         spans
     }
 
-    /// The files to read for a moment: a base, and the logs after it.
-    pub fn plan(&self, target: Target) -> Result<(Piece, Vec<Piece>), NotArchived> {
+    /// The files to read for a moment: a base, and the logs after it. `last` is a file that the archive is known to have had.
+    pub fn plan(
+        &self,
+        target: Target,
+        last: Option<Piece>,
+    ) -> Result<(Piece, Vec<Piece>), NotArchived> {
         let spans = self.spans();
         let Some(newest) = spans.last() else { return Err(NotArchived::Nothing) };
+        // The end of the newest span is the newest state only if no file comes after it.
+        let reached = newest.end();
+        let is_later =
+            |piece: &Piece| (piece.timeline, piece.end.index) > (newest.timeline(), reached.index);
+        let later =
+            self.0.last().copied().into_iter().chain(last).filter(is_later).max_by_key(order);
+        let complete =
+            later.map_or(Ok(()), |newest| Err(NotArchived::Incomplete { reached, newest }));
         match target {
-            Target::Newest => Ok(newest.from(|_| true)),
+            Target::Newest => complete.map(|()| newest.from(|_| true)),
             Target::Revision(revision) => {
                 let bounds = |span: &Span| (span.begin().revision, span.end().revision);
-                let is_in = |span: &&Span| (bounds(span).0..=bounds(span).1).contains(&revision);
+                let timeline = self.timeline_of(revision);
+                let is_in = |span: &&Span| {
+                    Some(span.timeline()) == timeline
+                        && (bounds(span).0..=bounds(span).1).contains(&revision)
+                };
                 let span = spans.iter().rfind(is_in).ok_or_else(|| NotArchived::Revision {
                     revision,
                     spans: spans.iter().map(bounds).collect(),
@@ -247,6 +273,9 @@ impl Catalogue {
                 Ok(span.from(|base| base.revision < revision))
             }
             Target::Time(time) => {
+                if time > reached.time {
+                    complete?;
+                }
                 let span = spans.iter().rfind(|span| span.begin().time <= time);
                 let is_in = |span: &&Span| *span == newest || time <= span.end().time;
                 let span = span.filter(is_in).ok_or_else(|| NotArchived::Time {
@@ -256,6 +285,17 @@ impl Catalogue {
                 Ok(span.from(|base| base.time <= time))
             }
         }
+    }
+
+    /// The newest timeline whose files go from before `revision` to after it. If one of them is missing, an older timeline is no
+    /// substitute: there the revision has other data.
+    fn timeline_of(&self, revision: Revision) -> Option<u64> {
+        let mut timelines = self.0.chunk_by(|one, other| one.timeline == other.timeline);
+        let found = timelines.rfind(|pieces| {
+            pieces.iter().any(|piece| piece.end.revision <= revision)
+                && pieces.iter().any(|piece| piece.end.revision >= revision)
+        });
+        Some(found?.first()?.timeline)
     }
 
     /// The files that are not needed to restore any moment of the last `retention`. Logs from `current` on are kept, because

@@ -11,7 +11,7 @@ use urd_wal::disk::uring::make_directory;
 
 use super::catalogue::Catalogue;
 use super::file::{Error, Owner};
-use super::output;
+use super::{last, output};
 use crate::ids::{ClusterId, MemberId};
 use crate::ownership;
 
@@ -77,6 +77,7 @@ impl Directory {
             write_owner(path, owner).map_err(unusable("write owner.json in"))?;
         }
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
+        last::remove(path).map_err(unusable("remove the file `last` from"))?;
         let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
         Ok(Self { path: path.to_owned(), owner, catalogue, _lock: lock })
     }

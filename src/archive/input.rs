@@ -61,6 +61,21 @@ impl Reader {
         self.read_bytes(u32::from_le_bytes(length)).map(Some)
     }
 
+    /// Checks that the chunks of a base end with the file, without reading them.
+    pub(super) fn skip_chunks(&mut self) -> Result<(), Error> {
+        loop {
+            let mut length = [0; 4];
+            self.read(&mut length)?;
+            let length = u32::from_le_bytes(length);
+            let left = self.left.checked_sub(length.into());
+            self.left = left.ok_or_else(|| self.damaged("it is cut short"))?;
+            if self.left == 0 {
+                return Ok(());
+            }
+            self.file.seek_relative(length.into()).map_err(Error::io("read", &self.path))?;
+        }
+    }
+
     pub(super) fn damaged(&self, what: impl ToString) -> Error {
         Error::damaged(&self.path, what)
     }

@@ -3,7 +3,7 @@
 //!
 //! - `queue` passes entries from the log shard to the thread of [`Archiver`]. `writer` decides what to write, `file` defines
 //!   the bytes, `output` and `input` write and read them. Without `--archive-dir` this costs one branch for each entry.
-//! - [`catalogue`] derives from the file names which moments can be restored.
+//! - [`catalogue`] derives from the file names which moments can be restored. `last` shows whether the newest are missing.
 //! - [`restore`] imports a base into a new checkpoint file, and applies entries up to the target.
 //!
 //! Entries are archived as applied, so leases, users, v2's keys and compactions are included, and a compaction after the
@@ -17,6 +17,7 @@ pub mod catalogue;
 mod directory;
 mod file;
 mod input;
+mod last;
 mod options;
 mod output;
 mod queue;

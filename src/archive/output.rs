@@ -89,6 +89,11 @@ impl Drop for Draft {
     }
 }
 
+/// Whether the member is writing a base, or was when it crashed.
+pub(super) fn has_base_draft(directory: &Path) -> bool {
+    directory.join(format!("{BASE_DRAFT}{DRAFT}")).exists()
+}
+
 /// Removes the files that a crash has left incomplete.
 pub(super) fn remove_drafts(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {

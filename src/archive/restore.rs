@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use urd_wal::disk::Disk;
 
-use super::catalogue::{Catalogue, Moment, NotArchived, Piece, Target};
+use super::catalogue::{Catalogue, Kind, Moment, NotArchived, Piece, Target};
 use super::file::{self, Owner, Record, UNKNOWN};
 use super::input::{LogReader, Reader};
 use super::time::Time;
+use super::{last, output};
 use crate::ids::Revision;
 use crate::limits::{EVICT_PAGES_PER_SLICE, RESTORE_HEAP_PAGES, RESTORE_PUBLISH_BYTES};
 use crate::store::command::{Batch, BatchBuilder, Command};
@@ -62,6 +63,39 @@ pub fn catalogue(directory: &Path) -> Result<Catalogue, RestoreError> {
     Catalogue::read(&directory).map_err(|source| RestoreError::Directory { directory, source })
 }
 
+/// The files to read for `target`: a base, and the logs after it.
+pub fn plan(archive: &Path, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
+    // Read first: the listing then has the file that it names, even if the member stops meanwhile.
+    let last = last::read(archive);
+    Ok(catalogue(archive)?.plan(target, last)?)
+}
+
+/// Checks that no file is cut short, and that none is missing before the newest state. Does not verify their contents.
+pub fn check_files(archive: &Path) -> Result<(), RestoreError> {
+    // Until a base is complete, the logs after it cannot be restored.
+    let is_writing_base = output::has_base_draft(archive);
+    let catalogue = catalogue(archive)?;
+    for piece in catalogue.pieces() {
+        let checked = match piece.kind {
+            Kind::Log => LogReader::open(archive, piece).map(drop),
+            Kind::Base => Reader::open(archive, piece).and_then(|(mut base, _)| base.skip_chunks()),
+        };
+        match checked {
+            // The member has removed an old file meanwhile.
+            Err(file::Error::Io { source, .. })
+                if source.kind() == std::io::ErrorKind::NotFound => {}
+            checked => checked?,
+        }
+    }
+    if is_writing_base || catalogue.pieces().is_empty() {
+        return Ok(());
+    }
+    match plan(archive, Target::Newest) {
+        Err(RestoreError::NotArchived(_)) if output::has_base_draft(archive) => Ok(()),
+        planned => planned.map(drop),
+    }
+}
+
 /// Restores `target` into the new checkpoint file `name` on `disk`. After an error that file is incomplete.
 pub async fn restore<D: Disk>(
     archive: &Path,
@@ -69,7 +103,7 @@ pub async fn restore<D: Disk>(
     disk: D,
     name: &str,
 ) -> Result<Restored<D>, RestoreError> {
-    let (base, logs) = catalogue(archive)?.plan(target)?;
+    let (base, logs) = plan(archive, target)?;
     let (mut reader, owner) = Reader::open(archive, &base)?;
     let mut import = Import::begin(disk, name).await?;
     while let Some(chunk) = reader.next_chunk()? {

@@ -349,6 +349,36 @@ fn names_are_read_back() {
 }
 
 #[test]
+fn a_missing_file_is_not_taken_for_the_end() {
+    let all = [
+        piece(Kind::Base, 1, 1),
+        piece(Kind::Log, 2, 4),
+        piece(Kind::Log, 5, 6),
+        piece(Kind::Log, 7, 9),
+    ];
+    for missing in 1..all.len() {
+        let catalogue: Catalogue = all.into_iter().filter(|piece| *piece != all[missing]).collect();
+        let (plan, reached) = (|target| catalogue.plan(target, Some(all[3])), all[missing - 1].end);
+        for target in [Target::Newest, Target::Time(Time(reached.time.0 + 1))] {
+            assert_eq!(plan(target), Err(NotArchived::Incomplete { reached, newest: all[3] }));
+        }
+        assert!(
+            plan(Target::Time(reached.time)).is_ok()
+                && plan(Target::Revision(reached.revision)).is_ok()
+        );
+        assert!(plan(Target::Revision(Revision(9))).is_err());
+    }
+
+    // A second timeline lacks its first log, or its base. The first one has the same revisions, with other data.
+    let second = all.map(|piece| Piece { timeline: 2, ..piece });
+    for left in [[second[0], second[2]], [second[1], second[2]]] {
+        let catalogue: Catalogue = all.into_iter().chain(left).collect();
+        assert!(catalogue.plan(Target::Newest, None).is_err());
+        assert!(catalogue.plan(Target::Revision(Revision(5)), None).is_err());
+    }
+}
+
+#[test]
 fn pieces_needed_for_the_retention_are_kept() {
     let all: Catalogue = (0..10_u64)
         .flat_map(|n| {

@@ -14,6 +14,7 @@ use super::catalogue::{Kind, Moment, Piece, Span};
 use super::directory::Directory;
 use super::file::{Error, Record, UNKNOWN};
 use super::input::LogReader;
+use super::last;
 use super::options::Options;
 use super::output::{BaseWriter, LogWriter};
 use super::queue::Needed;
@@ -305,6 +306,16 @@ impl Writer {
                 }
             }
             Err(error) => self.fail(&error, now),
+        }
+    }
+
+    /// Ends the archiving, and records the newest file that can be restored.
+    pub(super) fn close(self) {
+        let Some(newest) = self.directory.catalogue.spans().last().map(Span::newest) else {
+            return;
+        };
+        if let Err(error) = last::write(&self.directory.path, &newest) {
+            tracing::warn!("cannot record the newest file of the archive: {error}");
         }
     }
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use urd::archive::catalogue::{self, Span};
-use urd::archive::restore::{RestoreError, catalogue, restore};
+use urd::archive::restore::{RestoreError, catalogue, check_files, plan, restore};
 use urd::archive::{Error, Time};
 use urd::ids::Revision;
 use urd::server::CHECKPOINT_FILE;
@@ -28,7 +28,8 @@ pub(crate) enum Command {
 /// Print the revisions and times that can be restored from an archive
 ///
 /// Each line is a range without a gap. A gap has missing entries, for example because the archive's disk was full, or
-/// because the member was down and got a snapshot from the others.
+/// because the member was down and got a snapshot from the others. The exit code is 1 if a file is cut short, or if the
+/// newest state cannot be restored because a file is missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     /// The archive: a member's --archive-dir
@@ -94,7 +95,8 @@ fn list(archive: &Path, format: Format, out: &mut impl Write) -> Result<(), Fail
     let spans: Vec<Listed> = catalogue(archive)?.spans().iter().map(Listed::of).collect();
     if format == Format::Json {
         let text = serde_json::to_string(&spans).map_err(io::Error::from)?;
-        return Ok(writeln!(out, "{text}")?);
+        writeln!(out, "{text}")?;
+        return Ok(check_files(archive)?);
     }
     if spans.is_empty() {
         return Err(catalogue::NotArchived::Nothing.into());
@@ -105,7 +107,7 @@ fn list(archive: &Path, format: Format, out: &mut impl Write) -> Result<(), Fail
             "revisions {first_revision} to {last_revision}, {first_time} to {last_time}"
         )?;
     }
-    Ok(())
+    Ok(check_files(archive)?)
 }
 
 pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
@@ -118,7 +120,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
         (None, None) => catalogue::Target::Newest,
     };
     // Check before anything is created.
-    catalogue(&args.archive)?.plan(moment)?;
+    plan(&args.archive, moment)?;
     let target = args.target.resolve()?;
     let place = target.data_dir.display().to_string();
     let member = NewMember::begin(target)?;
@@ -140,6 +142,7 @@ fn check_time(archive: &Path, time: Time) -> Result<Time, Failure> {
     }
     if let Some(end) = catalogue(archive)?.spans().last().map(|span| span.end().time)
         && end < time
+        && plan(archive, catalogue::Target::Newest).is_ok()
     {
         complain(&format!("warning: the archive ends at {end}: restoring its newest state"));
     }
@@ -156,6 +159,7 @@ impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Failure {
         match error {
             RestoreError::File(Error::Damaged { .. })
+            | RestoreError::NotArchived(catalogue::NotArchived::Incomplete { .. })
             | RestoreError::Import(import::Failure::Refused(_)) => Failure::damaged(error),
             RestoreError::Store(fault) => fault.into(),
             RestoreError::Open(error) => error.into(),

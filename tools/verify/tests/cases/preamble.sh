@@ -66,3 +66,23 @@ pair() {
     other=$pid
     serve --initial-advertise-peer-urls "http://127.0.0.1:$P" "${all[@]}"
 }
+
+# Starts member N (0 to 2) of a cluster of three, with more arguments if given. Its data are in $T/mN, its log is $T/mN.log,
+# its client port is $C + 10 N, and its metrics port is 2 above that.
+THREE="m0=http://127.0.0.1:$P,m1=http://127.0.0.1:$((P + 10)),m2=http://127.0.0.1:$((P + 20))"
+one_of_three() {
+    local c="http://127.0.0.1:$((C + 10 * $1))" p="http://127.0.0.1:$((P + 10 * $1))"
+    "$URD" --name "m$1" --data-dir "$T/m$1" --listen-client-urls "$c" --advertise-client-urls "$c" --listen-peer-urls "$p" \
+        --initial-advertise-peer-urls "$p" --initial-cluster "$THREE" --listen-metrics-urls "http://127.0.0.1:$((C + 10 * $1 + 2))" \
+        "${@:2}" >>"$T/m$1.log" 2>&1 &
+    pid=$!
+    pids+=("$pid")
+}
+# Repeats a command until it succeeds. False after 30 seconds.
+eventually() {
+    local end=$((SECONDS + 30))
+    until "$@"; do
+        [ $SECONDS -lt $end ] || return 1
+        sleep 0.05
+    done
+}
