@@ -59,6 +59,10 @@ pub struct Version(pub u8);
 /// The version of a new cluster, before the leader raises it.
 pub const FIRST: Version = Version(2);
 
+/// The highest version of the previous release. A member that has never started is expected to understand it, and is refused if
+/// it does not. Each release sets it anew.
+pub const PREVIOUS_RELEASE: Version = Version(9);
+
 /// The versions that this program understands.
 pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(9) };
 

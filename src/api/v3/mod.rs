@@ -188,9 +188,14 @@ async fn await_feature<N: Tasks>(node: &Rc<N>, feature: Feature, what: &str) -> 
         }
         node.sleep(limits::VERSION_CHECK_INTERVAL).await;
     }
-    let version = feature.needs();
+    let published = node.published();
+    if published.leader.is_none() {
+        return Err(Unavailable::NoLeader.into());
+    }
+    let (needed, version) = (feature.needs(), published.view.members().version());
     let text = format!(
-        "etcdserver: {what} need cluster version {version}, which not all members understand yet: upgrade them"
+        "etcdserver: {what} need cluster version {needed}, and the cluster has version {version}. It is raised some seconds \
+         after all members run a release that understands it: start or remove members that are down, and upgrade older ones"
     );
     Err(Status::new(Code::FailedPrecondition, text))
 }

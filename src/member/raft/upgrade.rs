@@ -3,12 +3,15 @@
 //! The leader proposes the highest version that all members understand, learners too, once they have been connected with it
 //! for a while: a member that is down may start again with its old program, and a member that keeps restarting may be rolled
 //! back.
+//!
+//! A member that has never started has no program to go back to, and a new cluster must not wait for it. It counts with
+//! [`PREVIOUS_RELEASE`], so that it can still join with that release. With an older one it is refused before it gets an entry.
 
 use std::time::{Duration, Instant};
 
 use crate::ids::MemberId;
 use crate::store::members::Members;
-use crate::version::{Feature, Version};
+use crate::version::{Feature, PREVIOUS_RELEASE, Version};
 
 /// See the module's page.
 #[derive(Debug)]
@@ -33,8 +36,17 @@ impl Upgrade {
         members: &Members,
         highest: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
-        // `None` is less than any version, so one member that is not connected prevents an upgrade.
-        let all = members.iter().map(|member| highest(MemberId(member.id))).min().flatten();
+        // The connected voters must be able to commit the entry, since the others may be refused from then on.
+        let voters = members.conf().0;
+        let has_quorum =
+            2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();
+        let all = members.iter().map(|member| {
+            // A member publishes its client URLs before it serves.
+            let is_new = has_quorum && member.client_ur_ls.is_empty();
+            highest(MemberId(member.id)).or(is_new.then_some(PREVIOUS_RELEASE))
+        });
+        // `None` is less than any version, so one member that is down prevents an upgrade.
+        let all = all.min().flatten();
         let higher = all.filter(|all| *all > members.version() && all.has(Feature::ClusterVersion));
         match (higher, self.seen) {
             (Some(higher), Some((seen, since))) if seen == higher => {
@@ -60,10 +72,33 @@ mod tests {
     use crate::store::command::{Batch, BatchBuilder, ClusterVersion, Command};
 
     fn store() -> Store {
-        let member = |id, is_learner| Member { id, is_learner, ..Member::default() };
+        let client_ur_ls = vec!["http://127.0.0.1:2379".to_owned()];
+        let started = Member { client_ur_ls, ..Member::default() };
+        let member = |id, is_learner| Member { id, is_learner, ..started.clone() };
         let mut store = Store::new();
         store.bootstrap(&[member(1, false), member(2, false), member(3, true)]);
         store
+    }
+
+    #[test]
+    fn a_member_that_has_never_started_counts_with_the_previous_release() {
+        let mut store = Store::new();
+        store.bootstrap(&[1, 2, 3].map(|id| Member { id, ..Member::default() }));
+        let due = |versions: [Option<u8>; 3]| {
+            let (mut upgrade, now) = (Upgrade::new(Duration::ZERO), Instant::now());
+            let highest = |id: MemberId| versions[id.0 as usize - 1].map(Version);
+            upgrade.due(now, store.members(), highest);
+            upgrade.due(now, store.members(), highest)
+        };
+        assert_eq!(due([Some(99), Some(99), None]), Some(PREVIOUS_RELEASE));
+        assert_eq!(due([Some(99), Some(99), Some(99)]), Some(Version(99)));
+        assert_eq!(due([Some(99), Some(4), None]), Some(Version(4)));
+        assert_eq!(
+            due([Some(99), Some(99), Some(2)]),
+            None,
+            "it has connected with the first release"
+        );
+        assert_eq!(due([Some(99), None, None]), None, "there is no quorum");
     }
 
     #[test]
