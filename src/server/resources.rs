@@ -26,7 +26,7 @@ const OTHER_DESCRIPTORS: u64 = 64;
 /// An executor's own thread, and that for its blocking calls.
 const THREADS_PER_SHARD: usize = 2;
 /// Threads that write checkpoints and log lines, and the kernel's workers.
-const OTHER_THREADS: usize = 6;
+const OTHER_THREADS: usize = 7;
 /// Memory of an executor, mostly buffers for files.
 pub const BYTES_PER_SHARD: u64 = 12 << 20;
 /// Other memory of a member without data.

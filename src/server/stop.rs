@@ -12,24 +12,38 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
+use signal_hook::iterator::Signals;
 
 use super::error::RunError;
 
 /// The longest time between a signal and the end of a wait.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Signals within this time after the first one count as the same request. `timeout` sends its signal twice: to its child, and
+/// to the process group.
+const REPEAT_TIME: Duration = Duration::from_secs(1);
+
 /// Set when a signal has arrived.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// Handles SIGTERM and SIGINT. A second signal ends the process at once, with exit code 1, in case the shutdown hangs.
+    /// Handles SIGTERM and SIGINT. Another signal after [`REPEAT_TIME`] ends the process at once, with exit code 1, in case the
+    /// shutdown hangs.
     pub fn on_signals() -> io::Result<Self> {
-        let stop = Self::default();
+        let (stop, is_overdue) = (Self::default(), Arc::new(AtomicBool::new(false)));
+        let mut signals = Signals::new([SIGTERM, SIGINT])?;
         for signal in [SIGTERM, SIGINT] {
-            flag::register_conditional_shutdown(signal, 1, Arc::clone(&stop.0))?;
+            flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_overdue))?;
             flag::register(signal, Arc::clone(&stop.0))?;
         }
+        let arm = move || {
+            signals.forever().next();
+            std::thread::sleep(REPEAT_TIME);
+            is_overdue.store(true, Ordering::SeqCst);
+        };
+        // If no thread can be started, the check of the resources fails next, and names the limit.
+        std::thread::Builder::new().name("urd-signals".to_owned()).spawn(arm).ok();
         Ok(stop)
     }
 
