@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::disk::ReadDisk;
+use crate::format::Position;
 
 /// Advice to the operator about data that a newer version has written. The data is not damaged.
 pub const NEWER: &str = "written by a newer version: start that one; delete nothing";
@@ -20,6 +21,21 @@ pub struct Damage {
     pub expected: String,
 }
 
+/// The log ends before a position that its owner has recorded as durable: acknowledged writes are lost.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{file} was durable up to offset {}, but the log ends before that, at {found} after entry {last}",
+    known.offset
+)]
+pub struct LostEnd {
+    /// The segment of `known`. It may be missing.
+    pub file: String,
+    pub known: Position,
+    pub found: Position,
+    /// The last entry that the log still has.
+    pub last: u64,
+}
+
 /// Why a log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -31,6 +47,8 @@ pub enum OpenError {
     Version { file: String, found: u32, supported: u32 },
     #[error(transparent)]
     Damaged(#[from] Damage),
+    #[error(transparent)]
+    LostEnd(#[from] LostEnd),
     /// The disk has no room for the first segment.
     #[error("{file}: no room for a log segment of {bytes} bytes: free some space")]
     Full { file: String, bytes: u32, source: io::Error },

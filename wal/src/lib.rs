@@ -45,8 +45,8 @@
 //! - It does not interpret payloads or hard states.
 //! - It does not retry or roll back a failed write: the log refuses everything from then on, and
 //!   **the process must end** ([`WriteError`]).
-//! - It does not detect damage to the very last writes before a crash, for which no sync marker was
-//!   written yet: see `FORMAT.md`, "What stays undetected".
+//! - By itself it does not detect that its last writes are lost. Its owner records
+//!   [`Log::durable_end`] elsewhere, for [`Log::open_reaching`]: see `FORMAT.md`, "The known end".
 //! - It does not lock its directory, batch, compress, encrypt or keep snapshots.
 //! - It does not write log messages: it returns warnings, and the caller logs them.
 
@@ -62,7 +62,8 @@ mod segment;
 mod writer;
 
 pub use error::{
-    AppendError, CheckError, CloseError, Damage, FileError, NEWER, OpenError, ReadError, WriteError,
+    AppendError, CheckError, CloseError, Damage, FileError, LostEnd, NEWER, OpenError, ReadError,
+    WriteError,
 };
 pub use format::{HARD_STATE_BYTES_MAX, Position, SegmentId};
 pub use log::check::{Checked, check};

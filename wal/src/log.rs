@@ -169,11 +169,22 @@ impl<D: Disk> Log<D> {
     /// [`Recovered`] is durable, and so is a sync marker for it. No other process may use the
     /// directory.
     pub async fn open(disk: D, options: Options) -> Result<(Log<D>, Recovered), OpenError> {
+        Log::open_reaching(disk, options, Position::default()).await
+    }
+
+    /// [`Log::open`] for a log that must reach `known_end`, an earlier [`Log::durable_end`]. If it
+    /// ends before that, no file is changed, and the error is [`OpenError::LostEnd`].
+    pub async fn open_reaching(
+        disk: D,
+        options: Options,
+        known_end: Position,
+    ) -> Result<(Log<D>, Recovered), OpenError> {
         options.check(disk.block_bytes())?;
         let scan = recover::scan(&disk).await?;
         let decision = recover::decide(&scan);
         let mut warnings = disk.warnings();
         warnings.extend(recover::report(&disk, &scan, &decision)?);
+        recover::check_end(&disk, &scan, known_end)?;
         let repaired = recover::repair(&disk, scan).await?;
         let mut log = Log::from_repaired(disk, options, repaired);
         log.begin().await?;
@@ -273,6 +284,12 @@ impl<D: Disk> Log<D> {
     /// The highest write that is durable with all before it.
     pub fn durable(&self) -> WriteNumber {
         self.window.durable()
+    }
+
+    /// The position before which all writes are durable. It never decreases, whatever is replaced,
+    /// trimmed or restarted, and every later opening reaches it.
+    pub fn durable_end(&self) -> Position {
+        self.window.durable_end()
     }
 
     /// How many writes are not known to be durable with all before them.

@@ -14,13 +14,14 @@
 //! *What this cannot detect*: damage to writes without a later sync marker, that is, those
 //! acknowledged after the last surviving write was encoded: one write, or as many as were in flight
 //! together. [`Log::close`](crate::Log::close) and every opening append a sync marker, so there are
-//! no such writes after an orderly stop or once the log has been opened again.
+//! no such writes after an orderly stop or once the log has been opened again. A log that has
+//! lost its sync markers together with its end looks sound: only [`check_end`] detects that.
 //!
 //! The bytes are untrusted: no slice is indexed here.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing))]
 
 use crate::disk::{Disk, File, Listed, ReadDisk};
-use crate::error::{Damage, FileError, OpenError, failed};
+use crate::error::{Damage, FileError, LostEnd, OpenError, failed};
 use crate::format::{self, HeaderFault, Position, SegmentHeader, SegmentId};
 use crate::index::{Index, Location};
 use crate::scan::{self, Event, Place, SegmentScan, SyncMarker};
@@ -382,6 +383,19 @@ pub(crate) fn report<D: ReadDisk>(
         warnings.push(format!("{}: not a file of the log, left alone", disk.path(name)));
     }
     Ok(warnings)
+}
+
+/// Fails if the chain ends before `known`, a position that was durable once.
+pub(crate) fn check_end<D: ReadDisk>(
+    disk: &D,
+    scan: &Scan,
+    known: Position,
+) -> Result<(), LostEnd> {
+    if scan.end() >= known {
+        return Ok(());
+    }
+    let file = disk.path(&segment::segment_name(known.segment));
+    Err(LostEnd { file, known, found: scan.end(), last: scan.index.last() })
 }
 
 /// The segment to name in a report: the one in which the chain ends, or the next one if that holds

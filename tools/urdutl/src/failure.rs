@@ -54,9 +54,9 @@ impl From<DataDirError> for Failure {
             | DataDirError::OfEtcd(_)
             | DataDirError::NotEmpty { .. }
             | DataDirError::Newer { .. } => Failure::Unusable(error.to_string()),
-            DataDirError::Identity { .. } | DataDirError::LogWithoutIdentity(_) => {
-                Failure::damaged(error)
-            }
+            DataDirError::Identity { .. }
+            | DataDirError::LogWithoutIdentity(_)
+            | DataDirError::LostLogEnd { .. } => Failure::damaged(error),
         }
     }
 }
@@ -75,7 +75,9 @@ impl From<checkpoint::OpenError> for Failure {
 impl From<urd_wal::OpenError> for Failure {
     fn from(error: urd_wal::OpenError) -> Failure {
         match error {
-            urd_wal::OpenError::Damaged(_) => Failure::damaged(error),
+            urd_wal::OpenError::Damaged(_) | urd_wal::OpenError::LostEnd(_) => {
+                Failure::damaged(error)
+            }
             urd_wal::OpenError::Unusable(_)
             | urd_wal::OpenError::Version { .. }
             | urd_wal::OpenError::Full { .. }

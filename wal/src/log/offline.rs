@@ -4,7 +4,8 @@
 use super::check::{Checked, checked};
 use super::read::Entries;
 use crate::disk::ReadDisk;
-use crate::error::OpenError;
+use crate::error::{LostEnd, OpenError};
+use crate::format::Position;
 use crate::recover::{self, Scan};
 
 /// A closed log for reading. No process may write to it meanwhile.
@@ -21,6 +22,11 @@ impl<D: ReadDisk> Offline<D> {
         let decision = recover::decide(&scan);
         let warnings = recover::report(&disk, &scan, &decision)?;
         Ok(Offline { disk, scan, warnings })
+    }
+
+    /// Fails if the log ends before `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
+    pub fn check_end(&self, known_end: Position) -> Result<(), LostEnd> {
+        recover::check_end(&self.disk, &self.scan, known_end)
     }
 
     pub fn checked(&self) -> Checked {

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::*;
 use crate::disk::memory::Survival;
-use crate::{AppendError, Prepared, Waiting};
+use crate::{AppendError, Position, Prepared, Waiting};
 
 /// The content of the log after a write, as if it were never trimmed.
 #[derive(Clone, Debug, Default)]
@@ -43,11 +43,19 @@ struct Model {
     trimmed: u64,
     /// A restart that becomes durable with the next write.
     restart: Option<u64>,
+    /// The newest durable end, which every later opening must reach.
+    known_end: Position,
 }
 
 impl Model {
     fn new(state: State, trimmed: u64) -> Model {
-        Model { states: vec![state], acknowledged: 0, trimmed, restart: None }
+        Model {
+            states: vec![state],
+            acknowledged: 0,
+            trimmed,
+            restart: None,
+            known_end: Position::default(),
+        }
     }
 
     fn last(&self) -> &State {
@@ -147,6 +155,7 @@ impl Run {
             Poll::Ready(Done::Written(completed)) => {
                 let durable = self.log.completed(completed);
                 self.model.acknowledged = durable.0 as usize;
+                self.model.known_end = self.log.durable_end();
             }
             Poll::Ready(Done::Prepared(prepared)) => {
                 self.log.prepared(prepared).expect("prepares");
@@ -299,7 +308,8 @@ fn interrupt(disk: &MemoryDisk, random: &mut fastrand::Rng) -> MemoryDisk {
 /// Opens an interrupted log, checks it, and uses it until the next interruption.
 fn second_run(disk: MemoryDisk, before: &Model, random: &mut fastrand::Rng) -> (MemoryDisk, Model) {
     disk.set_latency(6, random.u64(..));
-    let (log, recovered) = block_on(Log::open(disk.clone(), Options { salt: 8, ..options() }))
+    let options = Options { salt: 8, ..options() };
+    let (log, recovered) = block_on(Log::open_reaching(disk.clone(), options, before.known_end))
         .unwrap_or_else(|error| panic!("{error}"));
     block_on(log.check()).expect("sound");
     let state = before.recognise(&log, &recovered);
@@ -316,10 +326,11 @@ fn second_run(disk: MemoryDisk, before: &Model, random: &mut fastrand::Rng) -> (
         })
         .map(|(index, payload)| (*index, payload.clone()))
         .collect();
+    let model = Model { known_end: log.durable_end(), ..Model::new(state, before.trimmed) };
     let mut run = Run {
         disk: disk.clone(),
         log,
-        model: Model::new(state, before.trimmed),
+        model,
         random: random.fork(),
         tasks: Vec::new(),
         version: 1000,

@@ -71,3 +71,21 @@ fn damage_is_reported_and_not_changed() {
     }
     assert_eq!(files(&disk), before);
 }
+
+#[test]
+fn an_older_copy_does_not_reach_the_known_end() {
+    let disk = MemoryDisk::new(BLOCK);
+    let mut log = filled(&disk);
+    let (older, reached) = (disk.after_kill(0), log.durable_end());
+    append(&mut log, 60, 61, 0, 700);
+    let known = log.durable_end();
+
+    let offline = block_on(Offline::open(older.clone())).expect("it looks sound");
+    assert_eq!(offline.check_end(reached), Ok(()));
+    let lost = offline.check_end(known).expect_err("entry 60 is missing");
+    assert_eq!((lost.found, lost.last), (reached, 59));
+    let before = files(&older);
+    let opened = block_on(Log::open_reaching(older.clone(), options(), known));
+    assert!(matches!(opened, Err(OpenError::LostEnd(error)) if error == lost));
+    assert_eq!(files(&older), before, "the next attempt must fail, too");
+}
