@@ -1,4 +1,4 @@
-//! The report that a member sends to the other members, for their consoles.
+//! The report that a member sends to the other members, for their consoles and their initial checks.
 
 use prost::Message;
 
@@ -13,6 +13,9 @@ pub struct MemberReport {
     /// Newest entry that the member has applied.
     #[prost(uint64, tag = "2")]
     pub applied: u64,
+    /// The revision after that entry.
+    #[prost(int64, tag = "20")]
+    pub revision: i64,
     #[prost(uint64, tag = "3")]
     pub term: u64,
     /// The leader that the member follows; 0 if it knows none.

@@ -31,6 +31,10 @@ use crate::store::{HashKv, v2};
 pub trait State: Sized + 'static {
     fn state(&self) -> &ShardState;
     fn published(&self) -> Arc<Published>;
+    /// Whether the member does not accept clients yet. Until then only probes and other members reach it.
+    fn is_starting(&self) -> bool {
+        false
+    }
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
     /// Whether v3's authentication is enabled.

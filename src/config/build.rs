@@ -48,6 +48,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         })?,
         force_new_cluster: settings.read("force-new-cluster", values::boolean)?,
         corrupt_check_time: settings.read("corrupt-check-time", values::duration)?,
+        initial_corrupt_check: initial_corrupt_check(settings)?,
         compact_hash_check_time: compact_hash_check_time(settings, warnings)?,
         heartbeat_interval: milliseconds(settings, "heartbeat-interval")?,
         election_timeout: milliseconds(settings, "election-timeout")?,
@@ -108,6 +109,12 @@ fn promotes_learners(settings: &Settings) -> Result<bool, Failure> {
     let gates = settings.read("feature-gates", gates::parse)?;
     let last = gates.iter().rev().find(|(gate, _)| *gate == gates::AUTO_PROMOTE);
     Ok(last.is_some_and(|(_, is_on)| *is_on))
+}
+
+fn initial_corrupt_check(settings: &Settings) -> Result<bool, Failure> {
+    let gates: BTreeMap<&str, bool> =
+        settings.read("feature-gates", gates::parse)?.into_iter().collect();
+    Ok(gates.get(gates::INITIAL_CORRUPT_CHECK).or(gates.get(gates::ALL_ALPHA)) == Some(&true))
 }
 
 /// etcd compares hashes only if the feature gate is on. Here the flag without the gate is enough.

@@ -9,7 +9,10 @@ pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 /// etcd 3.7 does not have it.
 pub(super) const AUTO_PROMOTE: &str = "AutoPromoteLearners";
 
-/// Turns on all alpha features, including `CompactHashCheck`.
+/// Makes a member compare its data with those of the other members before it serves clients.
+pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
+
+/// Turns on all alpha features, including `CompactHashCheck` and `InitialCorruptCheck`.
 pub(super) const ALL_ALPHA: &str = "AllAlpha";
 
 /// The gates of etcd 3.7, and [`AUTO_PROMOTE`]. A text says why the gate has no effect. `None` means that it has an effect, or
@@ -20,10 +23,7 @@ const GATES: &[(&str, Option<&str>)] = &[
     (AUTO_PROMOTE, None),
     (COMPACT_HASH_CHECK, None),
     ("FastLeaseKeepAlive", None),
-    (
-        "InitialCorruptCheck",
-        Some("a member checks its own data at the start, without the other members"),
-    ),
+    (INITIAL_CORRUPT_CHECK, None),
     ("LeaseCheckpoint", None),
     ("LeaseCheckpointPersist", None),
     ("PriorityRequest", Some("requests are applied in the order of the log")),

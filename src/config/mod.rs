@@ -111,6 +111,8 @@ pub struct Config {
     /// Whether this member removes all other members at its start.
     pub force_new_cluster: bool,
 
+    /// The feature gate `InitialCorruptCheck`: a start compares this member's data with those of the others.
+    pub initial_corrupt_check: bool,
     /// How often the members' hashes of the key history are compared; zero means never.
     pub corrupt_check_time: Duration,
     /// How often the members' hashes of the last compaction are compared; zero means never.

@@ -514,14 +514,16 @@ fn a_feature_gate_turns_on_the_comparison_of_hashes() {
     assert_eq!(time("--feature-gates=AllAlpha=true,CompactHashCheck=false"), 0);
     assert_eq!(time("--feature-gates=CompactHashCheck=true --compact-hash-check-time=5m"), 300);
     assert_eq!(time("--feature-gates=CompactHashCheck=false --compact-hash-check-time=5m"), 0);
-    let (_, warnings) = run("--feature-gates=InitialCorruptCheck=true,PriorityRequest=false", &[]);
-    assert_eq!(
-        warnings,
-        [
-            "--feature-gates=InitialCorruptCheck=true has no effect: a member checks its own data at \
-          the start, without the other members"
-        ]
+    let checks = |text: &str| run(text, &[]).0.initial_corrupt_check;
+    assert!(
+        checks("--feature-gates=InitialCorruptCheck=true")
+            && checks("--feature-gates=AllAlpha=true")
     );
+    assert!(checks("--experimental-initial-corrupt-check") && !checks(""));
+    assert!(!checks("--feature-gates=InitialCorruptCheck=false,AllAlpha=true"));
+    let (_, warnings) = run("--feature-gates=InitialCorruptCheck=true,PriorityRequest=true", &[]);
+    let idle = "--feature-gates=PriorityRequest=true has no effect: requests are applied in the order of the log";
+    assert_eq!(warnings, [idle]);
 }
 
 #[test]

@@ -122,6 +122,11 @@ impl Bound {
         Ok(Self { listener, address: Some(address), file: None })
     }
 
+    /// A second descriptor of the same socket. The file of a unix socket stays with the first one.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { file: None, listener: self.listener.try_clone()?, address: self.address })
+    }
+
     /// As [`Bound::bind`], with `SO_REUSEPORT`: several sockets may share the address, and each gets some connections.
     pub fn bind_shared(address: SocketAddr) -> Result<Self, BindError> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };

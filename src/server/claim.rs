@@ -27,7 +27,8 @@ pub struct Claim {
     pub running: Option<MemberList>,
     /// At a later start, the flags that only a first start uses.
     pub first_flags: FirstFlags,
-    is_first: bool,
+    /// Whether the data directory was empty.
+    pub is_first: bool,
 }
 
 impl Claim {

@@ -1,4 +1,4 @@
-//! The data directory: its lock, and the member's identity.
+//! The data directory: its lock, the member's identity, and the known end of its log ([`log_end`]).
 //!
 //! A running server locks the file `LOCK` (flock), and the kernel unlocks it when the process ends. `identity.json` is written
 //! once, before the log. Later starts use its ids, not the flags, since the log belongs to these ids. In a new cluster it also
@@ -6,6 +6,7 @@
 
 mod error;
 mod identity;
+pub mod log_end;
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

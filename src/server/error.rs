@@ -75,6 +75,12 @@ pub enum RunError {
     Store(#[from] crate::store::Fault),
     #[error("replay the log: {0}")]
     Replay(Fatal),
+    #[error(
+        "{own} found data inconsistency with peers: its keys at revision {revision} differ from those of {members} \
+         (InitialCorruptCheck). Remove the member with the wrong data from the cluster and add it again with empty \
+         directories, or restore all members from the same backup"
+    )]
+    OtherData { own: MemberId, members: String, revision: i64 },
     #[error("--migrate-from: {0}")]
     Migration(#[from] crate::client::StartError),
     #[error(

@@ -13,12 +13,15 @@ pub type Listening = (Bound, ListenerOptions);
 
 pub struct Listeners {
     pub clients: Vec<Listening>,
+    pub metrics: Vec<Listening>,
     pub peers: Vec<Listening>,
 }
 
 impl Listeners {
+    /// Opens all URLs but those of `metrics`, which are open already.
     pub fn open(
         config: &Config,
+        metrics: Vec<Listening>,
         certificates: &Certificates,
         stop: &Stop,
     ) -> Result<Self, RunError> {
@@ -30,9 +33,17 @@ impl Listeners {
         };
         let mut clients = open(&config.listen_client_urls, scope)?;
         clients.extend(open(&config.listen_client_http_urls, Scope::Http)?);
-        clients.extend(open(&config.listen_metrics_urls, Scope::Metrics)?);
-        Ok(Self { clients, peers: for_peers(config, certificates, stop)? })
+        Ok(Self { clients, metrics, peers: for_peers(config, certificates, stop)? })
     }
+}
+
+/// Opens the URLs of `--listen-metrics-urls` only.
+pub fn for_metrics(
+    config: &Config,
+    certificates: &Certificates,
+    stop: &Stop,
+) -> Result<Vec<Listening>, RunError> {
+    open(&config.listen_metrics_urls, Scope::Metrics, config, certificates, stop)
 }
 
 /// Opens the URLs of `--listen-peer-urls` only.

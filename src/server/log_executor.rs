@@ -3,11 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use futures_lite::future::zip;
+use futures_lite::future::{or, pending, zip};
 use glommio::Task;
 use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
 use urd_proto::etcdserverpb::Member as ProtoMember;
@@ -15,8 +15,11 @@ use urd_wal::disk::uring::UringDisk;
 
 use super::accept::accept;
 use super::claim::Claim;
+use super::early_probes::EarlyProbes;
+use super::end_recorder::EndRecorder;
 use super::error::RunError;
 use super::frontend::Frontend;
+use super::hasher::Hasher;
 use super::inbox::Inbox;
 use super::listen::{Listeners, Listening};
 use super::memory_pressure::Prefetcher;
@@ -33,8 +36,8 @@ use super::supervisor::Report;
 use super::uplink::Uplink;
 use super::world::{self, ServerWorld};
 use super::{
-    auto_compaction, corruption, cpus, log_shard, member_list, member_reports, migration, options,
-    publish,
+    auto_compaction, corruption, cpus, initial_check, log_shard, member_list, member_reports,
+    migration, options, publish,
 };
 use crate::api::quota;
 use crate::archive::Queue;
@@ -45,6 +48,7 @@ use crate::limits;
 use crate::member::raft;
 use crate::member::{Bounds, End, Member, Quota, Settings};
 use crate::peer::{self, Transport};
+use crate::store::View;
 use crate::tls::Identity;
 use crate::url;
 use crate::version::UNDERSTOOD;
@@ -58,6 +62,8 @@ pub struct LogExecutor {
     pub claim: Claim,
     pub shared: Arc<Shared>,
     pub listeners: Listeners,
+    /// Answers probes until the data are open.
+    pub early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
     pub peer_identity: Arc<Identity>,
     /// Number of open connections of each shard.
@@ -82,7 +88,7 @@ impl LogExecutor {
         }
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&self.cpus)));
         let local = Shard::new(0, Arc::clone(&self.shared), Uplink::Local(Rc::clone(&inbox)));
-        let is_serving = self.start_proposing(&local);
+        self.start_proposing(&local);
         let connections = self.connections.first().map(Arc::clone).unwrap_or_default();
         let frontend = Frontend::start(
             Rc::clone(&local),
@@ -97,34 +103,34 @@ impl LogExecutor {
         self.warn_of_flags(&driver);
         self.report(Report::Opened);
 
-        let (transport, peer_ports) = self.connect_peers(&inbox, disk, &frontend, &driver);
-        corruption::start(&local, &transport, self.corruption_checks());
+        let recorder = EndRecorder::start(&self.config.data_dir, driver.durable_end(), &self.cpus);
+        let hasher = Rc::new(Hasher::new(&self.cpus));
+        let (transport, peer_ports) = self.connect_peers(&inbox, disk, &frontend, &driver, &hasher);
+        corruption::start(&local, &transport, &hasher, self.corruption_checks());
+        let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
+        let opened = (!is_checked.get()).then(|| driver.publish());
+        let check = check_data(&local, Rc::clone(&transport), &hasher, opened, &is_checked);
         if self.shared.limits.console {
             member_reports::start(&self.shared, &transport);
         }
 
-        let world = ServerWorld {
-            inbox,
-            shared: Arc::clone(&self.shared),
-            ports: ports.clone(),
-            transport,
-            data_dir: self.config.data_dir.clone(),
-            last: Cell::default(),
-            learners: RefCell::new(world::learners(driver.members())),
-        };
+        let world = self.world(inbox, &ports, transport, &driver);
         let defragmentations = Arc::clone(&self.shared.defragment);
         let settings = self.member_settings();
         let member = Member::new(world, settings, driver, checkpoint, defragmentations)?;
         let (tick, stop) = (self.config.heartbeat_interval, self.stop.flag());
-        let clients = Rc::new(RefCell::new(Vec::new()));
+        let placement = Rc::new(Placement::new(std::mem::take(&mut self.connections)));
+        drop(self.early_probes.take());
+        // As in etcd, metrics and probes do not wait for a leader, and clients do.
+        let metrics = std::mem::take(&mut self.listeners.metrics);
+        let clients = Rc::new(RefCell::new(accept_clients(metrics, &ports, &placement)));
         let on_ready = {
-            let placement = Rc::new(Placement::new(std::mem::take(&mut self.connections)));
             let listeners = std::mem::take(&mut self.listeners.clients);
             let (clients, ports) = (Rc::clone(&clients), ports.clone());
-            let reports = self.reports.clone();
+            let (reports, shared) = (self.reports.clone(), Arc::clone(&self.shared));
             move || {
-                is_serving.set(true);
-                clients.replace(accept_clients(listeners, &ports, &placement));
+                shared.is_serving.store(true, Ordering::Relaxed);
+                clients.borrow_mut().extend(accept_clients(listeners, &ports, &placement));
                 // The receiver has gone if the start was given up.
                 reports.send(Report::Ready).ok();
             }
@@ -136,10 +142,29 @@ impl LogExecutor {
             clients.borrow_mut().clear();
             drained.iter().for_each(|port| port.post(ToShard::Drain));
         };
-        let ended = log_shard::run(member, tick, stop, on_ready, on_stop).await;
+        let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
+        let ended = or(async { Ok(passes.await?) }, check).await;
         ports.iter().for_each(|port| port.post(ToShard::End));
         finish(peer_ports).await;
-        Ok(ended?)
+        ended
+    }
+
+    fn world(
+        &self,
+        inbox: Rc<Inbox>,
+        ports: &[Rc<Port>],
+        transport: Rc<Transport>,
+        driver: &MemberDriver,
+    ) -> ServerWorld {
+        ServerWorld {
+            inbox,
+            shared: Arc::clone(&self.shared),
+            ports: ports.to_vec(),
+            transport,
+            data_dir: self.config.data_dir.clone(),
+            last: Cell::default(),
+            learners: RefCell::new(world::learners(driver.members())),
+        }
     }
 
     async fn open_data(&mut self) -> Result<Data, RunError> {
@@ -148,21 +173,17 @@ impl LogExecutor {
             peer_ur_ls: url::texts(&config.initial_advertise_peer_urls),
             ..self.shared.advertised.clone()
         });
-        let (log_dir, tree_dir) = (config.log_dir(), config.tree_dir());
         let archive = self.archive.take();
-        Data::open((&log_dir, &tree_dir), &self.raft, &self.claim.identity, archive, alone).await
+        Data::open(config, &self.raft, &self.claim.identity, archive, alone).await
     }
 
-    /// Starts the tasks that propose without a client: compactions, and this member's name and URLs. The latter are proposed
-    /// once the returned cell is set, when clients are served.
-    fn start_proposing(&self, local: &Rc<Shard>) -> Rc<Cell<bool>> {
+    /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
+    fn start_proposing(&self, local: &Rc<Shard>) {
         let compacting = auto_compaction::run(Rc::clone(local), self.config.auto_compaction);
         glommio::spawn_local(compacting).detach();
-        let is_serving = Rc::new(Cell::new(false));
         let own = self.shared.advertised.clone();
-        let publishing = publish::run(Rc::clone(local), own, Rc::clone(&is_serving));
+        let publishing = publish::run(Rc::clone(local), own);
         glommio::spawn_local(publishing).detach();
-        is_serving
     }
 
     fn report(&self, report: Report) {
@@ -191,11 +212,13 @@ impl LogExecutor {
         disk: UringDisk,
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
+        hasher: &Rc<Hasher>,
     ) -> (Rc<Transport>, Vec<Task<()>>) {
         let service = PeerService {
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
             snapshots: Receiver::new(disk),
+            hasher: Rc::clone(hasher),
         };
         let transport = Transport::start(self.peer_options(), Rc::new(service));
         let own = self.shared.identity.member;
@@ -262,6 +285,22 @@ impl LogExecutor {
             bounds: Bounds { heap_bytes, ..Bounds::default() },
         }
     }
+}
+
+/// Runs the initial check if there are `opened` data for it, and then sets `is_checked`.
+/// Completes only if the check fails.
+async fn check_data(
+    local: &Rc<Shard>,
+    transport: Rc<Transport>,
+    hasher: &Hasher,
+    opened: Option<View>,
+    is_checked: &Cell<bool>,
+) -> Result<End, RunError> {
+    if let Some(opened) = opened {
+        initial_check::run(local, &transport, hasher, opened).await?;
+        is_checked.set(true);
+    }
+    pending().await
 }
 
 /// Connects the other shards, in the order of their numbers.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use super::end_recorder::EndRecorder;
 use super::inbox::Inbox;
 use super::peer_traffic;
 use super::publish::is_published;
@@ -88,8 +89,8 @@ impl Heartbeat {
 
 /// Runs passes until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
 ///
-/// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients. `on_stop` is called once, when
-/// `stop` is set or this member was removed from the cluster.
+/// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and `is_checked` is set. `on_stop`
+/// is called once, when `stop` is set or this member was removed from the cluster.
 ///
 /// # Errors
 /// The member had to end.
@@ -97,6 +98,8 @@ pub async fn run(
     mut member: Member<ServerWorld>,
     tick: Duration,
     stop: Arc<AtomicBool>,
+    mut recorder: EndRecorder,
+    is_checked: &Cell<bool>,
     on_ready: impl FnOnce(),
     on_stop: impl FnOnce(),
 ) -> Result<End, Failure> {
@@ -116,11 +119,13 @@ pub async fn run(
             member.receive(event)?;
         }
         // A process that was paused has not measured time: one tick replaces all that it missed.
-        if ticks.take() > 0 {
+        let has_ticked = ticks.take() > 0;
+        if has_ticked {
             member.tick()?;
             heartbeat.beat(&member);
         }
         let next = member.pass()?;
+        recorder.update(member.driver().durable_end(), has_ticked);
         inbox.log.set((member.driver().last_index(), member.driver().window_bytes()));
         if next.is_now {
             inbox.wake_after_arrivals();
@@ -131,6 +136,7 @@ pub async fn run(
         // A stop may outlast the wait for a leader. It must not open the listeners again.
         if on_stop.is_some()
             && on_ready.is_some()
+            && is_checked.get()
             && is_ready(&member)
             && let Some(on_ready) = on_ready.take()
         {
@@ -143,6 +149,7 @@ pub async fn run(
             }
             if let Some(end) = member.stop(is_signalled) {
                 member.world().transport.stop().await;
+                recorder.finish(member.driver().durable_end());
                 member.into_driver().into_log().close().await.map_err(Failure::Close)?;
                 return Ok(end);
             }

@@ -70,7 +70,7 @@ async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
 }
 
 /// Members of earlier versions respond with an error, as to any unknown kind of request.
-async fn request(transport: &Transport, member: MemberId) -> Result<MemberReport, String> {
+pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberReport, String> {
     let response = transport.request(member, Kind::Report as u8, Bytes::new(), TIMEOUT).await;
     let body = response.map_err(|error| error.to_string())?;
     MemberReport::decode(body).map_err(|error| error.to_string())
@@ -81,6 +81,7 @@ pub fn own(shared: &Shared) -> MemberReport {
     let published = shared.published.load();
     MemberReport {
         committed: published.committed.0,
+        revision: published.view.revision().0,
         applied: published.view.applied().0,
         term: published.term.0,
         leader: published.leader.map_or(0, |leader| leader.0),

@@ -10,12 +10,13 @@
 //!
 //! 1. The system: io_uring, limits and processors (`resources`, `cpus`).
 //! 2. The data directory: whether this start may use it (`contents`), and its lock (`data_dir`).
-//! 3. The certificates (`certificates`).
+//! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
 //! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
-//! 5. The listeners (`listen`). After that a first start stores the identity.
+//! 5. The other listeners (`listen`). After that a first start stores the identity.
 //!
 //! Then the executors start (`executor`). The log shard's (`log_executor`) opens the data (`open_data`). When this member knows
-//! a leader, it accepts connections. The main thread waits, and notifies the service manager (`supervisor`).
+//! a leader and has compared its data (`initial_check`), it accepts clients. The main thread waits, and notifies the service
+//! manager (`supervisor`).
 //!
 //! # End
 //!
@@ -37,12 +38,16 @@ mod corruption;
 mod cpus;
 pub mod data_dir;
 mod discovery;
+mod early_probes;
+mod end_recorder;
 mod error;
 mod executor;
 mod first_flags;
 pub(crate) mod follower;
 mod frontend;
+mod hasher;
 mod inbox;
+mod initial_check;
 mod listen;
 mod log_executor;
 mod log_shard;

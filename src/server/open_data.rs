@@ -8,9 +8,10 @@ use urd_wal::disk::uring::UringDisk;
 use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
-use super::data_dir::{CHECKPOINT_FILE, StoredIdentity};
+use super::data_dir::{CHECKPOINT_FILE, StoredIdentity, log_end};
 use super::error::RunError;
 use crate::archive::Queue;
+use crate::config::Config;
 use crate::limits;
 use crate::member::raft::replay::ApplyObserver;
 use crate::member::raft::{self, Driver};
@@ -35,12 +36,13 @@ pub struct Data {
 impl Data {
     /// With `alone`, this member becomes the only one of its cluster (`--force-new-cluster`).
     pub async fn open(
-        (log_dir, tree_dir): (&Path, &Path),
+        config: &Config,
         options: &raft::Options,
         stored: &StoredIdentity,
         archive: Option<Queue>,
         alone: Option<Member>,
     ) -> Result<Self, RunError> {
+        let tree_dir = &config.tree_dir();
         let directory = || tree_dir.display().to_string();
         let disk = UringDisk::open(tree_dir)
             .await
@@ -53,7 +55,7 @@ impl Data {
             Some(stamp) => Store::open_at(opened.tree, stamp)?,
             None => Store::open(opened.tree)?,
         };
-        let (log, recovered) = open_log(log_dir).await?;
+        let (log, recovered) = open_log(&config.log_dir(), &config.data_dir).await?;
         for warning in opened.warnings.iter().chain(&recovered.warnings) {
             tracing::warn!("{warning}");
         }
@@ -85,8 +87,11 @@ impl Data {
     }
 }
 
-async fn open_log(path: &Path) -> Result<(Log<UringDisk>, Recovered), RunError> {
+async fn open_log(path: &Path, data_dir: &Path) -> Result<(Log<UringDisk>, Recovered), RunError> {
     let directory = || path.display().to_string();
+    let known_end = log_end::read(data_dir);
+    let known_end =
+        known_end.inspect_err(|warning| tracing::warn!("{warning}")).unwrap_or_default();
     let mut attempts = 1;
     loop {
         let disk = UringDisk::open(path)
@@ -97,7 +102,8 @@ async fn open_log(path: &Path) -> Result<(Log<UringDisk>, Recovered), RunError> 
             segment_bytes: limits::SEGMENT_BYTES,
             ..urd_wal::Options::new(salt)
         };
-        match Log::open(disk, options).await {
+        match Log::open_reaching(disk, options, known_end).await {
+            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(data_dir, lost).into()),
             Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {
                 attempts += 1;
                 glommio::timer::sleep(LOG_OPEN_RETRY).await;

@@ -83,6 +83,7 @@ pub fn shared(
             slow_disks: Arc::default(),
         }),
         is_auth_enabled: AtomicBool::new(false),
+        is_serving: AtomicBool::new(false),
         migration: Arc::new(Migration::new(etcd)),
         auth: AuthSettings {
             tokens: Arc::new(auth::Tokens::load(&config.auth.tokens)?),

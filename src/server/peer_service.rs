@@ -5,26 +5,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_lite::future::yield_now;
 use prost::Message as _;
 use raft::eraftpb::Message;
 
+use super::hasher::Hasher;
 use super::inbox::Inbox;
 use super::shard::Shared;
 use super::snapshots::Receiver;
 use super::{member_list, member_reports};
 use crate::ids::MemberId;
-use crate::limits;
 use crate::member::PeerEvent;
-use crate::member::peer_request::{HashAnswer, Kind, PeerRequest};
+use crate::member::peer_request::{Kind, PeerRequest};
 use crate::peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
-use crate::store::HashScan;
 
 /// See the module's page.
 pub struct PeerService {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<Shared>,
     pub snapshots: Rc<Receiver>,
+    pub hasher: Rc<Hasher>,
 }
 
 impl Handler for PeerService {
@@ -101,18 +100,8 @@ impl PeerService {
         let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
             return refuse("malformed request for a hash");
         };
-        let view = self.shared.published.load().view.clone();
-        Box::pin(async move {
-            let mut scan =
-                HashScan::new(view, revision).map_err(|rejected| rejected.to_string())?;
-            loop {
-                if let Some(hash) = scan.step(limits::HASH_SLICE_BYTES) {
-                    let (compacted, revision) = (hash.compact_revision, hash.revision);
-                    return Ok(HashAnswer { hash: hash.hash, compacted, revision }.encode());
-                }
-                yield_now().await;
-            }
-        })
+        let hash = self.hasher.hash(self.shared.published.load().view.clone(), revision);
+        Box::pin(async move { Ok(hash.await.map_err(|rejected| rejected.to_string())?.encode()) })
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! The member accepts clients only after that, so that its first client finds it complete in the list of members.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,8 +31,8 @@ pub fn is_published(published: &Published, own: &Member) -> bool {
 /// Proposes `own` whenever the list of members differs from it, until clients are served.
 ///
 /// Once is not enough: while the member starts, it may apply older entries with the name of an earlier start.
-pub async fn run(shard: Rc<Shard>, own: Member, is_serving: Rc<Cell<bool>>) {
-    while !is_serving.get() {
+pub async fn run(shard: Rc<Shard>, own: Member) {
+    while shard.is_starting() {
         let published = shard.published();
         // A member that joins is not in the list at first.
         let is_member = published.view.members().get(MemberId(own.id)).is_some();

@@ -52,19 +52,7 @@ pub fn serve<S: Service>(
             let connections = net::Connections::new(options);
             let calls = Arc::clone(&connections.statistics().methods);
             let service = make(Front { is_draining, calls });
-            let accepting: Vec<_> = listeners
-                .into_iter()
-                .map(|(bound, options)| {
-                    let (service, connections) = (Rc::clone(&service), Rc::clone(&connections));
-                    glommio::spawn_local(accept(bound.listen(), move |accepted| {
-                        let (service, connections) = (Rc::clone(&service), Rc::clone(&connections));
-                        let options = options.clone();
-                        let stream = accepted.bind_to_executor();
-                        glommio::spawn_local(net::serve(stream, options, service, connections))
-                            .detach();
-                    }))
-                })
-                .collect();
+            let accepting = accept_all(listeners, &service, &connections);
             while !stopping.is_set() {
                 glommio::timer::sleep(POLL_INTERVAL).await;
             }
@@ -84,4 +72,22 @@ pub fn serve<S: Service>(
     thread.join().map_err(|error| RunError::Executor { what: error.to_string() })?;
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Serves the connections of `listeners` on this executor. Dropping the tasks closes the listeners.
+pub(super) fn accept_all<S: Service>(
+    listeners: Vec<(net::Bound, net::ListenerOptions)>,
+    service: &Rc<S>,
+    connections: &Rc<net::Connections>,
+) -> Vec<glommio::Task<()>> {
+    let accepting = listeners.into_iter().map(|(bound, options)| {
+        let (service, connections) = (Rc::clone(service), Rc::clone(connections));
+        glommio::spawn_local(accept(bound.listen(), move |accepted| {
+            let (service, connections) = (Rc::clone(&service), Rc::clone(&connections));
+            let stream = accepted.bind_to_executor();
+            glommio::spawn_local(net::serve(stream, options.clone(), service, connections))
+                .detach();
+        }))
+    });
+    accepting.collect()
 }

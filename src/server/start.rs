@@ -11,6 +11,7 @@ use super::certificates::Certificates;
 use super::claim::Claim;
 use super::cpus;
 use super::data_dir::{self, DataDir, DataDirError};
+use super::early_probes::EarlyProbes;
 use super::error::RunError;
 use super::executor::spawn;
 use super::frontend::Frontend;
@@ -62,10 +63,12 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     manager.starting("waiting for another process that uses the data directory");
     let data_dir = lock(config, stop)?;
 
-    // 3. The certificates.
+    // 3. The certificates, and the listeners for metrics.
     let is_first_start = data_dir.stored_identity()?.is_none();
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
+    let metrics = listen::for_metrics(config, &certificates, stop)?;
+    let early_probes = EarlyProbes::start(&metrics, &cpus, stop);
 
     // 4. The identity.
     if let (true, Some(Discovery::Registry(_))) = (is_first_start, &config.discovery) {
@@ -75,15 +78,23 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     manager.starting("asking the other members of the cluster");
     let claim = Claim::find(config, &data_dir, &certificates.peer, stop)?;
 
-    // 5. The listeners.
-    let listeners = Listeners::open(config, &certificates, stop)?;
+    // 5. The other listeners.
+    let listeners = Listeners::open(config, metrics, &certificates, stop)?;
     data_dir::make_private(&config.log_dir())?;
     data_dir::make_private(&config.tree_dir())?;
     claim.store(&data_dir)?;
 
     let peer_identity = certificates.peer;
     let config = config.clone();
-    let prepared = Prepared { config, claim, cpus, listeners, peer_identity, stop: stop.clone() };
+    let prepared = Prepared {
+        config,
+        claim,
+        cpus,
+        listeners,
+        early_probes,
+        peer_identity,
+        stop: stop.clone(),
+    };
     prepared.run(etcd, manager)
 }
 
@@ -123,6 +134,7 @@ struct Prepared {
     /// A processor for each shard, the log shard's first.
     cpus: Vec<usize>,
     listeners: Listeners,
+    early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
     peer_identity: Arc<tls::Identity>,
     stop: Stop,
@@ -149,13 +161,14 @@ impl Prepared {
         let (reports, reported) = mpsc::channel();
         let stop = self.stop.clone();
         let log_cpu = *self.cpus.first().ok_or_else(cpus::none)?;
-        let Self { config, claim, cpus, listeners, peer_identity, .. } = self;
+        let Self { config, claim, cpus, listeners, early_probes, peer_identity, .. } = self;
         let log = LogExecutor {
             raft: options::raft(&config, shared.identity.member)?,
             config,
             claim,
             cpus,
             listeners,
+            early_probes,
             peer_identity,
             shared: Arc::clone(&shared),
             connections,

@@ -58,6 +58,9 @@ impl Check {
             Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
             // A shard that runs this check can read the published state.
             Self::DiskSpace | Self::NonLearner | Self::SerializableRead => Ok(()),
+            Self::LinearizableRead if node.is_starting() => {
+                Err(super::starting::STARTING.to_owned())
+            }
             // It times out without a leader or a quorum.
             Self::LinearizableRead => {
                 linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))

@@ -9,6 +9,7 @@ pub(super) mod paths;
 mod peers;
 mod profiles;
 pub(super) mod responses;
+pub mod starting;
 
 use std::rc::Rc;
 

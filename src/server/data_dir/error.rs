@@ -39,6 +39,13 @@ pub enum DataDirError {
     )]
     NoLog { directory: PathBuf, other: Option<PathBuf> },
     #[error(
+        "the end of the log is lost: {lost}. A file of the log was removed, overwritten or replaced by an older copy, and \
+         acknowledged writes are missing. Put the file back, or remove the member from its cluster and add it again with empty \
+         directories, or restore a backup. To start the last member of a cluster without these writes, remove {}",
+        record.display()
+    )]
+    LostLogEnd { record: PathBuf, lost: urd_wal::LostEnd },
+    #[error(
         "{} holds the data of an etcd, which this server does not use itself. Stop that etcd, make a data directory of Urd from \
          its own with `{}`, and start with the new one as --data-dir. To begin without these data, choose another, empty \
          --data-dir",

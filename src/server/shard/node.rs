@@ -29,6 +29,10 @@ use crate::store::command::Kind;
 use crate::store::{HashKv, v2};
 
 impl State for Shard {
+    fn is_starting(&self) -> bool {
+        !self.shared.is_serving.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn state(&self) -> &ShardState {
         &self.state
     }

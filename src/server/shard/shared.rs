@@ -40,6 +40,8 @@ pub struct Shared {
     pub published: ArcSwap<Published>,
     /// Whether v3's authentication is enabled in `published`, so that requests need not look there.
     pub is_auth_enabled: AtomicBool,
+    /// Whether the start is complete, and the member accepts clients.
+    pub is_serving: AtomicBool,
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
     pub auth: AuthSettings,

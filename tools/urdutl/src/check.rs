@@ -14,8 +14,8 @@ use urd::tree::checkpoint::Found;
 /// Verify checkpoint and log in full, and print what is damaged
 ///
 /// Verifies every page of the newest checkpoint, the structure of its tree, its tables, every write of the log, and
-/// that the log continues from the checkpoint. Then applies the log in memory and checks the result. The time depends
-/// on the size of the data.
+/// that the log continues from the checkpoint and reaches its recorded end. Then applies the log in memory and checks
+/// the result. The time depends on the size of the data.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use urd::config;
 use urd::ids::MemberId;
 use urd::member::raft::replay;
-use urd::server::data_dir::{DataDir, StoredIdentity};
+use urd::server::data_dir::{DataDir, StoredIdentity, log_end};
 use urd::server::{CHECKPOINT_FILE, bootstrap};
 use urd::store::Store;
 use urd::tree::Tree;
@@ -32,6 +32,7 @@ pub(crate) type Log = Offline<ReadOnlyDisk>;
 /// A data directory. No server can open it until this is dropped.
 pub(crate) struct Member {
     data_dir: DataDir,
+    path: PathBuf,
     log_dir: PathBuf,
     tree_dir: PathBuf,
 }
@@ -40,6 +41,7 @@ impl Member {
     pub(crate) fn open(place: &Place) -> Result<Member, Failure> {
         Ok(Member {
             data_dir: DataDir::open_read_only(&place.data_dir)?,
+            path: place.data_dir.clone(),
             log_dir: config::log_dir(&place.data_dir, place.wal_dir.as_deref()),
             tree_dir: config::tree_dir(&place.data_dir),
         })
@@ -61,6 +63,9 @@ impl Member {
     pub(crate) fn log(&self) -> Result<Log, Failure> {
         let log = block_on(Offline::open(ReadOnlyDisk::new(&self.log_dir)))?;
         log.warnings().iter().for_each(|warning| warn(warning));
+        let known_end = log_end::read(&self.path).inspect_err(|warning| warn(warning));
+        log.check_end(known_end.unwrap_or_default())
+            .map_err(|lost| log_end::lost(&self.path, lost))?;
         Ok(log)
     }
 

@@ -54,6 +54,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Some(Write { bytes: 0, done: Box::pin(write.done) })
     }
 
+    /// The position before which the log is durable.
+    pub(crate) fn durable_end(&self) -> urd_wal::Position {
+        self.log.durable_end()
+    }
+
     /// The part of the log that a restart would replay, if a checkpoint in progress succeeds.
     pub(crate) fn log_since_checkpoint(&self) -> LogSize {
         self.since_checkpoint.size

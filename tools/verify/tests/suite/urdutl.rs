@@ -382,6 +382,8 @@ async fn a_missing_checkpoint_is_reported() {
 
     std::fs::remove_dir_all(&log).expect("remove a directory of ours");
     std::fs::create_dir(&log).expect("make a directory of ours");
+    complains(&["check"], &data, 1, &["the end of the log is lost"]);
+    std::fs::remove_file(data.join("log-end")).expect("remove a file of ours");
     assert!(well(&["check"], &data).starts_with("checkpoint: none\n"), "nothing is sound");
     std::fs::remove_file(data.join("identity.json")).expect("remove a file of ours");
     complains(&["check"], &data, 1, &["no identity.json"]);

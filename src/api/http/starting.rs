@@ -1,0 +1,68 @@
+//! Metrics and probes of a member that has not opened its data yet. It is alive, since a restart would only repeat the wait,
+//! and it is not ready.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+
+use super::pages::is_monitoring;
+use super::responses::{TEXT, not_found, text, with_type};
+use crate::api::body::Body;
+use crate::api::call::{Call, Client};
+use crate::api::scope::Scope;
+use crate::api::service::Service;
+use crate::error::Unavailable;
+
+/// The reason in a failed probe of a member that does not accept clients yet.
+pub(super) const STARTING: &str = "the member is starting";
+
+const METRICS: &str = "\
+# HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
+# TYPE etcd_server_has_leader gauge
+etcd_server_has_leader 0
+# HELP etcd_server_is_leader 1 if this member leads, otherwise 0.
+# TYPE etcd_server_is_leader gauge
+etcd_server_is_leader 0
+";
+
+/// The service of `--listen-metrics-urls` until the data are open.
+pub struct Starting;
+
+impl Service for Starting {
+    fn call(self: &Rc<Self>, call: Call) {
+        call.reply.fail(Unavailable::NoLeader.into());
+    }
+
+    async fn http(
+        self: &Rc<Self>,
+        _: Scope,
+        _: &Rc<Client>,
+        request: Request<Bytes>,
+    ) -> Response<Body> {
+        respond(&request).map(Body::Whole)
+    }
+}
+
+fn respond(request: &Request<Bytes>) -> Response<Bytes> {
+    let mut parameters = request.uri().query().unwrap_or_default().split('&');
+    match request.uri().path() {
+        path if !is_monitoring(path) => not_found(),
+        "/metrics" => {
+            with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", METRICS)
+        }
+        // Manifests from before `/livez` have this as their liveness probe.
+        "/health" if parameters.any(|parameter| parameter == "serializable=true") => {
+            with_type(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#)
+        }
+        "/health" => text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n",
+        ),
+        path if path.starts_with("/livez") => text(StatusCode::OK, "ok\n"),
+        _ => text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("[-]linearizable_read failed: {STARTING}\n\n"),
+        ),
+    }
+}

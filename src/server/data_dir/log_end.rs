@@ -1,0 +1,95 @@
+//! The file `log-end`: how far the log is known to be durable. `wal/FORMAT.md` has its format and the reasons.
+//!
+//! The file is a lower bound. If it is stale, missing or unreadable, a start detects less, but is never refused for that.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use urd_wal::{LostEnd, Position, SegmentId};
+
+use super::error::DataDirError;
+
+const LOG_END: &str = "log-end";
+/// The beginning of the file: its kind, and the number of its format.
+const PREFIX: &str = "urd-log-end 1";
+
+/// The line has a fixed length within one sector, so that it can be overwritten in place.
+fn encode(end: Position) -> String {
+    let line = format!("{PREFIX} {} {:08x}", end.segment, end.offset);
+    format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
+}
+
+fn decode(bytes: &[u8]) -> Option<Position> {
+    let text = str::from_utf8(bytes).ok()?;
+    let mut fields = text.strip_prefix(PREFIX)?.split_whitespace();
+    let segment = SegmentId(u64::from_str_radix(fields.next()?, 16).ok()?);
+    let end = Position { segment, offset: u32::from_str_radix(fields.next()?, 16).ok()? };
+    (encode(end) == text).then_some(end)
+}
+
+/// The position that the log of this data directory must reach. Without a file, every log reaches it.
+///
+/// # Errors
+/// A warning for the operator: the file cannot be used.
+pub fn read(data_dir: &Path) -> Result<Position, String> {
+    let path = data_dir.join(LOG_END);
+    let reason = match fs::read(&path).map(|bytes| decode(&bytes)) {
+        Ok(Some(end)) => return Ok(end),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Position::default()),
+        Ok(None) => "unknown content".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
+}
+
+/// The error for a log that ends before the position in the file of `data_dir`.
+pub fn lost(data_dir: &Path, lost: LostEnd) -> DataDirError {
+    DataDirError::LostLogEnd { record: data_dir.join(LOG_END), lost }
+}
+
+/// The file, open for writing.
+pub(in crate::server) struct LogEndFile(File);
+
+impl LogEndFile {
+    /// Creates the file if necessary, and writes `end`.
+    pub(in crate::server) fn create(data_dir: &Path, end: Position) -> io::Result<Self> {
+        let file =
+            File::options().write(true).create(true).truncate(false).open(data_dir.join(LOG_END));
+        let file = Self(file?);
+        file.write(end)?;
+        file.0.set_len(encode(end).len() as u64)?;
+        Ok(file)
+    }
+
+    /// Writes to the page cache, which outlives a killed process. `end` must be durable in the log.
+    pub(in crate::server) fn write(&self, end: Position) -> io::Result<()> {
+        self.0.write_all_at(encode(end).as_bytes(), 0)
+    }
+
+    pub(in crate::server) fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_record_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path();
+        assert_eq!(read(data_dir), Ok(Position::default()));
+        let end = Position { segment: SegmentId(3), offset: 0x21000 };
+        let line = encode(end);
+        assert!(line.starts_with("urd-log-end 1 0000000000000003 00021000 "), "{line}");
+        for damaged in [String::new(), line.replace("021000", "031000"), line.repeat(2)] {
+            fs::write(data_dir.join(LOG_END), damaged).unwrap();
+            assert!(read(data_dir).unwrap_err().contains("unknown content"));
+            LogEndFile::create(data_dir, end).unwrap();
+            assert_eq!(read(data_dir), Ok(end));
+        }
+    }
+}

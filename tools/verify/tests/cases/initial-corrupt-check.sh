@@ -1,0 +1,31 @@
+#!/bin/bash
+# One of three members is restored from the wrong backup. With InitialCorruptCheck it ends, and the others serve.
+. "$(dirname "$0")/preamble.sh"
+URDUTL=$(dirname "$URD")/urdutl
+has_raised_version() { ! curl -s "http://127.0.0.1:$C/version" | grep -q '"urdcluster":2}'; }
+for value in right other; do
+    serve "${FIRST[@]}"
+    # Both backups must end at the same entry. Otherwise a snapshot of the leader may replace the other data.
+    eventually has_raised_version || wrong "the cluster version is not raised"
+    etcdctl put key $value >/dev/null && etcdctl snapshot save "$T/$value" >/dev/null 2>&1 || wrong "no snapshot"
+    stop
+    rm -r "$T/data"
+done
+restore() {
+    "$URDUTL" snapshot restore "$T/$2" --name "m$1" --data-dir "$T/m$1" --initial-cluster "$THREE" \
+        --initial-advertise-peer-urls "http://127.0.0.1:$((P + 10 * $1))" >"$T/out" 2>&1 || wrong "$(last_words "$T/out")"
+}
+restore 0 right && restore 1 right
+one_of_three 1 --feature-gates=InitialCorruptCheck=true
+one_of_three 0 --feature-gates=InitialCorruptCheck=true
+healthy || wrong "members with the same data do not serve: $(last_words "$T/m0.log")"
+grep -q "initial corruption check passed" "$T/m0.log" || wrong "nothing was compared"
+restore 2 other
+for flag in --feature-gates=InitialCorruptCheck=true --experimental-initial-corrupt-check; do
+    one_of_three 2 $flag
+    C=$((C + 20)) healthy && wrong "$flag: the member with other data serves"
+    runs && wrong "$flag: it does not end: $(last_words "$T/m2.log")"
+    wait "$pid" && wrong "$flag: exit code 0"
+    tail -n 1 "$T/m2.log" | grep -q "found data inconsistency with peers" || wrong "$flag: $(last_words "$T/m2.log")"
+done
+[ "$(etcdctl get key --print-value-only)" = right ] || wrong "the others have lost their data"
