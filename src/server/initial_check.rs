@@ -132,21 +132,32 @@ async fn compare(
     let others = members.filter(|member| transport.connected_since(*member).is_some());
     let ask = |member| {
         let transport = Rc::clone(transport);
-        let is_same = glommio::spawn_local(async move {
-            if let Ok(other) = member_reports::request(&transport, member).await
-                && contradict((applied, revision), (other.applied, other.revision))
-            {
-                return Some(false);
-            }
-            has_same(&transport, member, own, timeout).await
+        let response = glommio::spawn_local(async move {
+            let other = member_reports::request(&transport, member).await.unwrap_or_default();
+            let is_same = match contradict((applied, revision), (other.applied, other.revision)) {
+                true => Some(false),
+                false => has_same(&transport, member, own, timeout).await,
+            };
+            (is_same, other.revision)
         });
-        (member, is_same)
+        (member, response)
     };
-    for (member, is_same) in others.map(ask).collect::<Vec<_>>() {
-        match is_same.await {
-            Some(true) => tally.same += 1,
-            Some(false) => tally.different.push(member),
-            None => {}
+    let mut lagging = Vec::new();
+    for (member, response) in others.map(ask).collect::<Vec<_>>() {
+        match response.await {
+            (Some(true), _) => tally.same += 1,
+            (Some(false), _) => tally.different.push(member),
+            (None, reached) => {
+                lagging.extend((2..revision).contains(&reached).then_some((member, reached)))
+            }
+        }
+    }
+    // If this member is ahead of all others, it may have a larger backup of other data. An earlier revision shows that.
+    for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
+        if let Ok(own) = hasher.hash(view.clone(), reached).await
+            && has_same(transport, member, own, timeout).await == Some(false)
+        {
+            tally.different.push(member);
         }
     }
     tally

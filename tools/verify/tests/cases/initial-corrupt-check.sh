@@ -8,6 +8,10 @@ for value in right other; do
     # Both backups must end at the same entry. Otherwise a snapshot of the leader may replace the other data.
     eventually has_raised_version || wrong "the cluster version is not raised"
     etcdctl put key $value >/dev/null && etcdctl snapshot save "$T/$value" >/dev/null 2>&1 || wrong "no snapshot"
+    if [ $value = other ]; then
+        for _ in $(seq 12); do etcdctl put key more >/dev/null; done
+        etcdctl snapshot save "$T/longer" >/dev/null 2>&1 || wrong "no snapshot"
+    fi
     stop
     rm -r "$T/data"
 done
@@ -28,4 +32,9 @@ for flag in --feature-gates=InitialCorruptCheck=true --experimental-initial-corr
     wait "$pid" && wrong "$flag: exit code 0"
     tail -n 1 "$T/m2.log" | grep -q "found data inconsistency with peers" || wrong "$flag: $(last_words "$T/m2.log")"
 done
+# A backup with more revisions than the others have.
+rm -r "$T/m2" && restore 2 longer
+one_of_three 2 --feature-gates=InitialCorruptCheck=true
+eventually eval '! runs' || wrong "the member with a longer history does not end: $(last_words "$T/m2.log")"
+[ "$(grep -c "found data inconsistency" "$T/m2.log")" = 3 ] || wrong "a longer history: $(last_words "$T/m2.log")"
 [ "$(etcdctl get key --print-value-only)" = right ] || wrong "the others have lost their data"
