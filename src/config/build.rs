@@ -37,10 +37,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         discovery: discovery::build(settings, warnings)?,
         initial_advertise_peer_urls,
         initial_cluster_token: settings.text("initial-cluster-token").to_owned(),
-        initial_cluster_state: match settings.text("initial-cluster-state") {
-            "existing" => ClusterState::Existing,
-            _ => ClusterState::New,
-        },
+        initial_cluster_state: cluster_state(settings),
         strict_reconfig_check: settings.read("strict-reconfig-check", values::boolean)?,
         promotes_learners: promotes_learners(settings)?,
         max_learners: settings.read("max-learners", |text| {
@@ -102,6 +99,13 @@ fn snapshot_count(settings: &Settings) -> Result<u64, Failure> {
     match settings.read("snapshot-count", values::unsigned)? {
         0 => Settings::default().read("snapshot-count", values::unsigned),
         entries => Ok(entries),
+    }
+}
+
+fn cluster_state(settings: &Settings) -> ClusterState {
+    match settings.text("initial-cluster-state") {
+        "existing" => ClusterState::Existing,
+        _ => ClusterState::New,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Serves `--listen-metrics-urls` while a start has no data yet: it waits for discovery or for other members, or replays the log.
 //!
-//! The shards do not exist then, or the log shard is busy. So a separate executor answers, until the log shard takes the listeners.
+//! The shards do not exist then, or the log shard is busy. A separate executor answers until the log shard takes the listeners.
 //! A start that is faster than [`DELAY`] does not need it: its probes wait in the backlog.
 
 use std::io;
