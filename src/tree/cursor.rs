@@ -58,7 +58,7 @@ impl<'a, S: Source> PageCursor<'a, S> {
             if let Some(index) = step.index.checked_sub(1) {
                 self.path.push(step.page, index);
                 let child = self.source.node(step.page).child(index);
-                let leaf = self.edge_leaf(child, |count| count - 1);
+                let leaf = self.edge_leaf(child, |node| node.count() - 1);
                 self.index = leaf.count() - 1;
                 self.leaf = Some(leaf);
                 return;
@@ -71,14 +71,14 @@ impl<'a, S: Source> PageCursor<'a, S> {
         black_box(self.leaf.map(Node::touch_cells));
     }
 
-    /// The first or last leaf of the subtree at `id`. `edge` picks a cell, given their number.
-    fn edge_leaf(&mut self, mut id: PageId, edge: impl Fn(usize) -> usize) -> &'a Node {
+    /// A leaf of the subtree at `id`, such as the first or last one. `edge` picks the cell of each branch.
+    fn edge_leaf(&mut self, mut id: PageId, edge: impl Fn(&Node) -> usize) -> &'a Node {
         loop {
             let node = self.source.node(id);
             if node.kind() == Kind::Leaf {
                 return node;
             }
-            let index = edge(node.count());
+            let index = edge(node);
             self.path.push(id, index);
             id = node.child(index);
         }
@@ -133,6 +133,26 @@ impl<S: Source> Cursor for PageCursor<'_, S> {
         if self.index >= self.leaf().count() {
             self.next_leaf();
             self.expect_walk();
+        }
+    }
+
+    fn skip_uncounted(&mut self) {
+        let counted_from =
+            |node: &Node, first: usize| (first..node.count()).find(|&at| node.weight(at) > 0);
+        if let Some(index) = counted_from(self.leaf(), self.index) {
+            self.index = index;
+            return;
+        }
+        self.leaf = None;
+        while let Some(step) = self.path.pop() {
+            let node = self.source.node(step.page);
+            if let Some(index) = counted_from(node, step.index + 1) {
+                self.path.push(step.page, index);
+                let first = |node: &Node| counted_from(node, 0).expect("invariant: sums are right");
+                let leaf = self.edge_leaf(node.child(index), first);
+                (self.leaf, self.index) = (Some(leaf), first(leaf));
+                return;
+            }
         }
     }
 

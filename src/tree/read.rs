@@ -33,6 +33,9 @@ pub trait Cursor {
 
     fn next(&mut self);
 
+    /// Moves on to the next record that counts, unless this one does. Takes about as long as a seek, however many it skips.
+    fn skip_uncounted(&mut self);
+
     fn previous(&mut self);
 }
 
