@@ -37,6 +37,9 @@ pub enum Rejected {
     /// More operations than `--max-txn-ops`.
     #[error("too many operations in txn request")]
     TooManyOps,
+    /// The compares of a transaction that writes read more than `limits::COMPARED_KEYS_MAX`.
+    #[error("the compares of the txn request read too many keys")]
+    TooManyCompared,
     /// One key put twice, or put and deleted, in one transaction.
     #[error("duplicate key given in txn request")]
     DuplicateKey,

@@ -28,6 +28,9 @@ pub const COMPACT_HASH_CHECK_TIME_DEFAULT: Duration = Duration::from_secs(60);
 pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Default of `--max-txn-ops`.
 pub const TXN_OPS_DEFAULT: usize = 128;
+/// Keys that the compares of a transaction with writes may read, besides each live key once. 64 bytes of a value count as a key.
+/// All writes wait meanwhile, for some seconds. Members decide by it when they apply an entry, so it is part of the cluster version.
+pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// Maximum of `--max-concurrent-streams`.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 16 * 1024;
 
@@ -69,8 +72,13 @@ pub const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
 pub const BATCH_REQUESTS_WORTH_A_WRITE: usize = 128;
 /// The same in bytes.
 pub const BATCH_BYTES_WORTH_A_WRITE: usize = 64 * 1024;
-/// Bytes of committed entries that one pass applies.
-pub const APPLY_BYTES_PER_PASS: usize = 4 * MIB;
+/// Bytes of committed entries that raft-rs hands over at once.
+pub const APPLY_BYTES_PER_READY: usize = 4 * MIB;
+/// Work that one pass spends on applying entries, in the units of `store::work`: a full batch of puts, 2,000 deleted keys, or
+/// 65,000 compared ones.
+pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
+/// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
+pub const UNAPPLIED_BYTES_MAX: usize = 64 * MIB;
 /// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
 pub const STEP_BYTES_PER_PASS: usize = 8 * MIB;
 /// Bytes of records in another member's snapshot that are checked without a pause.

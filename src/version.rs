@@ -22,6 +22,7 @@
 //! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
+//! | 10 | a limit on the keys that the compares of a transaction read |
 //!
 //! # How to add a feature
 //!
@@ -64,7 +65,7 @@ pub const FIRST: Version = Version(2);
 pub const PREVIOUS_RELEASE: Version = Version(9);
 
 /// The versions that this program understands.
-pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(9) };
+pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(10) };
 
 /// A feature that needs a minimum version; see "How to add a feature".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +87,8 @@ pub enum Feature {
     CompressedValues,
     /// Superseded changes in the store that have lost their record in the order of revisions, and still have the other one.
     RemovalByTable,
+    /// Applying a transaction fails if its compares read too many keys.
+    LimitedCompares,
 }
 
 impl Feature {
@@ -101,6 +104,7 @@ impl Feature {
             Self::AutoPromotion => Version(7),
             Self::CompressedValues => Version(8),
             Self::RemovalByTable => Version(9),
+            Self::LimitedCompares => Version(10),
         }
     }
 }
@@ -180,6 +184,6 @@ mod tests {
         assert!(UNDERSTOOD.highest.has(Feature::CompressedValues));
         assert!(UNDERSTOOD.highest.has(Feature::RemovalByTable));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 9");
+        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 10");
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use urd_proto::etcdserverpb::ResponseHeader;
 
 use super::read::Read;
-use super::reply::Respond;
+use super::reply::{Reply, Respond};
 use super::state::ShardState;
 use crate::error::{Error, Unavailable};
 use crate::fair::Share;
@@ -79,6 +79,9 @@ pub trait Tasks: State {
 pub trait Log: Tasks {
     /// Proposes a validated request of [`Respond::caller`].
     fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>);
+    /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome goes to
+    /// [`answer_write`](super::v3::txn::answer_write).
+    fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>);
     /// Proposes a change of v2's keys. The implementor sets the length of the history.
     fn propose_v2(&self, request: v2::Request) -> oneshot::Receiver<V2Response>;
     /// Proposes a change of the members: an encoded batch with one request.

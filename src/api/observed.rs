@@ -14,7 +14,7 @@ use crate::store::auth::Caller;
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// With one message.
+    /// With one message. Of a large response to a write, this is the beginning.
     Message(&'a [u8]),
     /// With an error, or a stream with any status.
     Status(&'a Status),
@@ -129,6 +129,11 @@ impl<O: Observer> Reply for Observed<O> {
             observer.identified(caller);
         }
         self.reply.identified(caller);
+    }
+
+    fn applied(&mut self, head: &[u8]) {
+        self.observer.end(End::Message(head));
+        self.reply.applied(head);
     }
 }
 

@@ -29,6 +29,7 @@ impl Operations {
             Response::Put(_) => self.puts += 1,
             Response::DeleteRange(_) => self.deletes += 1,
             Response::Txn(txn) => self.add_txn(txn),
+            Response::Draft(draft) => self.add_operation(draft.response()),
             Response::Compaction(_)
             | Response::LeaseGrant(_)
             | Response::LeaseRevoke(_)
@@ -60,15 +61,19 @@ impl Operations {
         }
     }
 
-    pub fn add_txn(&mut self, txn: &TxnResponse) {
+    fn add_txn(&mut self, txn: &TxnResponse) {
         self.txns += 1;
         for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
-            match response {
-                response_op::Response::ResponsePut(_) => self.puts += 1,
-                response_op::Response::ResponseDeleteRange(_) => self.deletes += 1,
-                response_op::Response::ResponseTxn(nested) => self.add_txn(nested),
-                response_op::Response::ResponseRange(_) => self.ranges += 1,
-            }
+            self.add_operation(response);
+        }
+    }
+
+    pub fn add_operation(&mut self, response: &response_op::Response) {
+        match response {
+            response_op::Response::ResponsePut(_) => self.puts += 1,
+            response_op::Response::ResponseDeleteRange(_) => self.deletes += 1,
+            response_op::Response::ResponseTxn(nested) => self.add_txn(nested),
+            response_op::Response::ResponseRange(_) => self.ranges += 1,
         }
     }
 }

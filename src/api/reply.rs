@@ -74,6 +74,10 @@ pub trait Reply: Respond {
     fn identified(&mut self, caller: &Caller) {
         let _ = caller;
     }
+    /// Reports that the call's write was applied, before a response that may fail or break off. `head` is the beginning of it.
+    fn applied(&mut self, head: &[u8]) {
+        let _ = head;
+    }
 }
 
 /// The client of a stream has gone.

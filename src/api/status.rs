@@ -120,6 +120,7 @@ impl From<Rejected> for Status {
             Rejected::LeaseExists => fixed(FailedPrecondition, "etcdserver: lease already exists"),
             Rejected::LeaseTtlTooLarge => fixed(OutOfRange, "etcdserver: too large lease TTL"),
             Rejected::TooManyOps => fixed(InvalidArgument, "etcdserver: too many operations in txn request"),
+            Rejected::TooManyCompared => fixed(InvalidArgument, "urd: the compares of the txn request read too many keys or values; compare fewer or smaller ranges"),
             Rejected::DuplicateKey => fixed(InvalidArgument, "etcdserver: duplicate key given in txn request"),
             Rejected::InvalidSortOption => fixed(InvalidArgument, "etcdserver: invalid sort option"),
             Rejected::StreamSortOrder => fixed(Unimplemented, "RangeStream does not support custom sort orders"),

@@ -111,7 +111,7 @@ impl Memory {
     }
 }
 
-/// The memory that one connection holds. Dropping it gives the memory back.
+/// The memory that one connection or one large read holds. Dropping it gives the memory back.
 #[derive(Debug)]
 pub struct Held {
     memory: Arc<Memory>,
@@ -134,6 +134,19 @@ impl Held {
             self.memory.used.fetch_sub(self.counted - bytes, Relaxed);
         }
         self.counted = bytes;
+    }
+
+    /// Like [`Held::set`], for memory that only further turns of a large read free. Returns false, and counts a refusal, if it
+    /// grows while memory is scarce: turns wait for memory, so such reads must not use it up.
+    #[must_use]
+    pub fn try_set(&mut self, bytes: usize) -> bool {
+        let before = self.counted;
+        self.set(bytes);
+        let is_refused = self.counted > before && self.memory.level() == Level::Scarce;
+        if is_refused {
+            self.memory.count_refused();
+        }
+        !is_refused
     }
 }
 

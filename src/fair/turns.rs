@@ -57,6 +57,11 @@ impl Turns {
         Self { memory, waiting: RefCell::default(), granter: RefCell::default() }
     }
 
+    /// The budget that turns wait for.
+    pub fn memory(&self) -> &Arc<Memory> {
+        &self.memory
+    }
+
     /// Whether the connection or the user has so many large reads that another one must be refused. Counts the refusal.
     pub fn refuses(&self, share: &Share) -> bool {
         let waiting = self.waiting.borrow().of(share);

@@ -20,6 +20,9 @@
 //!
 //! The rule that gives the order: an entry is durable on a quorum before it is applied, applied before it is published, and
 //! published before anybody has a response that depends on it.
+//!
+//! A pass applies a bounded amount of work ([`Bounds::apply_work`]), so a long entry takes many passes. These send heartbeats
+//! and write entries as usual, but publish no data, and leave out the work on the store in steps 6 and 8.
 
 mod applied;
 pub(crate) mod checkpoints;
@@ -117,6 +120,8 @@ pub struct Settings {
 pub struct Bounds {
     pub entry_bytes: usize,
     pub entry_requests: usize,
+    /// See [`limits::APPLY_WORK_PER_PASS`]. At least 1.
+    pub apply_work: usize,
     /// Changes that a slice of a compaction looks at.
     pub compaction_changes: usize,
     /// Memory of changed pages after which a checkpoint begins.
@@ -128,6 +133,7 @@ impl Default for Bounds {
         Self {
             entry_bytes: limits::BATCH_BYTES,
             entry_requests: limits::BATCH_REQUESTS_MAX,
+            apply_work: limits::APPLY_WORK_PER_PASS,
             compaction_changes: limits::COMPACT_CHANGES_PER_SLICE_MAX,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
         }
@@ -293,8 +299,12 @@ impl<W: World> Member<W> {
             }
         }
         next.is_now |= self.prefetch_entries();
-        next.is_now |= self.compact();
-        next.is_now |= self.defragment();
+        next.is_now |= self.driver.has_entry_to_apply();
+        let is_between_entries = !self.driver.is_applying();
+        if is_between_entries {
+            next.is_now |= self.compact();
+            next.is_now |= self.defragment();
+        }
         self.publish();
         let published = self.measure(&applied);
         if applied.has_member_changes {
@@ -307,11 +317,13 @@ impl<W: World> Member<W> {
         self.send_notices();
         self.report_defragmentation();
         self.follow_transfers();
-        next.is_now |= !self.driver.free_pages() || self.driver.has_unpublished();
         self.prepare_segment();
-        self.begin_install()?;
-        if !self.snapshots.is_installing() {
-            self.checkpoint();
+        if is_between_entries {
+            next.is_now |= !self.driver.free_pages() || self.driver.has_unpublished();
+            self.begin_install()?;
+            if !self.snapshots.is_installing() {
+                self.checkpoint();
+            }
         }
         next.is_now |= self.has_due_proposals();
         next.not_after(self.notices.release_at());
@@ -424,9 +436,9 @@ impl<W: World> Member<W> {
 
     /// Measures how long the applied entries have waited to be published. Returns when they were, and the duration.
     fn measure(&mut self, applied: &Applied) -> (Instant, Duration) {
-        let (applied_index, waits_for_pages) = (self.driver.applied(), self.prefetch.is_on());
+        let may_wait = self.prefetch.is_on() || self.driver.is_applying();
         let now = self.world.now();
-        let took = self.timings.commit.end(now, applied_index, waits_for_pages);
+        let took = self.timings.commit.end(now, self.driver.applied(), may_wait);
         if took.is_published {
             self.world.measure(Measurement::Commit(took.duration));
         }
@@ -453,8 +465,9 @@ impl<W: World> Member<W> {
                 first += requests;
                 match owner {
                     Owner::Shard { shard, key } => {
-                        self.world
-                            .respond(shard, Response::Applied { key, outcomes, stages, slow });
+                        let view = self.driver.published().clone();
+                        let response = Response::Applied { key, outcomes, view, stages, slow };
+                        self.world.respond(shard, response);
                     }
                     Owner::Lessor(term) => self.leases.applied(term),
                     Owner::V2Expiry => self.v2_expiry.applied(),

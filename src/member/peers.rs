@@ -1,7 +1,8 @@
 //! Takes what other members send.
 //!
 //! Appends are stepped in the order in which they arrived, as far as the log has room for their entries. The others wait for the
-//! next segment. Other messages do not wait for them: a follower with a slow disk still responds to heartbeats and votes.
+//! next segment, or until this member has applied more of the committed ones. Other messages do not wait for them: a follower
+//! with a slow disk still responds to heartbeats and votes.
 
 use std::collections::VecDeque;
 
@@ -76,7 +77,8 @@ impl<W: World> Member<W> {
             // The disk is full, so no segment will come. The leader has to send the entries again.
             return Ok(None);
         }
-        if !has_room || (*entries > 0 && more_bytes > limits::STEP_BYTES_PER_PASS) {
+        let is_pass_full = *entries > 0 && more_bytes > limits::STEP_BYTES_PER_PASS;
+        if !has_room || is_pass_full || self.driver.is_apply_lagging() {
             return Ok(Some(message));
         }
         (*entries, self.peers.appended_bytes) = (more_entries, more_bytes);

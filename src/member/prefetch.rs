@@ -130,6 +130,7 @@ impl<W: World> Member<W> {
             Index(u64::MAX)
         };
         self.driver.set_apply_limit(limit);
+        self.driver.set_apply_work(self.settings.bounds.apply_work);
     }
 
     /// Prefetches the pages of entries that are not applied yet. Returns whether one needs none, and can be applied.

@@ -55,14 +55,14 @@ impl Commit {
         self.writing += took;
     }
 
-    /// Everything up to `applied` is published. With `waits_for_pages` the rest of the entries may still wait.
-    pub(super) fn end(&mut self, now: Instant, applied: Index, waits_for_pages: bool) -> Took {
+    /// Everything up to `applied` is published. With `may_wait`, later entries may still wait, for pages or for their next slice.
+    pub(super) fn end(&mut self, now: Instant, applied: Index, may_wait: bool) -> Took {
         let Some(since) = self.since else {
             return Took { duration: Duration::ZERO, is_published: false };
         };
         let duration = now.duration_since(since).saturating_sub(self.writing);
         let is_published = std::mem::replace(&mut self.published, applied) != applied;
-        if is_published || !waits_for_pages {
+        if is_published || !may_wait {
             self.since = None;
         }
         Took { duration, is_published }

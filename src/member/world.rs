@@ -72,6 +72,8 @@ pub enum Response {
         key: Key,
         /// One for each request, in order.
         outcomes: Vec<Outcome>,
+        /// The view that has published the entry. It has the key-values that [drafts](crate::store::Draft) lack.
+        view: View,
         /// `None` for a change of the members.
         stages: Option<Stages>,
         /// The entry, if the batch may have been slow.

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use urd_proto::etcdserverpb::response_op::Response as Operation;
+
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
@@ -33,6 +35,11 @@ fn operation(outcome: &Outcome) -> Option<usize> {
         Ok(Response::Put(_)) => Some(1),
         Ok(Response::DeleteRange(_)) => Some(2),
         Ok(Response::Txn(_)) => Some(3),
+        Ok(Response::Draft(draft)) => match draft.response() {
+            Operation::ResponsePut(_) => Some(1),
+            Operation::ResponseDeleteRange(_) => Some(2),
+            Operation::ResponseTxn(_) | Operation::ResponseRange(_) => Some(3),
+        },
         Ok(Response::Compaction(_)) => Some(4),
         Ok(Response::LeaseGrant(_)) => Some(5),
         Ok(Response::LeaseRevoke(_) | Response::LeaseExpiry) => Some(6),

@@ -12,7 +12,7 @@ use super::walk::Live;
 use crate::ids::Revision;
 
 /// Tag of `RangeResponse.kvs`: field 2, length-delimited.
-const KVS_TAG: u8 = 2 << 3 | 2;
+pub(super) const KVS_TAG: u8 = 2 << 3 | 2;
 /// Tags of the fields of `KeyValue`.
 const KEY_TAG: u8 = 1 << 3 | 2;
 const CREATE_REVISION_TAG: u8 = 2 << 3;

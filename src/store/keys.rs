@@ -106,6 +106,11 @@ impl ChangeId {
     pub(super) const fn first_of(main: Revision) -> Self {
         Self { main, sub: 0 }
     }
+
+    /// No change of revision `main` comes after this one.
+    pub(super) const fn last_of(main: Revision) -> Self {
+        Self { main, sub: u32::MAX }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +154,7 @@ pub(super) fn kv_push_change(prefix: &mut Vec<u8>, change: ChangeId) {
 
 /// Completes a prefix to the place of the newest record that a reader at `revision` sees.
 pub(super) fn kv_push_revision(prefix: &mut Vec<u8>, revision: Revision) {
-    kv_push_change(prefix, ChangeId { main: revision, sub: u32::MAX });
+    kv_push_change(prefix, ChangeId::last_of(revision));
 }
 
 /// Turns a prefix into the first place after all its records.
@@ -186,6 +191,13 @@ impl<'a> KvKey<'a> {
 
     pub(super) fn user_key(self) -> UserKey<'a> {
         UserKey::of_prefix(self.prefix)
+    }
+
+    pub(super) fn to_boxed_slice(self) -> Box<[u8]> {
+        let mut key = Vec::with_capacity(self.prefix.len() + SUFFIX_BYTES);
+        key.extend_from_slice(self.prefix);
+        kv_push_change(&mut key, self.change);
+        key.into_boxed_slice()
     }
 }
 

@@ -9,47 +9,49 @@ use std::collections::VecDeque;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
-use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnResponse};
+use urd_proto::etcdserverpb::response_op::Response as Operation;
+use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
-use super::encoding::{KeyValueFields, Shape, header};
+use super::draft::{DeferredRead, Draft, OPERATION_BYTES};
+use super::encoding::{KVS_TAG, KeyValueFields, Shape};
 use super::range_scan::RangeScan;
-use super::scan::{Measure, Scan, ScanEnd, Sink, txn_revision};
+use super::scan::{Measure, Scan, ScanEnd, Sink};
 use super::view::{RestingView, View};
 use super::walk::Live;
+use super::work::{self, spend};
 use crate::tree::{Cursor, Read};
 
 /// Budget of the walk for one part, which limits the records that it skips.
 const PART_WORK_BYTES: usize = 512 * 1024;
-/// `TxnResponse.responses`, and `ResponseOp.response_range` in it.
+/// `TxnResponse.responses`.
 const RESPONSES_FIELD: u32 = 3;
-const RESPONSE_RANGE_FIELD: u32 = 1;
+/// Tags of `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`: fields 2 and 3, length-delimited.
+const PREV_KV_TAG: u8 = 2 << 3 | 2;
+const PREV_KVS_TAG: u8 = 3 << 3 | 2;
 
-/// The kind of response.
-#[derive(Debug)]
-enum Kind {
-    /// A `RangeResponse` that begins with these key-values.
-    Range(Bytes),
-    /// A `TxnResponse` with a `RangeResponse` for each range.
-    Txn { succeeded: bool },
-}
-
-/// A read whose response is being measured.
+/// A response that is being measured.
 #[derive(Debug)]
 pub struct LargeRead {
     view: View,
-    kind: Kind,
-    /// Ranges still to be measured, in order.
-    ranges: VecDeque<Scan>,
-    /// Progress in the first of them.
-    measure: Measure,
-    measured: Vec<Measured>,
-    /// Size of the key-values found so far.
+    /// The response without key-values.
+    response: Operation,
+    /// The first key-values of a range that was read in part.
+    begun: Bytes,
+    /// Reads that have not begun, in order.
+    waiting: std::vec::IntoIter<DeferredRead>,
+    /// The read that is being measured, with the number of its operation.
+    current: Option<(usize, Box<Scan>, Measure)>,
+    measured: VecDeque<Measured>,
+    /// Size of the key-values in `measured`.
     bytes: u64,
+    /// Memory of everything but `current`.
+    held_bytes: usize,
 }
 
 #[derive(Debug)]
 struct Measured {
-    scan: Scan,
+    operation: usize,
+    scan: Box<Scan>,
     bytes: u64,
     end: ScanEnd,
 }
@@ -58,93 +60,150 @@ impl LargeRead {
     /// Continues a range that was read in part; `begun` has its key-values so far.
     pub fn range(scan: RangeScan, begun: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
-        let bytes = begun.len() as u64;
-        Self { bytes, ..Self::new(view, Kind::Range(begun), [scan].into()) }
+        let response = Operation::ResponseRange(RangeResponse::default());
+        let read = Self::draft(view, Draft { response, reads: Vec::new(), operations: 0 });
+        let current = Some((0, Box::new(scan), Measure::default()));
+        Self { held_bytes: begun.len(), begun, current, ..read }
     }
 
-    /// Reads the ranges of a transaction.
-    pub(super) fn txn<'a>(
-        view: &View,
-        succeeded: bool,
-        ranges: impl Iterator<Item = &'a RangeRequest>,
-    ) -> Self {
-        let newest = view.revision();
-        let scan = |request: &RangeRequest| {
-            Scan::new(view.snapshot(), request, txn_revision(request, newest), newest)
-                .expect("invariant: all operations were checked before the first one ran")
-        };
-        Self::new(view.clone(), Kind::Txn { succeeded }, ranges.map(scan).collect())
-    }
-
-    fn new(view: View, kind: Kind, ranges: VecDeque<Scan>) -> Self {
-        let measured = Vec::with_capacity(ranges.len());
-        Self { view, kind, ranges, measure: Measure::default(), measured, bytes: 0 }
+    /// Reads the key-values that a draft lacks.
+    pub fn draft(view: View, draft: Draft) -> Self {
+        Self {
+            view,
+            response: draft.response,
+            begun: Bytes::new(),
+            waiting: draft.reads.into_iter(),
+            current: None,
+            measured: VecDeque::new(),
+            bytes: 0,
+            held_bytes: draft.operations * OPERATION_BYTES,
+        }
     }
 
     /// Measures until about `budget_bytes` have been read. True when all is measured.
     pub fn measure(&mut self, mut budget_bytes: usize) -> bool {
-        let Some(scan) = self.ranges.front_mut() else { return true };
-        scan.prefetch_measured(self.view.snapshot(), budget_bytes, &self.measure);
-        let before = self.measure.bytes.0;
-        let end = scan.measure(self.view.snapshot(), &mut budget_bytes, &mut self.measure);
-        self.bytes += self.measure.bytes.0 - before;
-        if let Some(end) = end {
-            let Measure { bytes, .. } = std::mem::take(&mut self.measure);
-            let measured = self.ranges.pop_front();
-            self.measured.extend(measured.map(|scan| Measured { scan, bytes: bytes.0, end }));
+        let snapshot = self.view.snapshot();
+        while let Some((operation, mut scan, mut measure)) = self.current.take().or_else(|| {
+            let read = self.waiting.next()?;
+            Some((read.operation, Box::new(read.scan(&self.view)), Measure::default()))
+        }) {
+            scan.prefetch_measured(snapshot, budget_bytes, &measure);
+            let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure) else {
+                self.current = Some((operation, scan, measure));
+                return false;
+            };
+            let bytes = measure.bytes.0;
+            self.bytes += bytes;
+            self.held_bytes += scan.held_bytes();
+            self.measured.push_back(Measured { operation, scan, bytes, end });
+            spend(&mut budget_bytes, work::OPERATION);
+            if budget_bytes == 0 {
+                break;
+            }
         }
-        self.ranges.is_empty()
+        self.waiting.len() == 0
     }
 
     /// Size of the key-values found so far. The response will be longer.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        let current = self.current.as_ref().map_or(0, |(.., measure)| measure.bytes.0);
+        self.begun.len() as u64 + self.bytes + current
+    }
+
+    /// About the memory that the response needs now. It grows while a range is sorted, and not after the last measurement.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes + self.current.as_ref().map_or(0, |(_, scan, _)| scan.held_bytes())
     }
 
     /// The response, with `head` as its header. Everything must have been measured.
-    pub(crate) fn into_message(self, head: ResponseHeader) -> Message {
-        assert!(self.ranges.is_empty(), "invariant: the response's length is known");
-        let newest = self.view.revision();
-        let mut message = Message::new(self.view);
-        match self.kind {
-            Kind::Range(begun) => {
-                message.push_bytes(begun);
-                for Measured { scan, bytes, end } in self.measured {
-                    message.push_range(scan, bytes);
-                    message.push_bytes(tail(Some(head), end).into());
-                }
-            }
-            Kind::Txn { succeeded } => {
-                let responses = Vec::new();
-                let first = TxnResponse { header: Some(head), succeeded, responses };
-                message.push_bytes(first.encode_to_vec().into());
-                for Measured { scan, bytes, end } in self.measured {
-                    let tail = tail(header(newest), end);
-                    message.push_bytes(begin_response(bytes + tail.len() as u64));
-                    message.push_range(scan, bytes);
-                    message.push_bytes(tail.into());
-                }
-            }
-        }
-        message
+    pub(crate) fn into_message(mut self, head: ResponseHeader) -> Message {
+        let is_measured = self.current.is_none() && self.waiting.len() == 0;
+        assert!(is_measured, "invariant: the response's length is known");
+        *match &mut self.response {
+            Operation::ResponseRange(response) => &mut response.header,
+            Operation::ResponsePut(response) => &mut response.header,
+            Operation::ResponseDeleteRange(response) => &mut response.header,
+            Operation::ResponseTxn(response) => &mut response.header,
+        } = Some(head);
+        let mut layout =
+            Layout { message: Message::new(self.view), measured: self.measured, operation: 0 };
+        layout.message.push_bytes(self.begun);
+        layout.add(self.response);
+        assert!(layout.measured.is_empty(), "invariant: each read belongs to an operation");
+        layout.message
     }
 }
 
-/// The fields of a `RangeResponse` after its key-values.
-fn tail(header: Option<ResponseHeader>, end: ScanEnd) -> Vec<u8> {
-    let ScanEnd { more, count } = end;
-    RangeResponse { header, kvs: Vec::new(), more, count }.encode_to_vec()
+/// Arranges the pieces of a message.
+struct Layout {
+    message: Message,
+    measured: VecDeque<Measured>,
+    /// Number of the next range, put or deletion.
+    operation: usize,
 }
 
-/// The bytes in a `TxnResponse` before a `RangeResponse` of this length.
-fn begin_response(bytes: u64) -> Bytes {
-    let op_bytes = key_len(RESPONSE_RANGE_FIELD) as u64 + encoded_len_varint(bytes) as u64 + bytes;
-    let mut out = BytesMut::new();
-    encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut out);
-    encode_varint(op_bytes, &mut out);
-    encode_key(RESPONSE_RANGE_FIELD, WireType::LengthDelimited, &mut out);
-    encode_varint(bytes, &mut out);
-    out.freeze()
+impl Layout {
+    /// The key-values of a range come before its other fields, those of a put or a deletion after them.
+    fn add(&mut self, response: Operation) {
+        match response {
+            Operation::ResponseRange(response) => {
+                let end = self.add_key_values(KVS_TAG);
+                let ScanEnd { more, count } = end.expect("invariant: each range is read");
+                let tail = RangeResponse { more, count, ..response };
+                self.message.push_bytes(tail.encode_to_vec().into());
+            }
+            Operation::ResponsePut(response) => {
+                self.message.push_bytes(response.encode_to_vec().into());
+                self.add_key_values(PREV_KV_TAG);
+            }
+            Operation::ResponseDeleteRange(response) => {
+                self.message.push_bytes(response.encode_to_vec().into());
+                self.add_key_values(PREV_KVS_TAG);
+            }
+            Operation::ResponseTxn(mut response) => {
+                let operations = std::mem::take(&mut response.responses);
+                self.message.push_bytes(response.encode_to_vec().into());
+                operations.into_iter().for_each(|op| self.add_to_txn(op.response));
+            }
+        }
+    }
+
+    /// Adds the key-values of the next operation, if it has a read.
+    fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
+        let operation = self.operation;
+        self.operation += 1;
+        let Measured { scan, bytes, end, .. } =
+            self.measured.pop_front_if(|measured| measured.operation == operation)?;
+        self.message.left += bytes;
+        self.message.pieces.push_back(Piece::Range { scan, tag, left: bytes });
+        Some(end)
+    }
+
+    /// Adds an element of `TxnResponse.responses`. Its tags and lengths come first, and are known last.
+    fn add_to_txn(&mut self, response: Option<Operation>) {
+        let (place, before) = (self.message.pieces.len(), self.message.left);
+        self.message.push_bytes(Bytes::new());
+        let mut head = BytesMut::new();
+        encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut head);
+        if let Some(response) = response {
+            // The fields of a `ResponseOp`.
+            let field = match &response {
+                Operation::ResponseRange(_) => 1,
+                Operation::ResponsePut(_) => 2,
+                Operation::ResponseDeleteRange(_) => 3,
+                Operation::ResponseTxn(_) => 4,
+            };
+            self.add(response);
+            let bytes = self.message.left - before;
+            encode_varint((key_len(field) + encoded_len_varint(bytes)) as u64 + bytes, &mut head);
+            encode_key(field, WireType::LengthDelimited, &mut head);
+            encode_varint(bytes, &mut head);
+        } else {
+            encode_varint(0, &mut head);
+        }
+        self.message.left += head.len() as u64;
+        self.message.pieces[place] = Piece::Bytes(head.freeze());
+    }
 }
 
 /// A message that is encoded in parts.
@@ -161,9 +220,10 @@ pub struct Message {
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    /// Key-values, with the bytes that they still take.
+    /// Key-values, with the tag of their field and the bytes that they still take.
     Range {
         scan: Box<Scan>,
+        tag: u8,
         left: u64,
     },
 }
@@ -188,11 +248,6 @@ impl Message {
         self.pieces.push_back(Piece::Bytes(bytes));
     }
 
-    fn push_range(&mut self, scan: Scan, bytes: u64) {
-        self.left += bytes;
-        self.pieces.push_back(Piece::Range { scan: Box::new(scan), left: bytes });
-    }
-
     /// Bytes not encoded yet: at first the length of the message, at the end 0.
     pub fn left(&self) -> u64 {
         self.left
@@ -202,7 +257,7 @@ impl Message {
     /// records were skipped.
     pub fn part(&mut self, room: usize) -> Bytes {
         let mut out = BytesMut::with_capacity(room);
-        let view = self.view.wake();
+        let (view, mut work) = (self.view.wake(), PART_WORK_BYTES);
         while out.len() < room
             && let Some(piece) = self.pieces.front_mut()
         {
@@ -219,14 +274,16 @@ impl Message {
                     self.long.take_if(|long| long.copy(&view, room - before, &mut out));
                     *left -= (out.len() - before) as u64;
                 }
-                Piece::Range { scan, left } => {
+                Piece::Range { scan, tag, left } => {
                     scan.prefetch(view.snapshot(), 2 * room);
-                    let mut work = PART_WORK_BYTES;
-                    let mut sink = Part { out: &mut out, room, long: &mut self.long };
+                    let mut sink = Part { out: &mut out, room, tag: *tag, long: &mut self.long };
                     let end = scan.step(view.snapshot(), &mut work, &mut sink);
                     *left -= (out.len() - before) as u64;
                     if self.long.is_none() && *left > 0 {
                         assert!(end.is_none(), "invariant: a range is as long as it was measured");
+                        break;
+                    }
+                    if work == 0 && self.long.is_none() {
                         break;
                     }
                 }
@@ -241,19 +298,22 @@ impl Message {
 struct Part<'a> {
     out: &'a mut BytesMut,
     room: usize,
+    tag: u8,
     long: &'a mut Option<LongValue>,
 }
 
 impl Sink for Part<'_> {
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
-        let fields = KeyValueFields::of(live, shape);
+        let (fields, begin) = (KeyValueFields::of(live, shape), self.out.len());
         if fields.is_long() && self.out.len() + fields.field_len() > self.room {
             fields.encode_until_value(self.out);
+            self.out[begin] = self.tag;
             let key = live.key.to_boxed_slice();
             *self.long = Some(LongValue { key, made: 0, decompressed: None });
             return usize::MAX;
         }
         let bytes = self.out.push(live, shape);
+        self.out[begin] = self.tag;
         if self.out.len() < self.room { bytes } else { usize::MAX }
     }
 }

@@ -1,5 +1,7 @@
 //! Applies requests about leases.
 
+use std::task::{Poll, ready};
+
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
@@ -8,6 +10,7 @@ use super::command::LeaseCheckpoints;
 use super::encoding::header;
 use super::lease::{Lease, LeaseChange, find, insert, remove};
 use super::mvcc::Writer;
+use super::work::{self, spend};
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId};
 
@@ -51,18 +54,20 @@ impl<'a, 'tree> Leases<'a, 'tree> {
     pub(super) fn revoke(
         &mut self,
         request: &LeaseRevokeRequest,
-    ) -> Result<LeaseRevokeResponse, Rejected> {
+        work: &mut usize,
+    ) -> Poll<Result<LeaseRevokeResponse, Rejected>> {
         let id = LeaseId(request.id);
         find(self.writer.tree(), id).ok_or(Rejected::LeaseNotFound)?;
-        self.remove(id, false);
-        Ok(LeaseRevokeResponse { header: header(self.writer.revision()) })
+        ready!(self.remove(id, false, work));
+        Poll::Ready(Ok(LeaseRevokeResponse { header: header(self.writer.revision()) }))
     }
 
     /// Revokes a lease that a leader found expired when it had applied entries up to `as_of`.
-    pub(super) fn expire(&mut self, id: LeaseId, as_of: Index) {
+    pub(super) fn expire(&mut self, id: LeaseId, as_of: Index, work: &mut usize) -> Poll<()> {
         if self.find_as_of(id, as_of).is_some() {
-            self.remove(id, true);
+            ready!(self.remove(id, true, work));
         }
+        Poll::Ready(())
     }
 
     pub(super) fn checkpoint(&mut self, request: &LeaseCheckpoints) {
@@ -83,10 +88,13 @@ impl<'a, 'tree> Leases<'a, 'tree> {
         insert(self.writer.tree_mut(), id, lease);
     }
 
-    fn remove(&mut self, id: LeaseId, expired: bool) {
-        self.writer.delete_attached(id);
+    /// The lease itself goes last, so that the next slice finds it.
+    fn remove(&mut self, id: LeaseId, expired: bool, work: &mut usize) -> Poll<()> {
+        ready!(self.writer.delete_attached(id, work));
+        spend(work, work::OPERATION);
         let found = remove(self.writer.tree_mut(), id);
         assert!(found, "invariant: lease {id} was found");
         self.changes.push(LeaseChange::Revoked { id, expired });
+        Poll::Ready(())
     }
 }

@@ -10,7 +10,8 @@ use urd_proto::etcdserverpb::{
 use super::command::{Command, Downgrade, MemberAdd};
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, Members, is_removed, remove, write};
-use super::store::{Outcome, Response, Store};
+use super::outcome::{Outcome, Response};
+use super::store::Store;
 use super::v2::meta::Numbers;
 use super::view::View;
 use crate::error::Rejected;

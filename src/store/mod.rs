@@ -5,12 +5,14 @@
 //! because nothing here depends on a clock, a random number, a socket or the order of a hash map.
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
+//! - `apply`: applies an entry, in slices of `work` if it is long. `estimate`: how long it may be. `outcome`: its results.
 //! - `keys`, `record`, `meta`: the records in the tree. `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
-//! - `mvcc`: puts and deletions. `txn`: transactions. [`lease`], `lease_requests`: leases. [`members`], `membership`: the
-//!   members and their changes. `compaction`, `change_set`: remove superseded changes.
-//! - `walk`, `scan`, `range_scan`: ranges. `encoding`: etcd's messages. `large`: responses encoded in parts.
-//!   [`watch`]: changes since a revision. `hash`: compares members.
+//! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
+//!   `membership`: the members and their changes. `compaction`, `change_set`: remove superseded changes.
+//! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`: responses to writes, whose
+//!   key-values are read afterwards. `large`: responses encoded in parts. [`watch`]: changes since a revision. `hash`: compares
+//!   members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format. [`load`]: builds a store from
 //!   another program's data.
 //! - `prefetch`: reads pages before the writer needs them.
@@ -33,14 +35,19 @@ pub mod watch;
 
 mod ahead;
 mod alarm;
+mod apply;
 mod change_set;
 mod changes;
 mod check;
 mod compaction;
+mod compare;
 pub(crate) mod compressed;
 mod compression;
+mod count;
 mod dictionary;
+mod draft;
 mod encoding;
+mod estimate;
 mod fault;
 mod hash;
 mod keys;
@@ -49,10 +56,12 @@ mod lease_requests;
 mod membership;
 mod meta;
 mod mvcc;
+mod outcome;
 mod prefetch;
 mod range_scan;
 mod record;
 mod scan;
+mod sorted;
 #[expect(clippy::module_inception, reason = "the file is named after the type it exports")]
 mod store;
 mod tables;
@@ -61,6 +70,7 @@ mod value;
 mod versions;
 mod view;
 mod walk;
+mod work;
 
 #[cfg(test)]
 mod tests;
@@ -68,15 +78,17 @@ mod tests;
 pub use changes::{Block, ChangePlace, KeyValue, Measure};
 pub use check::{check, check_records};
 pub use compaction::CompactionSlice;
+pub use draft::Draft;
 pub use fault::Fault;
 pub use hash::{HashKv, HashScan, TreeHash};
 pub use large::{LargeRead, Message};
+pub use outcome::{Outcome, Response};
 pub use prefetch::{prefetch, request_leaves};
 pub use range_scan::{RangeScan, RangeTail, Step};
 pub use record::Record;
-pub use store::{Outcome, Response, Store};
+pub use store::Store;
 pub use tables::Table;
-pub use txn::{TxnRead, is_read_only, is_serializable};
+pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
 pub use value::Value;
 pub use versions::{Version, for_each_version};
 pub use view::{RestingView, View};

@@ -9,19 +9,22 @@
 //! lease are attached to it.
 
 use std::ops::ControlFlow;
+use std::task::Poll;
 
-use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
-use urd_proto::mvccpb::KeyValue;
+use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::compressed::Values;
-use super::encoding::{Shape, header, key_value};
 use super::keys::{self, ChangeId, ChangeKind, KvKey, UserKey};
 use super::lease::{self, Lease};
 use super::record::{Record, TOMBSTONE_RECORD};
-use super::walk::{Bounds, Direction, Live, Walk, find};
+use super::walk::{Bounds, Live, find, walk_newest};
+use super::work::{self, spend};
 use crate::error::Rejected;
 use crate::ids::{LeaseId, Revision};
 use crate::tree::{Counted, Cursor, Read, Tree};
+
+/// Work of the keys that a deletion collects before it deletes them.
+const ROUND_WORK: usize = 1024 * work::DELETED_KEY;
 
 /// Buffers for keys and records, reused by all requests.
 #[derive(Debug, Default)]
@@ -47,8 +50,9 @@ impl<'a> Writer<'a> {
         Self { tree, scratch, begin, changes: 0, values: Values::Plain }
     }
 
-    pub(super) fn with_values(self, values: Values) -> Self {
-        Self { values, ..self }
+    /// Continues a request that has made `changes` in earlier slices.
+    pub(super) fn resume(self, values: Values, changes: u32) -> Self {
+        Self { values, changes, ..self }
     }
 
     /// The state with the changes so far.
@@ -66,6 +70,14 @@ impl<'a> Writer<'a> {
         if self.changes == 0 { self.begin } else { self.begin.next() }
     }
 
+    /// The last change so far, of this request or an earlier one.
+    pub(super) fn last_change(&self) -> ChangeId {
+        match self.changes.checked_sub(1) {
+            Some(sub) => ChangeId { main: self.begin.next(), sub },
+            None => ChangeId::last_of(self.begin),
+        }
+    }
+
     pub(super) fn changes(&self) -> u32 {
         self.changes
     }
@@ -76,13 +88,12 @@ impl<'a> Writer<'a> {
         change
     }
 
-    /// Applies a put that [`check_put`] has accepted.
-    pub(super) fn put(&mut self, request: &PutRequest) -> PutResponse {
+    /// Applies a put that [`check_put`] has accepted. Returns whether the key existed.
+    pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> bool {
         let at = self.next_change();
         let Scratch { key, record } = &mut *self.scratch;
         keys::kv_prefix(key, &request.key);
 
-        let mut prev_kv = None;
         let (mut lease_before, mut lease) = (0, request.lease);
         let value = self.values.of(request);
         let mut value_bytes = value.other_len();
@@ -93,7 +104,6 @@ impl<'a> Writer<'a> {
         let has_next = next.is_some();
         let build = |previous: Live<'_>| {
             assert!(previous.key.change < at, "revisions grow: {:?}, {at:?}", previous.key.change);
-            prev_kv = request.prev_kv.then(|| key_value(&previous, Shape::Whole));
             lease_before = previous.record.lease;
             if request.ignore_lease {
                 lease = lease_before;
@@ -117,6 +127,7 @@ impl<'a> Writer<'a> {
         if superseded.is_none() {
             Record { create_revision: at.main, version: 1, lease, value }.write(at, record);
         }
+        spend(work, work::OPERATION + request.key.len() + record.len());
         let leases = (lease_before, lease);
         if has_next {
             keys::kv_push_change(key, at);
@@ -126,7 +137,7 @@ impl<'a> Writer<'a> {
             self.supersede(superseded);
             self.insert_version(at, &request.key, value_bytes, leases);
         }
-        PutResponse { header: header(at.main), prev_kv }
+        superseded.is_some()
     }
 
     /// Writes a version with the numbers of another store. Change `at` must be later than all changes of the key.
@@ -203,37 +214,54 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub(super) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let bounds = Bounds::new(&request.key, &request.range_end);
-        let mut walk = Walk::new(bounds, self.revision(), Direction::Ascending);
-        let mut victims = Victims::default();
-        let mut prev_kvs: Vec<KeyValue> = Vec::new();
-        walk.run_to_end(self.tree, |live| {
-            victims.push(&live);
-            if request.prev_kv {
-                prev_kvs.push(key_value(&live, Shape::Whole));
-            }
-            ControlFlow::Continue(())
-        });
-        self.delete_all(&victims);
-        DeleteRangeResponse {
-            header: header(self.revision()),
-            deleted: i64::try_from(victims.len()).expect("invariant: fewer keys than i64::MAX"),
-            prev_kvs,
-        }
+    /// Deletes the keys of a range, in key order. The next slice needs no position: these keys are not live any more.
+    pub(super) fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+        work: &mut usize,
+    ) -> Poll<()> {
+        let mut bounds = Bounds::new(&request.key, &request.range_end);
+        spend(work, work::OPERATION);
+        self.delete_rounds(work, |tree, victims, work| {
+            walk_newest(tree, &mut bounds, work, |live| ControlFlow::Continue(victims.push(&live)))
+        })
     }
 
     /// Deletes the keys attached to a lease, in key order.
-    pub(super) fn delete_attached(&mut self, id: LeaseId) {
-        let mut victims = Victims::default();
+    pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<()> {
         let mut prefix = Vec::new();
-        lease::walk_attached(self.tree, id, &[], |user_key| {
-            keys::kv_prefix(&mut prefix, user_key);
-            newest(self.tree, &prefix, |live| victims.push(&live))
-                .expect("invariant: an attached key is live");
-            true
-        });
-        self.delete_all(&victims);
+        self.delete_rounds(work, |tree, victims, work| {
+            let mut progress = Poll::Ready(());
+            lease::walk_attached(tree, id, &[], |user_key| {
+                if *work == 0 && !victims.is_empty() {
+                    progress = Poll::Pending;
+                    return false;
+                }
+                keys::kv_prefix(&mut prefix, user_key);
+                let units = newest(tree, &prefix, |live| victims.push(&live));
+                spend(work, units.expect("invariant: an attached key is live"));
+                true
+            });
+            progress
+        })
+    }
+
+    /// Deletes the keys that `collect` finds for the work that it is given, again and again.
+    fn delete_rounds(
+        &mut self,
+        work: &mut usize,
+        mut collect: impl FnMut(&Tree, &mut Victims, &mut usize) -> Poll<()>,
+    ) -> Poll<()> {
+        loop {
+            let given = ROUND_WORK.min(*work);
+            let (mut victims, mut left) = (Victims::default(), given);
+            let progress = collect(self.tree, &mut victims, &mut left);
+            self.delete_all(&victims);
+            spend(work, given - left);
+            if progress.is_ready() || *work == 0 {
+                return progress;
+            }
+        }
     }
 
     fn attach(&mut self, lease: LeaseId, user_key: &[u8]) {
@@ -331,14 +359,16 @@ struct Victims {
 }
 
 impl Victims {
-    fn push(&mut self, live: &Live<'_>) {
+    /// Returns the work of deleting the key.
+    fn push(&mut self, live: &Live<'_>) -> usize {
         self.bytes.extend_from_slice(live.key.prefix);
         keys::kv_push_change(&mut self.bytes, live.key.change);
         self.ends.push((self.bytes.len(), LeaseId(live.record.lease)));
+        work::DELETED_KEY + live.key.prefix.len()
     }
 
-    fn len(&self) -> usize {
-        self.ends.len()
+    fn is_empty(&self) -> bool {
+        self.ends.is_empty()
     }
 
     fn iter(&self) -> impl Iterator<Item = (&[u8], LeaseId)> {

@@ -10,18 +10,16 @@ use std::ops::ControlFlow;
 
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::ahead::WrittenKeys;
 use super::command::Command;
 use super::compaction::{CompactionSlice, Order, Slice};
-use super::encoding::Shape;
 use super::keys::{self, ChangeId, KvKey};
 use super::lease::{Lease, walk_attached};
-use super::scan::{Scan, Sink};
 use super::v2;
 use super::view::View;
-use super::walk::{Bounds, Direction, Live, Walk};
+use super::walk::{Bounds, Live, walk_newest};
 use crate::ids::{LeaseId, PageId};
 use crate::tree::{Cursor, Neighbours, Read, Snapshot};
 
@@ -130,9 +128,7 @@ impl Prefetch<'_> {
     fn command(&mut self, command: &Command) {
         match command {
             Command::Put(request) | Command::CompressedPut(request) => self.put(request),
-            Command::DeleteRange(request) => {
-                self.deletion(&request.key, &request.range_end, request.prev_kv);
-            }
+            Command::DeleteRange(request) => self.deletion(&request.key, &request.range_end),
             Command::Txn(request) | Command::CompressedTxn(request) => self.txn(request),
             Command::LeaseGrant(request) => self.lease(LeaseId(request.id)),
             Command::LeaseRevoke(request) => self.revocation(LeaseId(request.id)),
@@ -171,8 +167,7 @@ impl Prefetch<'_> {
     }
 
     fn put(&mut self, request: &PutRequest) {
-        let whole = request.prev_kv || request.ignore_value;
-        let before = self.newest(&request.key, whole);
+        let before = self.newest(&request.key, request.ignore_value);
         self.lease(LeaseId(request.lease));
         self.attached(LeaseId(request.lease), &request.key);
         if let Some(before) = before {
@@ -197,8 +192,8 @@ impl Prefetch<'_> {
         Some(LeaseId(live.record.lease))
     }
 
-    fn deletion(&mut self, key: &[u8], range_end: &[u8], whole: bool) {
-        self.walk(key, range_end, whole, |prefetch, live| {
+    fn deletion(&mut self, key: &[u8], range_end: &[u8]) {
+        self.walk(key, range_end, false, |prefetch, live| {
             let lease = LeaseId(live.record.lease);
             if lease != Lease::NONE {
                 prefetch.attached(lease, &live.user_key().to_vec());
@@ -214,25 +209,14 @@ impl Prefetch<'_> {
         // The branch depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
-                Some(Request::RequestRange(range)) => self.range(range),
                 Some(Request::RequestPut(put)) => self.put(put),
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.deletion(&delete.key, &delete.range_end, delete.prev_kv);
+                    self.deletion(&delete.key, &delete.range_end);
                 }
                 Some(Request::RequestTxn(nested)) => self.txn(nested),
-                None => {}
+                // The member that answers reads ranges afterwards.
+                Some(Request::RequestRange(_)) | None => {}
             }
-        }
-    }
-
-    fn range(&mut self, request: &RangeRequest) {
-        let newest = self.view.revision();
-        let reader = self.view.snapshot();
-        let Ok(revision) = self.view.meta().readable(request.revision) else { return };
-        if let Ok(mut scan) = Scan::new(reader, request, revision, newest) {
-            let (mut budget, mut seen) = (self.budget, Seen(0));
-            scan.step(reader, &mut budget, &mut seen);
-            self.spend(seen.0);
         }
     }
 
@@ -244,17 +228,16 @@ impl Prefetch<'_> {
         whole: bool,
         mut show: impl FnMut(&mut Self, &Live<'_>),
     ) {
-        let bounds = Bounds::new(key, range_end);
-        let mut walk = Walk::new(bounds, self.view.revision(), Direction::Ascending);
         let (reader, mut budget) = (self.view.snapshot(), self.budget);
-        walk.run(reader, &mut budget, |live| {
+        // Keys beyond the budget are read when the request is applied.
+        _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };
             read_pages(value);
             show(self, &live);
             if self.spend(LOOKUP_COST_BYTES + value.len()) {
                 ControlFlow::Continue(LOOKUP_COST_BYTES + value.len())
             } else {
-                ControlFlow::Break(())
+                ControlFlow::Break(0)
             }
         });
     }
@@ -300,18 +283,6 @@ impl Prefetch<'_> {
         let had = self.budget > 0;
         self.budget = self.budget.saturating_sub(bytes);
         had
-    }
-}
-
-/// Reads the values of a range and drops them.
-struct Seen(usize);
-
-impl Sink for Seen {
-    fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
-        let value = shape.value(live.record).stored_bytes();
-        read_pages(value);
-        self.0 += LOOKUP_COST_BYTES + value.len();
-        LOOKUP_COST_BYTES + value.len()
     }
 }
 

@@ -1,16 +1,16 @@
-//! Ranges for readers: [`RangeScan`] encodes a response in slices, and [`collect`] returns one at once, for transactions.
+//! Ranges for readers: [`RangeScan`] encodes a response in slices.
 
 use bytes::BytesMut;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
 use super::encoding::{KeyValueFields, Shape, header, key_value};
+use super::keys::ChangeId;
 use super::scan::{Length, Scan, ScanEnd, Sink};
 use super::view::View;
 use super::walk::Live;
 use crate::error::Rejected;
 use crate::ids::Revision;
-use crate::tree::Read;
 
 /// Cost of measuring a key-value, however long it is.
 pub(super) const MEASURED_BYTES_MAX: usize = 512;
@@ -42,9 +42,8 @@ pub struct RangeTail {
 impl RangeScan {
     /// Fails for compacted and future revisions.
     pub fn new(view: View, request: &RangeRequest) -> Result<Self, Rejected> {
-        let newest = view.revision();
-        let revision = view.meta().readable(request.revision)?;
-        let scan = Scan::new(view.snapshot(), request, revision, newest)?;
+        let until = ChangeId::last_of(view.meta().readable(request.revision)?);
+        let scan = Scan::new(&view, request, until, None)?;
         Ok(Self { view, scan })
     }
 
@@ -60,6 +59,11 @@ impl RangeScan {
         }
     }
 
+    /// About the memory of the keys and values that a sort keeps.
+    pub fn held_bytes(&self) -> usize {
+        self.scan.held_bytes()
+    }
+
     pub(super) fn into_parts(self) -> (View, Scan) {
         (self.view, self.scan)
     }
@@ -72,38 +76,13 @@ impl RangeScan {
 impl View {
     /// Reads a whole range at once. Use [`RangeScan`] for ranges of unknown size.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Rejected> {
-        let revision = self.meta().readable(request.revision)?;
-        collect(self.snapshot(), request, revision, self.revision())
+        let until = ChangeId::last_of(self.meta().readable(request.revision)?);
+        let (mut kvs, mut budget) = (Vec::new(), usize::MAX);
+        let end =
+            Scan::new(self, request, until, None)?.step(self.snapshot(), &mut budget, &mut kvs);
+        let ScanEnd { more, count } = end.expect("invariant: the budget is unbounded");
+        Ok(RangeResponse { header: header(self.revision()), kvs, more, count })
     }
-}
-
-/// Reads a whole range at once. `newest` is for the header.
-pub(super) fn collect<R: Read>(
-    reader: &R,
-    request: &RangeRequest,
-    revision: Revision,
-    newest: Revision,
-) -> Result<RangeResponse, Rejected> {
-    let mut budget_bytes = usize::MAX;
-    let whole = collect_within(reader, request, revision, newest, &mut budget_bytes)?;
-    Ok(whole.expect("invariant: the budget is unbounded"))
-}
-
-/// Like `collect`, but `None` if `budget_bytes` do not suffice. Subtracts the used bytes, so that the rest is for the next
-/// range.
-pub(super) fn collect_within<R: Read>(
-    reader: &R,
-    request: &RangeRequest,
-    revision: Revision,
-    newest: Revision,
-    budget_bytes: &mut usize,
-) -> Result<Option<RangeResponse>, Rejected> {
-    let mut kvs = Vec::new();
-    let mut scan = Scan::new(reader, request, revision, newest)?;
-    let Some(ScanEnd { more, count }) = scan.step(reader, budget_bytes, &mut kvs) else {
-        return Ok(None);
-    };
-    Ok(Some(RangeResponse { header: header(newest), kvs, more, count }))
 }
 
 impl Sink for Vec<KeyValue> {

@@ -1,4 +1,4 @@
-//! Executes a range request on any state of the tree, in slices.
+//! Executes a range request on a view, in slices.
 //!
 //! Combinations of fields have etcd's results, quirks included:
 //! - `count` is the number of keys in the range at the revision, regardless of limit and filters.
@@ -8,25 +8,25 @@
 //! - Keys that compare equal stay in the natural order. (etcd's sort is not stable beyond a dozen keys.)
 //! - `keys_only` sorts by the value before it drops it.
 //!
-//! In key order, each record goes from its page directly into the sink. For other orders, the scan first collects and sorts
-//! the keys, at most as many as the limit, and then reads the records again. So no slice has to sort everything, and no
-//! values are kept meanwhile.
+//! In key order, each record goes from its page directly into the sink. For other orders, the scan first collects the keys
+//! ([`sorted`](super::sorted)), and then reads the records again.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use super::encoding::{KeyValueFields, Shape};
-use super::keys::KvKey;
+use super::count::Counter;
+use super::encoding::Shape;
+use super::keys::ChangeId;
 use super::prefetch::prefetch_range;
 use super::range_scan::MEASURED_BYTES_MAX;
+use super::sorted::Sorted;
+use super::view::View;
 use super::walk::{Bounds, Direction, Live, Progress, Walk};
 use crate::error::Rejected;
 use crate::ids::Revision;
-use crate::tree::{Cursor, Read, Snapshot};
+use crate::tree::{Read, Snapshot};
 
 /// Accepts the key-values of a range.
 pub(super) trait Sink {
@@ -46,19 +46,10 @@ pub(super) struct Measure {
     ahead: Option<Box<Scan>>,
 }
 
-/// The number of keys in the range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Count {
-    /// Known from the tree, which counts the keys of the newest state.
-    Known(u64),
-    /// Counted by the walk, which therefore continues to the end.
-    Walked(u64),
-}
-
 #[derive(Clone, Debug)]
 enum Order {
     ByKey,
-    Sorted(Sorted),
+    Sorted(Box<Sorted>),
 }
 
 /// Bounds of create and mod revisions; 0 means none.
@@ -93,7 +84,7 @@ pub(super) struct Scan {
     /// (the quirk above).
     take: Option<u64>,
     taken: u64,
-    count: Count,
+    counter: Counter,
     more: bool,
 }
 
@@ -104,9 +95,9 @@ pub(super) struct ScanEnd {
     pub(super) count: i64,
 }
 
-/// The revision that a range in a transaction reads. The request must have been checked.
-pub(super) fn txn_revision(request: &RangeRequest, newest: Revision) -> Revision {
-    if request.revision > 0 { Revision(request.revision) } else { newest }
+/// Whether the response may need fewer keys than the range has, so that a walk would not count them on its way.
+pub(super) fn stops_early(request: &RangeRequest) -> bool {
+    !request.range_end.is_empty() && (request.count_only || request.limit > 0)
 }
 
 /// Whether a range's response has the natural order.
@@ -125,12 +116,12 @@ pub(super) fn has_revision_filter(request: &RangeRequest) -> bool {
 }
 
 impl Scan {
-    /// A scan at `revision`, which must be readable. `newest` is the newest revision of `reader`.
-    pub(super) fn new<R: Read>(
-        reader: &R,
+    /// A scan of the keys as they were after the change `until`, which must be readable. `count` is their number, if known.
+    pub(super) fn new(
+        view: &View,
         request: &RangeRequest,
-        revision: Revision,
-        newest: Revision,
+        until: ChangeId,
+        count: Option<u64>,
     ) -> Result<Self, Rejected> {
         let order = SortOrder::try_from(request.sort_order);
         let order = order.map_err(|_| Rejected::InvalidSortOption)?;
@@ -139,12 +130,14 @@ impl Scan {
 
         let bounds = Bounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
-        // A walk that reaches the end counts the keys itself.
-        let stops_early = !bounds.is_one_key && (request.count_only || limit.is_some());
-        let count = if stops_early && revision == newest {
-            Count::Known(reader.count(&bounds.from, Some(&bounds.to)))
-        } else {
-            Count::Walked(0)
+        let reader = view.snapshot();
+        let counter = match count {
+            Some(keys) => Counter::known(keys),
+            None if !stops_early(request) => Counter::walked(),
+            None if until == ChangeId::last_of(view.revision()) => {
+                Counter::known(reader.count(&bounds.from, Some(&bounds.to)))
+            }
+            None => Counter::old(reader, view.recent_counts(), &bounds, until),
         };
         let descending_by_key = target == SortTarget::Key && order == SortOrder::Descend;
         let sorts = target != SortTarget::Key;
@@ -152,8 +145,8 @@ impl Scan {
         let direction =
             if descending_by_key { Direction::Descending } else { Direction::Ascending };
         Ok(Self {
-            walk: Walk::new(bounds, revision, direction),
-            walked: request.count_only && matches!(count, Count::Known(_)),
+            walk: Walk::until(bounds, until, direction),
+            walked: request.count_only && !counter.is_walked(),
             shape: Shape::of(request),
             filter: Filter {
                 mod_min: request.min_mod_revision,
@@ -161,7 +154,10 @@ impl Scan {
                 create_min: request.min_create_revision,
                 create_max: request.max_create_revision,
             },
-            order: if sorts { Order::Sorted(Sorted::new(target, order)) } else { Order::ByKey },
+            order: match sorts {
+                true => Order::Sorted(Box::new(Sorted::new(target, order))),
+                false => Order::ByKey,
+            },
             limit,
             take: match limit {
                 _ if request.count_only => Some(0),
@@ -169,7 +165,7 @@ impl Scan {
                 _ => None,
             },
             taken: 0,
-            count,
+            counter,
             more: false,
         })
     }
@@ -200,25 +196,41 @@ impl Scan {
         budget: &mut usize,
         sink: &mut impl Sink,
     ) -> Option<ScanEnd> {
-        if !self.walked {
-            self.walked = self.walk_slice(reader, budget, sink) == Progress::Done;
-            if !self.walked {
-                return None;
-            }
-        }
+        let end = self.walk_to_end(reader, budget, sink)?;
         if let Order::Sorted(sorted) = &mut self.order
-            && sorted.yield_slice(reader, budget, self.shape, sink) == Progress::More
+            && sorted.visit(reader, budget, |live| sink.push(live, self.shape)) == Progress::More
         {
             return None;
         }
-        Some(self.end())
+        Some(end)
     }
 
-    /// The results that are known after the walk.
-    fn end(&self) -> ScanEnd {
-        let (Count::Known(count) | Count::Walked(count)) = self.count;
+    /// Walks, counts and sorts, until `budget` is spent or all of that is done.
+    fn walk_to_end<R: Read>(
+        &mut self,
+        reader: &R,
+        budget: &mut usize,
+        sink: &mut impl Sink,
+    ) -> Option<ScanEnd> {
+        self.walked = self.walked || self.walk_slice(reader, budget, sink) == Progress::Done;
+        if !self.walked {
+            return None;
+        }
+        let count = self.counter.finish(reader, budget)?;
         let count = i64::try_from(count).expect("invariant: fewer keys than i64::MAX");
-        ScanEnd { more: self.more, count }
+        let Order::Sorted(sorted) = &mut self.order else {
+            return Some(ScanEnd { more: self.more, count });
+        };
+        let is_settled = sorted.settle(budget) == Progress::Done;
+        is_settled.then(|| ScanEnd { more: sorted.has_dropped(), count })
+    }
+
+    /// About the memory of the keys and values that a sort keeps.
+    pub(super) fn held_bytes(&self) -> usize {
+        match &self.order {
+            Order::ByKey => 0,
+            Order::Sorted(sorted) => sorted.held_bytes(),
+        }
     }
 
     /// Adds up the size of all key-values that [`Scan::step`] has still to yield, until `budget` is spent or the end is
@@ -231,18 +243,15 @@ impl Scan {
     ) -> Option<ScanEnd> {
         if matches!(self.order, Order::ByKey) {
             let ahead = measure.ahead.get_or_insert_with(|| Box::new(self.clone()));
-            return ahead.step(reader, budget, &mut measure.bytes);
+            let end = ahead.step(reader, budget, &mut measure.bytes)?;
+            self.counter = Counter::known(end.count.cast_unsigned());
+            return Some(end);
         }
-        if !self.walked {
-            self.walked = self.walk_slice(reader, budget, &mut measure.bytes) == Progress::Done;
+        let end = self.walk_to_end(reader, budget, &mut measure.bytes)?;
+        if let Order::Sorted(sorted) = &self.order {
+            measure.bytes.0 = sorted.bytes();
         }
-        match &self.order {
-            Order::Sorted(sorted) if self.walked => {
-                measure.bytes.0 = sorted.bytes;
-                Some(self.end())
-            }
-            _ => None,
-        }
+        Some(end)
     }
 
     fn walk_slice<R: Read>(
@@ -251,17 +260,15 @@ impl Scan {
         budget: &mut usize,
         sink: &mut impl Sink,
     ) -> Progress {
-        let Self { walk, shape, filter, order, limit, take, taken, count, more, .. } = self;
+        let Self { walk, shape, filter, order, limit, take, taken, counter, more, .. } = self;
         walk.run(reader, budget, |live| {
-            if let Count::Walked(count) = count {
-                *count += 1;
-            }
+            counter.add_walked();
             let mut bytes = 0;
             let mut finished = take.is_some_and(|take| *taken >= take);
             if !finished && filter.passes(&live) {
                 *taken += 1;
                 match order {
-                    Order::Sorted(sorted) => *more |= sorted.insert(&live, *limit, *shape),
+                    Order::Sorted(sorted) => bytes = sorted.insert(&live, *limit, *shape),
                     Order::ByKey if limit.is_some_and(|limit| *taken > limit) => {
                         *more = true;
                         *take = Some(0);
@@ -270,114 +277,10 @@ impl Scan {
                     Order::ByKey => bytes = sink.push(&live, *shape),
                 }
             }
-            match count {
-                Count::Known(_) if finished => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(bytes),
+            match finished && !counter.is_walked() {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(bytes),
             }
         })
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SortKey {
-    Number(i64),
-    NumberDescending(Reverse<i64>),
-    Value(Box<[u8]>),
-    ValueDescending(Reverse<Box<[u8]>>),
-}
-
-/// The keys of a sorted range, in order.
-#[derive(Clone, Debug)]
-struct Sorted {
-    target: SortTarget,
-    order: SortOrder,
-    /// By sort key and position in the natural order.
-    keys: BTreeMap<(SortKey, u64), SortedKey>,
-    inserted: u64,
-    /// Size of their key-values.
-    bytes: u64,
-}
-
-#[derive(Clone, Debug)]
-struct SortedKey {
-    key: Box<[u8]>,
-    /// Size of its key-value.
-    bytes: u64,
-}
-
-impl Sorted {
-    fn new(target: SortTarget, order: SortOrder) -> Self {
-        Self { target, order, keys: BTreeMap::new(), inserted: 0, bytes: 0 }
-    }
-
-    /// Adds a key. True if the limit removed one.
-    fn insert(&mut self, live: &Live<'_>, limit: Option<u64>, shape: Shape) -> bool {
-        let key = (self.sort_key(live), self.inserted);
-        self.inserted += 1;
-        let is_full = limit.is_some_and(|limit| self.keys.len() as u64 >= limit);
-        if is_full {
-            if self.keys.last_key_value().is_none_or(|(last, _)| *last < key) {
-                return true;
-            }
-            let last = self.keys.pop_last();
-            self.bytes -= last.map_or(0, |(_, last)| last.bytes);
-        }
-        let bytes = KeyValueFields::of(live, shape).field_len() as u64;
-        self.bytes += bytes;
-        self.keys.insert(key, SortedKey { key: live.key.to_boxed_slice(), bytes });
-        is_full
-    }
-
-    fn sort_key(&self, live: &Live<'_>) -> SortKey {
-        let descending = self.order == SortOrder::Descend;
-        let number = match self.target {
-            SortTarget::Version => live.record.version,
-            SortTarget::Create => live.record.create_revision.0,
-            // `Key` does not occur: it is the natural order.
-            SortTarget::Mod | SortTarget::Key => live.mod_revision().0,
-            SortTarget::Value => {
-                let value = live.record.value.with(|value| Box::from(value));
-                return if descending {
-                    SortKey::ValueDescending(Reverse(value))
-                } else {
-                    SortKey::Value(value)
-                };
-            }
-        };
-        if descending {
-            SortKey::NumberDescending(Reverse(number))
-        } else {
-            SortKey::Number(number)
-        }
-    }
-
-    fn yield_slice<R: Read>(
-        &mut self,
-        reader: &R,
-        budget: &mut usize,
-        shape: Shape,
-        sink: &mut impl Sink,
-    ) -> Progress {
-        let mut cursor = reader.cursor();
-        while let Some((_, SortedKey { key, bytes })) = self.keys.pop_first() {
-            self.bytes -= bytes;
-            cursor.seek(&key);
-            assert!(cursor.valid() && cursor.key() == &*key, "a snapshot lost {key:?}");
-            let live = Live::read(cursor.key(), cursor.value());
-            let live = live.expect("invariant: only live keys are collected");
-            *budget = budget.saturating_sub(sink.push(&live, shape));
-            if *budget == 0 && !self.keys.is_empty() {
-                return Progress::More;
-            }
-        }
-        Progress::Done
-    }
-}
-
-impl KvKey<'_> {
-    pub(super) fn to_boxed_slice(self) -> Box<[u8]> {
-        let mut key = self.prefix.to_vec();
-        super::keys::kv_push_change(&mut key, self.change);
-        key.into_boxed_slice()
     }
 }

@@ -8,15 +8,19 @@ mod compressed;
 mod encodings;
 mod generator;
 mod load;
+mod long_entries;
 mod members;
 mod mirror;
 mod model;
 mod oracle;
+mod pages;
 mod prefetch;
 mod scripts;
 mod slices;
 mod validation;
 mod versions;
+
+use std::task::Poll;
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -61,15 +65,36 @@ impl Feed {
         outcome
     }
 
-    /// Applies an entry with several commands.
+    /// Applies an entry with several commands. If a response lacks key-values, publishes the entry and reads them.
     fn apply_all(&mut self, commands: &[&Command]) -> Vec<Outcome> {
+        let outcomes = self.apply_in_slices(commands, usize::MAX, |_| {});
+        let mut complete = |response| match response {
+            Response::Draft(_) => self.store.publish().complete(response),
+            whole => whole,
+        };
+        outcomes.into_iter().map(|outcome| outcome.map(&mut complete)).collect()
+    }
+
+    /// Applies an entry in slices of `work`, and calls `after` after each.
+    fn apply_in_slices(
+        &mut self,
+        commands: &[&Command],
+        work: usize,
+        mut after: impl FnMut(&Store),
+    ) -> Vec<Outcome> {
         let mut batch = BatchBuilder::default();
         for command in commands {
             batch.append_command(command);
         }
         let batch = Batch::decode(batch.finish()).expect("own bytes");
         self.index = self.index.next();
-        self.store.apply(self.index, Term(1), &batch)
+        loop {
+            let outcomes = self.store.apply_slice(self.index, Term(1), &batch, &mut { work });
+            after(&self.store);
+            if let Poll::Ready(outcomes) = outcomes {
+                return outcomes;
+            }
+        }
     }
 
     fn view(&mut self) -> View {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::auth::state::Auth;
 use super::compaction::Order;
+use super::count::RecentCounts;
 use super::members::Members;
 use super::meta::Meta;
 use super::mirror::Mirror;
@@ -14,9 +15,9 @@ use crate::version::Feature;
 
 /// A published state. Clones share it, and keep its pages.
 #[derive(Clone, Debug)]
-pub struct View(Parts);
+pub struct View(Arc<Parts>);
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Parts {
     pub(super) snapshot: Snapshot,
     pub(super) state: State,
@@ -34,6 +35,7 @@ pub(super) struct State {
     pub(super) mirror: Option<Arc<Mirror>>,
     /// Whether there may be [compressed values](super::compressed).
     pub(super) has_compressed: bool,
+    pub(super) recent_counts: Arc<RecentCounts>,
 }
 
 impl State {
@@ -87,19 +89,20 @@ impl RestingView {
     /// The view, for one step.
     pub fn wake(&self) -> View {
         let Self { snapshot, state, started_compaction, compaction } = self.clone();
-        View(Parts { snapshot: snapshot.wake(), state, started_compaction, compaction })
+        View::new(Parts { snapshot: snapshot.wake(), state, started_compaction, compaction })
     }
 }
 
 impl View {
     pub(super) fn new(parts: Parts) -> Self {
-        Self(parts)
+        Self(Arc::new(parts))
     }
 
     /// Ends a step of reading.
     pub fn rest(self) -> RestingView {
-        let Parts { snapshot, state, started_compaction, compaction } = self.0;
-        RestingView { snapshot: snapshot.rest(), state, started_compaction, compaction }
+        let Parts { ref snapshot, ref state, started_compaction, compaction } = *self.0;
+        let (snapshot, state) = (snapshot.clone().rest(), state.clone());
+        RestingView { snapshot, state, started_compaction, compaction }
     }
 
     pub(super) fn snapshot(&self) -> &Snapshot {
@@ -108,6 +111,10 @@ impl View {
 
     pub(super) fn meta(&self) -> &Meta {
         &self.0.state.meta
+    }
+
+    pub(super) fn recent_counts(&self) -> &Arc<RecentCounts> {
+        &self.0.state.recent_counts
     }
 
     pub(super) fn v2(&self) -> &Numbers {
@@ -138,7 +145,7 @@ impl View {
 
     /// Exports the state for a follower that lags.
     pub fn export(&self) -> Export {
-        let Parts { snapshot, state, .. } = &self.0;
+        let Parts { snapshot, state, .. } = &*self.0;
         Export::new(snapshot.clone(), state.stamp(), state.format())
     }
 

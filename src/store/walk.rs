@@ -7,8 +7,9 @@
 //! [`scan`](super::scan) filters, sorts and limits.
 
 use std::ops::ControlFlow;
+use std::task::Poll;
 
-use super::keys::{self, KvKey, UserKey};
+use super::keys::{self, ChangeId, KvKey, UserKey};
 use super::record::Record;
 use crate::ids::Revision;
 use crate::tree::{Cursor, Read};
@@ -89,7 +90,8 @@ impl<'a> Live<'a> {
 
 #[derive(Clone, Debug)]
 pub(super) struct Walk {
-    revision: Revision,
+    /// The last change that the walk sees.
+    until: ChangeId,
     direction: Direction,
     /// The rest of the range; each slice moves one of the bounds.
     rest: Bounds,
@@ -102,8 +104,13 @@ pub(super) struct Walk {
 
 impl Walk {
     pub(super) fn new(bounds: Bounds, revision: Revision, direction: Direction) -> Self {
+        Self::until(bounds, ChangeId::last_of(revision), direction)
+    }
+
+    /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
+    pub(super) fn until(bounds: Bounds, until: ChangeId, direction: Direction) -> Self {
         let (prefix, target) = (Vec::new(), Vec::new());
-        Self { revision, direction, rest: bounds, prefix, target, done: false }
+        Self { until, direction, rest: bounds, prefix, target, done: false }
     }
 
     /// The keys that are left.
@@ -126,19 +133,6 @@ impl Walk {
             };
         }
         if self.done { Progress::Done } else { Progress::More }
-    }
-
-    /// Visits all keys, unless the visitor breaks.
-    pub(super) fn run_to_end<R: Read>(
-        &mut self,
-        reader: &R,
-        mut visit: impl FnMut(Live<'_>) -> ControlFlow<()>,
-    ) {
-        let mut budget = usize::MAX;
-        self.run(reader, &mut budget, |live| match visit(live) {
-            ControlFlow::Continue(()) => ControlFlow::Continue(0),
-            ControlFlow::Break(()) => ControlFlow::Break(()),
-        });
     }
 
     /// True at the end of the walk.
@@ -216,7 +210,7 @@ impl Walk {
     /// Moves from a key's newest record to the visible one. False if there is none; then the cursor is after the key.
     fn find_visible<C: Cursor>(&mut self, cursor: &mut C, budget: &mut usize) -> bool {
         for _ in 0..STEPS_BEFORE_SEEK {
-            if KvKey::split(cursor.key()).change.main <= self.revision {
+            if KvKey::split(cursor.key()).change <= self.until {
                 return true;
             }
             *budget = budget.saturating_sub(RECORD_COST_BYTES);
@@ -232,7 +226,7 @@ impl Walk {
     fn seek_visible<C: Cursor>(&mut self, cursor: &mut C) {
         self.target.clear();
         self.target.extend_from_slice(&self.prefix);
-        keys::kv_push_revision(&mut self.target, self.revision);
+        keys::kv_push_change(&mut self.target, self.until);
         cursor.seek(&self.target);
     }
 
@@ -256,6 +250,41 @@ impl Walk {
     fn within_key<C: Cursor>(&self, cursor: &C) -> bool {
         cursor.valid() && cursor.key().starts_with(&self.prefix)
     }
+}
+
+/// Visits the newest version of each live key in `rest`, until the visitor breaks or the work that it returns has spent `work`.
+/// If it pauses, `rest` has the keys that are left. Deleted keys and old versions cost nothing: the tree skips them by its counts.
+pub(super) fn walk_newest<R: Read>(
+    reader: &R,
+    rest: &mut Bounds,
+    work: &mut usize,
+    mut visit: impl FnMut(Live<'_>) -> ControlFlow<usize, usize>,
+) -> Poll<()> {
+    let mut cursor = reader.cursor_at(&rest.from);
+    let mut is_first = true;
+    while cursor.valid() && cursor.key() < rest.to.as_slice() {
+        if !cursor.counted() {
+            if rest.is_one_key {
+                break;
+            }
+            cursor.skip_uncounted();
+            continue;
+        }
+        if !std::mem::take(&mut is_first) && *work == 0 {
+            rest.from.clear();
+            rest.from.extend_from_slice(cursor.key());
+            return Poll::Pending;
+        }
+        let live = Live::read(cursor.key(), cursor.value());
+        let flow = visit(live.expect("invariant: only live keys are counted"));
+        let (ControlFlow::Continue(units) | ControlFlow::Break(units)) = flow;
+        *work = work.saturating_sub(units);
+        if flow.is_break() || rest.is_one_key {
+            break;
+        }
+        cursor.next();
+    }
+    Poll::Ready(())
 }
 
 /// The version of one key that is visible at `revision`. `buffer` is reused.

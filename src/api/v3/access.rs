@@ -298,6 +298,10 @@ impl<N: Tasks> Reply for Identified<N> {
         self.reply.connection()
     }
 
+    fn applied(&mut self, head: &[u8]) {
+        self.reply.applied(head);
+    }
+
     fn reader(&self, revision: u64) -> Option<Caller> {
         let caller = self.caller.clone()?;
         Some(if self.is_proven_at { caller } else { Caller { revision, ..caller } })

@@ -16,25 +16,25 @@ use urd_proto::etcdserverpb::{
     TxnRequest,
 };
 
-use super::{decode, large};
+use super::decode;
+use super::large::{self, Origin};
 use crate::api::encoded::Encoded;
 use crate::api::method::Method;
 use crate::api::node::{Log, State, Tasks, Upkeep, header};
-use crate::api::operations::Operations;
 use crate::api::quota;
 use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond, callback_for};
 use crate::api::slow::Details;
 use crate::api::status::{CANCELLED, REQUEST_TOO_LARGE, Status};
 use crate::error::{Rejected, Unavailable};
-use crate::fair::Credit;
+use crate::fair::{Credit, Held, Level};
 use crate::ids::Revision;
 use crate::limits;
 use crate::published::Published;
 use crate::store::command::Kind;
 use crate::store::compressed;
 use crate::store::{
-    self, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, TxnRead, View, validate,
+    self, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, View, validate,
 };
 use crate::version::Feature;
 
@@ -73,8 +73,8 @@ pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             quota::refuse(node, reply);
         }
         Ok(request) => match compressed(&**node, message, || compressed::put(&request)) {
-            Some(compressed) => node.propose(Kind::CompressedPut, &compressed, reply),
-            None => node.propose(Kind::Put, message, reply),
+            Some(compressed) => node.propose_write(Kind::CompressedPut, &compressed, reply),
+            None => node.propose_write(Kind::Put, message, reply),
         },
         Err(status) => reply.fail(status),
     }
@@ -86,7 +86,7 @@ pub fn delete_range<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
         .and_then(|request| Ok(validate::delete_range(&request)?))
         .and_then(|()| check_size(node, message));
     match checked {
-        Ok(()) => node.propose(Kind::DeleteRange, message, reply),
+        Ok(()) => node.propose_write(Kind::DeleteRange, message, reply),
         Err(status) => reply.fail(status),
     }
 }
@@ -99,9 +99,9 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
     });
     match checked {
         Err(status) => reply.fail(status),
-        Ok(request) if store::is_read_only(&request) => {
+        Ok(request) if !store::has_writes(&request) => {
             if store::is_serializable(&request) {
-                answer_read_only_txn(node, request, reply);
+                super::txn::answer_read(node, request, reply);
             } else {
                 node.read(Read::Txn(request, reply));
             }
@@ -111,8 +111,8 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
                 quota::refuse(node, reply);
             }
             Ok(()) => match compressed(&**node, message, || compressed::txn(&request)) {
-                Some(compressed) => node.propose(Kind::CompressedTxn, &compressed, reply),
-                None => node.propose(Kind::Txn, message, reply),
+                Some(compressed) => node.propose_write(Kind::CompressedTxn, &compressed, reply),
+                None => node.propose_write(Kind::Txn, message, reply),
             },
             Err(status) => reply.fail(status),
         },
@@ -227,6 +227,7 @@ pub fn answer<N: State>(
         ) => {
             unreachable!("invariant: no client of v3 can ask for it")
         }
+        Ok(Response::Draft(_)) => unreachable!("invariant: `answer_write` completes drafts"),
         Err(rejected) => return reply.fail(rejected.into()),
     };
     reply.unary(encoded);
@@ -238,7 +239,7 @@ const CONGESTED_PAUSES: (Duration, Duration) =
 
 /// Continues with `answer` once the client has taken enough of the responses that wait for it.
 #[cold]
-fn answer_later<N: Tasks>(
+pub(super) fn answer_later<N: Tasks>(
     node: &Rc<N>,
     reply: Box<dyn Reply>,
     answer: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
@@ -322,9 +323,16 @@ fn read_on_in_turn<N: Tasks>(
     if node.state().turns.refuses(&share) {
         return reply.fail(Unavailable::TooManyRequests.into());
     }
+    let memory = node.state().turns.memory();
+    if memory.level() != Level::Plenty {
+        return read_in_parts(node, &published, request, None, reply);
+    }
+    let mut held = Held::new(Arc::clone(memory));
+    held.set(encoded.payload_len() + scan.held_bytes());
     let working = Rc::clone(node);
     node.spawn(async move {
         working.state().turns.next(&share).await;
+        drop(held);
         let step;
         (scan, encoded, step) = working
             .aside(move || {
@@ -337,10 +345,29 @@ fn read_on_in_turn<N: Tasks>(
             let details = || Details::of_range(&request, Some(tail.count));
             return working.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
-        let header = header(&working.state().identity, &published, scan.view().revision());
-        let read = LargeRead::range(scan, encoded.into_payload());
-        large::answer(&working, read, header, reply, move || Details::of_range(&request, None));
+        let has_memory = working.state().turns.memory().level() == Level::Plenty;
+        read_in_parts(&working, &published, request, has_memory.then_some((scan, encoded)), reply);
     });
+}
+
+/// Measures a range and sends it in parts. Without `begun` it starts over, so that it waits for its turns without key-values.
+fn read_in_parts<N: Tasks>(
+    node: &Rc<N>,
+    published: &Published,
+    request: RangeRequest,
+    begun: Option<(RangeScan, Encoded)>,
+    reply: Box<dyn Reply>,
+) {
+    let read = match begun {
+        Some((scan, encoded)) => LargeRead::range(scan, encoded.into_payload()),
+        None => match RangeScan::new(published.view.clone(), &request) {
+            Ok(scan) => LargeRead::range(scan, Bytes::new()),
+            Err(rejected) => return reply.fail(rejected.into()),
+        },
+    };
+    let header = header(&node.state().identity, published, published.view.revision());
+    let details = move || Details::of_range(&request, None);
+    large::answer(node, (read, Origin::Read), header, reply, details);
 }
 
 /// Reads a streamed range from the newest state.
@@ -391,54 +418,6 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
 const PIECE_BYTES: usize = limits::RANGE_SLICE_BYTES + 64 * 1024;
 /// `RangeStreamResponse.range_response`.
 const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;
-
-/// Reads the newest state for a transaction without writes.
-pub fn answer_read_only_txn<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn Reply>) {
-    if reply.congested() {
-        return answer_later(node, reply, |node, reply| answer_read_only_txn(node, request, reply));
-    }
-    let published = node.published();
-    let auth = published.view.auth();
-    if auth.is_enabled() {
-        let reader = reply.reader(auth.revision());
-        if let Err(rejected) = published.view.permit_txn(reader.as_ref(), &request) {
-            return reply.fail(rejected.into());
-        }
-    }
-    if node.reads_aside() {
-        let (view, working) = (published.view.clone(), Rc::clone(node));
-        return node.spawn(async move {
-            let read = move || (view.read_txn(&request, limits::RANGE_SLICE_BYTES), request);
-            let (read, request) = working.aside(read).await;
-            answer_txn_read(&working, &published, request, read, reply);
-        });
-    }
-    let read = published.view.read_txn(&request, limits::RANGE_SLICE_BYTES);
-    answer_txn_read(node, &published, request, read, reply);
-}
-
-fn answer_txn_read<N: Upkeep>(
-    node: &Rc<N>,
-    published: &Published,
-    request: TxnRequest,
-    read: Result<TxnRead, Rejected>,
-    reply: Box<dyn Reply>,
-) {
-    match read {
-        Ok(TxnRead::Whole(response)) => {
-            let mut operations = Operations::default();
-            operations.add_txn(&response);
-            (0..operations.ranges).for_each(|_| node.count_range());
-            let answer = || answer(&**node, published, reply, Ok(Response::Txn(response)));
-            node.state().slow_calls.answer(answer, || Details::of_txn(&request));
-        }
-        Ok(TxnRead::Large(read)) => {
-            let header = header(&node.state().identity, published, published.view.revision());
-            large::answer(node, read, header, reply, move || Details::of_txn(&request));
-        }
-        Err(rejected) => reply.fail(rejected.into()),
-    }
-}
 
 /// The fields of a `RangeResponse` that follow its keys.
 fn range_tail<N: State>(node: &N, published: &Published, tail: &RangeTail) -> RangeResponse {

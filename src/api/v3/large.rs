@@ -1,10 +1,12 @@
-//! Responses to reads that are too large to be encoded at once.
+//! Responses that are too large to be encoded at once.
 //!
 //! Each part is encoded when the connection has room for it. A slow client costs only a position and the view that is
-//! read, so the number of large responses is not limited.
+//! read, so the number of large responses is not limited. The keys of a sort and the operations of a long transaction have to
+//! stay in memory, and count in its budget.
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
@@ -14,18 +16,60 @@ use crate::api::node::Tasks;
 use crate::api::reply::{Reply, ReplyStream};
 use crate::api::slow::Details;
 use crate::api::status::{CANCELLED, Code, Status};
-use crate::fair::{Credit, Share};
+use crate::fair::{Credit, Held, Share};
 use crate::limits;
-use crate::store::LargeRead;
+use crate::store::{LargeRead, Message};
 
 /// Bytes that one slice measures. That takes less time than to encode them.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
 
-/// Measures the response, then sends it in parts. Fails if it is larger than [`limits::RESPONSE_BYTES_MAX`]. `details`
-/// are for the log of slow calls.
+/// A response that holds more memory is dropped on another thread: it may consist of millions of allocations.
+const DROPPED_ASIDE_BYTES: usize = 4 << 20;
+
+/// The kind of request that a response is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Read,
+    /// A request that was applied. An error has to say so, or the client would repeat it.
+    Write,
+}
+
+/// Why a response is not sent.
+enum Unsent {
+    Cancelled,
+    TooLarge,
+    NoMemory,
+}
+
+impl Unsent {
+    fn status(self, origin: Origin, revision: i64) -> Status {
+        let max = limits::RESPONSE_BYTES_MAX;
+        let text = match (self, origin) {
+            (Self::Cancelled, _) => return CANCELLED,
+            (Self::TooLarge, Origin::Read) => format!(
+                "etcdserver: the range is larger than {max} bytes; ask for it in pages (limit)"
+            ),
+            (Self::NoMemory, Origin::Read) => "urd: the sort or the transaction needs more memory \
+                than --memory-limit leaves now; set a limit, or ask for less at once"
+                .to_owned(),
+            (Self::TooLarge, Origin::Write) => format!(
+                "urd: the request was applied (revision {revision}), but its response is larger \
+                 than {max} bytes; read the keys in pages"
+            ),
+            (Self::NoMemory, Origin::Write) => format!(
+                "urd: the request was applied (revision {revision}), but its response needs more \
+                 memory than --memory-limit leaves now; read the keys in pages"
+            ),
+        };
+        Status::new(Code::ResourceExhausted, text)
+    }
+}
+
+/// Measures the response, then sends it in parts. Fails if it is larger than [`limits::RESPONSE_BYTES_MAX`], or if there is no
+/// memory for its sorts. `details` are for the log of slow calls.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
-    read: LargeRead,
+    (read, origin): (LargeRead, Origin),
     header: ResponseHeader,
     reply: Box<dyn Reply>,
     details: impl Fn() -> Details + 'static,
@@ -33,28 +77,43 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.share();
     let working = Rc::clone(node);
     let begun = Instant::now();
+    let mut held = Held::new(Arc::clone(node.state().turns.memory()));
+    if !held.try_set(read.held_bytes()) {
+        return reply.fail(Unsent::NoMemory.status(origin, header.revision));
+    }
     node.spawn(async move {
-        match measure(&*working, read, &*reply, &share).await {
-            Ok(read) => {
-                // The rest of the time depends on the client.
-                let took = Some(begun.elapsed());
-                if let Some(stream) = send(&*working, read, header, reply, &share).await {
-                    let finish = || stream.finish(Status::OK);
-                    working.state().slow_calls.answer_measured(took, finish, details);
-                }
-            }
-            Err(status) => reply.fail(status),
+        let (read, measured) = measure(&*working, (read, &mut held), &*reply, &share).await;
+        let held_bytes = read.held_bytes();
+        if let Err(unsent) = measured {
+            reply.fail(unsent.status(origin, header.revision));
+            return discard(&*working, read, held_bytes).await;
         }
+        // The rest of the time depends on the client.
+        let took = Some(begun.elapsed());
+        let mut stream = reply.stream();
+        let message = send(&*working, read.into_message(header), &mut *stream, &share).await;
+        if message.left() > 0 {
+            drop(stream);
+            return discard(&*working, message, held_bytes).await;
+        }
+        let finish = || stream.finish(Status::OK);
+        working.state().slow_calls.answer_measured(took, finish, details);
     });
+}
+
+async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: usize) {
+    if held_bytes > DROPPED_ASIDE_BYTES {
+        node.compute(move || drop(unsent)).await;
+    }
 }
 
 /// Measures the response in slices. The shard does other work between them.
 async fn measure<N: Tasks>(
     node: &N,
-    mut read: LargeRead,
+    (mut read, held): (LargeRead, &mut Held),
     reply: &dyn Reply,
     share: &Share,
-) -> Result<LargeRead, Status> {
+) -> (LargeRead, Result<(), Unsent>) {
     loop {
         node.state().turns.next(share).await;
         let is_measured;
@@ -64,19 +123,18 @@ async fn measure<N: Tasks>(
                 (read, is_measured)
             })
             .await;
-        if reply.cancelled() {
-            return Err(CANCELLED);
-        }
-        if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
-            let max = limits::RESPONSE_BYTES_MAX;
-            let text = format!(
-                "etcdserver: the range is larger than {max} bytes; ask for it in pages (limit)"
-            );
-            return Err(Status::new(Code::ResourceExhausted, text));
-        }
-        if is_measured {
-            return Ok(read);
-        }
+        let measured = if reply.cancelled() {
+            Err(Unsent::Cancelled)
+        } else if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
+            Err(Unsent::TooLarge)
+        } else if !held.try_set(read.held_bytes()) {
+            Err(Unsent::NoMemory)
+        } else if is_measured {
+            Ok(())
+        } else {
+            continue;
+        };
+        return (read, measured);
     }
 }
 
@@ -93,25 +151,23 @@ async fn room<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize>
     is_open.or(is_stalled).await
 }
 
-/// Sends the response without its end. `None` if the client has gone.
+/// Sends the response without its end. If the client has gone, the message that is returned has bytes left.
 async fn send<N: Tasks>(
     node: &N,
-    read: LargeRead,
-    header: ResponseHeader,
-    reply: Box<dyn Reply>,
+    mut message: Message,
+    stream: &mut dyn ReplyStream,
     share: &Share,
-) -> Option<Box<dyn ReplyStream>> {
-    let mut message = read.into_message(header);
+) -> Message {
     let bytes =
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
-    let mut stream = reply.stream();
     stream.begin_message(bytes);
     let mut credit = Credit::default();
     while message.left() > 0 {
-        let wanted = room(node, &mut *stream).await?;
+        let Some(wanted) = room(node, stream).await else { break };
         let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
         // Other calls of the connection may have used the room.
-        let room = room(node, &mut *stream).await?.min(granted);
+        let Some(room) = room(node, stream).await else { break };
+        let room = room.min(granted);
         let part;
         (message, part) = node
             .aside(move || {
@@ -123,5 +179,5 @@ async fn send<N: Tasks>(
             stream.send_part(part);
         }
     }
-    Some(stream)
+    message
 }

@@ -16,6 +16,7 @@ pub(crate) mod maintenance;
 pub(crate) mod migration;
 mod queue;
 mod snapshot;
+pub mod txn;
 pub mod watch;
 
 use std::future::Future;
@@ -141,7 +142,7 @@ pub fn resume<N: Upkeep>(node: &Rc<N>, read: Read, outcome: Result<(), Unavailab
         }
         (Read::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),
         (Read::RangeStream(request, reply), Ok(())) => kv::answer_stream(node, request, reply),
-        (Read::Txn(request, reply), Ok(())) => kv::answer_read_only_txn(node, request, reply),
+        (Read::Txn(request, reply), Ok(())) => txn::answer_read(node, request, reply),
         (Read::MemberList(reply), Ok(())) => cluster::answer(node, reply),
         (
             Read::Range(_, reply)

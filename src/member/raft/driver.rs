@@ -1,5 +1,6 @@
 //! The driver of the raft group. The module's page ([`super`]) explains its steps and their order.
 
+mod applying;
 mod checkpoints;
 mod elections;
 mod incoming;
@@ -11,8 +12,6 @@ mod stall;
 mod state;
 mod writes;
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message};
@@ -22,6 +21,7 @@ use urd_wal::{Completed, Entries, Log, Recovered, Waiting};
 pub use self::checkpoints::LogSize;
 pub use self::elections::Follower;
 
+use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
 use self::elections::ElectionTimeout;
 use self::membership::Removal;
@@ -40,7 +40,6 @@ use super::window::Window;
 use super::{conf_state, entry, logging};
 use crate::ids::{Index, Term};
 use crate::limits::WINDOW_BYTES_MAX;
-use crate::store::members::Members;
 use crate::store::{Store, View};
 
 /// See the module's page. `P` is the caller's data for a proposal, `R` for a read.
@@ -61,16 +60,6 @@ pub struct Driver<D: Disk, P, R> {
     /// The leader at the last [`Driver::advance`]; 0 for none.
     last_leader: u64,
     clock: Clock,
-}
-
-/// Committed entries that are not applied.
-struct ApplyQueue {
-    entries: VecDeque<Entry>,
-    /// See [`Driver::set_apply_limit`].
-    limit: Index,
-    /// Term and index of the log's last entry at the start. Tokens from before the start are not valid any more, so logins
-    /// up to this entry are not reported.
-    last_at_start: (u64, u64),
 }
 
 /// Time and timeouts in ticks.
@@ -97,7 +86,8 @@ fn replay_log<D: Disk>(
         window.append(std::slice::from_ref(&entry));
         if entry.index <= committed {
             replay::request_pages(store, &entry);
-            replay::apply_observed(store, entry, observer)?;
+            replay::apply(store, entry.clone())?;
+            replay::observe(store, &entry, observer);
             // Some applied entries stay for lagging followers.
             window.shrink(store.applied().0, window_entries, WINDOW_BYTES_MAX);
         }
@@ -151,11 +141,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
         let node = RawNode::new(&config, window, &logging::logger())?;
-        let queue = ApplyQueue {
-            entries: VecDeque::new(),
-            limit: Index(u64::MAX),
-            last_at_start: (node.raft.raft_log.last_term(), last),
-        };
+        let queue = ApplyQueue::new((node.raft.raft_log.last_term(), last));
         let clock = Clock {
             now: 0,
             request_timeout: options.request_ticks,
@@ -230,7 +216,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (held, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.of(message).is_some());
         self.sort_messages(messages, output);
-        self.queue.entries.extend(ready.take_committed_entries());
+        self.queue.extend(ready.take_committed_entries());
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx, Index(state.index));
         }
@@ -298,57 +284,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.writes.len()
     }
 
-    /// Holds back entries after `limit` from being applied, for example until their pages are in memory. Their outcomes and
-    /// reads wait too. `u64::MAX` means no limit.
-    pub(crate) fn set_apply_limit(&mut self, limit: Index) {
-        self.queue.limit = limit;
-    }
-
     /// Index, term and batch of the log's entries that are not applied, committed or not.
     pub fn unapplied(&self) -> Vec<(Index, Term, Bytes)> {
         let entries = self.node.store().after(self.applied().0).into_iter();
         entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
-    }
-
-    fn can_apply(&self) -> bool {
-        let Some(Entry { index, .. }) = self.queue.entries.front() else { return false };
-        let index = Index(*index);
-        index <= self.queue.limit && self.changes.may_apply(index, self.writes.durable())
-    }
-
-    /// Applies queued entries.
-    fn apply(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
-        while self.can_apply()
-            && let Some(entry) = self.queue.entries.pop_front()
-        {
-            let members: *const Members = self.members();
-            let proposal = self.pending.take(&entry.context);
-            let is_conf_change = replay::is_conf_change(&entry);
-            // The term comes first, because a new leader may have replaced the last entries.
-            let is_new = (entry.term, entry.index) > self.queue.last_at_start;
-            let former = self.pending.end_former_terms(entry.term);
-            output.not_applied.extend(former.not_applied);
-            output.unknown_outcomes.extend(former.unknown);
-            let outcomes = self.state.apply(entry)?;
-            if is_conf_change {
-                self.changes.pop_applied();
-                self.follow_members(output)?;
-            }
-            let store = self.state.store();
-            output.lease_changes.extend_from_slice(store.lease_changes());
-            if is_new {
-                output.auth_changes.extend_from_slice(store.auth_changes());
-            }
-            output.members_changed |= !std::ptr::eq(members, store.members());
-            match proposal {
-                Some(proposal) => output.outcomes.push((proposal, outcomes)),
-                None => output.other_outcomes.push(outcomes),
-            }
-        }
-        if !self.has_stopped() {
-            self.report_applied();
-        }
-        Ok(())
     }
 
     /// Reports the applied index to raft-rs, which accepts only what it knows to be committed and durable here. It learns

@@ -41,7 +41,7 @@ impl Default for Flow {
         Self {
             message_bytes: limits::BATCH_BYTES as u64,
             appends_in_flight: limits::APPENDS_IN_FLIGHT,
-            apply_bytes: limits::APPLY_BYTES_PER_PASS as u64,
+            apply_bytes: limits::APPLY_BYTES_PER_READY as u64,
         }
     }
 }

@@ -126,11 +126,16 @@ pub(super) fn request_pages(store: &mut Store, entry: &Entry) {
 /// Applies one committed entry.
 pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<Vec<Outcome>, Fatal> {
     let (index, term) = (Index(entry.index), Term(entry.term));
-    if term < store.term() {
-        return Err(Fatal::InvalidEntry { index: index.0, source: InvalidEntry::Term });
-    }
-    let batch = decode_batch(entry)?;
+    let batch = decode_next(store, entry)?;
     Ok(store.apply(index, term, &batch))
+}
+
+/// Decodes the entry that `store` applies next.
+pub(super) fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
+    if Term(entry.term) < store.term() {
+        return Err(Fatal::InvalidEntry { index: entry.index, source: InvalidEntry::Term });
+    }
+    decode_batch(entry)
 }
 
 /// Receives all applied entries, for the archive.
@@ -142,18 +147,13 @@ pub trait ApplyObserver {
     fn needed(&self) -> Option<Index>;
 }
 
-/// Applies one committed entry and passes it to the observer.
-pub(super) fn apply_observed(
-    store: &mut Store,
-    entry: Entry,
-    observer: &mut Option<Box<dyn ApplyObserver>>,
-) -> Result<Vec<Outcome>, Fatal> {
-    let Some(observer) = observer else { return apply(store, entry) };
-    // Clones share the bytes.
-    let batch = batch_bytes(entry.clone());
-    let outcomes = apply(store, entry)?;
-    observer.applied(store.applied(), store.term(), Some(store.revision()), batch);
-    Ok(outcomes)
+/// Passes the entry that `store` has applied last to the observer.
+pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dyn ApplyObserver>>) {
+    if let Some(observer) = observer {
+        // Clones share the bytes.
+        let batch = batch_bytes(entry.clone());
+        observer.applied(store.applied(), store.term(), Some(store.revision()), batch);
+    }
 }
 
 /// Passes entries to the observer that it still needs, but the store has applied. Does nothing if the log lacks one of them.

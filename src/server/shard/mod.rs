@@ -222,7 +222,7 @@ impl Shard {
 
     pub fn receive(self: &Rc<Self>, response: Response) {
         match response {
-            Response::Applied { key, outcomes, stages, slow } => {
+            Response::Applied { key, outcomes, view, stages, slow } => {
                 let requests = outcomes.len();
                 let observers = self.shared.observers.as_ref();
                 let is_traced = observers.is_some_and(|observers| observers.tracer.is_some());
@@ -234,7 +234,7 @@ impl Shard {
                         if let Some(stages) = &traced {
                             waiter.written(&api_stages(stages), stages.published);
                         }
-                        let answer = || waiter.answer(self, &published, outcome);
+                        let answer = || waiter.answer(self, (&published, &view), outcome);
                         let details = || slow.as_ref().map(|entry| details_of(entry, place));
                         self.state.slow_calls.answer(answer, || details().unwrap_or_default());
                     }

@@ -13,7 +13,7 @@ use super::proposals::Waiter;
 use super::{Shard, Shared, unix_nanoseconds};
 use crate::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
 use crate::api::read::Read;
-use crate::api::reply::Respond;
+use crate::api::reply::{Reply, Respond};
 use crate::api::state::ShardState;
 use crate::error::{Error, Rejected, Unavailable};
 use crate::ids::{LeaseId, MemberId, Revision};
@@ -25,6 +25,7 @@ use crate::member_report::Reported;
 use crate::peer_traffic::PeerTraffic;
 use crate::published::Published;
 use crate::server::uplink::Uplink;
+use crate::store::auth::Caller;
 use crate::store::command::Kind;
 use crate::store::{HashKv, v2};
 
@@ -113,15 +114,26 @@ impl Tasks for Shard {
     }
 }
 
-impl Log for Shard {
-    fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>) {
-        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append(message.len(), Waiter::Call(reply), |batch| {
+impl Shard {
+    fn append_call(&self, kind: Kind, message: &Bytes, caller: Option<Caller>, waiter: Waiter) {
+        self.append(message.len(), waiter, |batch| {
             if let Some(caller) = caller {
                 batch.append_caller(&caller);
             }
             batch.append(kind, message);
         });
+    }
+}
+
+impl Log for Shard {
+    fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>) {
+        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
+        self.append_call(kind, message, caller, Waiter::Call(reply));
+    }
+
+    fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>) {
+        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
+        self.append_call(kind, message, caller, Waiter::Write(reply));
     }
 
     fn propose_v2(&self, request: v2::Request) -> oneshot::Receiver<V2Response> {

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Instant;
 
 use slab::Slab;
@@ -10,7 +11,7 @@ use tokio::sync::oneshot;
 use super::Shard;
 use super::answers::Answers;
 use crate::api::node::V2Response;
-use crate::api::reply::Respond;
+use crate::api::reply::{Reply, Respond};
 use crate::api::slow::Stages;
 use crate::api::v3;
 use crate::error::Unavailable;
@@ -18,7 +19,7 @@ use crate::limits;
 use crate::member::Key;
 use crate::published::Published;
 use crate::store::command::BatchBuilder;
-use crate::store::{Outcome, Response};
+use crate::store::{Outcome, Response, View};
 
 /// Batches that may wait for their outcome. Beyond that, requests gather in the open one.
 const BATCHES_SENT_MAX: usize = 16;
@@ -26,14 +27,25 @@ const BATCHES_SENT_MAX: usize = 16;
 /// Takes the outcome of a request.
 pub(super) enum Waiter {
     Call(Box<dyn Respond>),
+    /// A put, a deletion or a transaction.
+    Write(Box<dyn Reply>),
     /// A change of v2's keys.
     V2(oneshot::Sender<V2Response>),
 }
 
 impl Waiter {
-    pub(super) fn answer(self, shard: &Shard, published: &Published, outcome: Outcome) {
+    /// `view` is the one that has published the request.
+    pub(super) fn answer(
+        self,
+        shard: &Rc<Shard>,
+        (published, view): (&Published, &View),
+        outcome: Outcome,
+    ) {
         match (self, outcome) {
-            (Self::Call(reply), outcome) => v3::kv::answer(shard, published, reply, outcome),
+            (Self::Call(reply), outcome) => v3::kv::answer(&**shard, published, reply, outcome),
+            (Self::Write(reply), outcome) => {
+                v3::txn::answer_write(shard, (published, view), reply, outcome)
+            }
             // The client may have gone.
             (Self::V2(waiting), Ok(Response::V2(outcome))) => drop(waiting.send(Ok(*outcome))),
             (Self::V2(waiting), Err(rejected)) => drop(waiting.send(Err(rejected.into()))),
@@ -43,14 +55,17 @@ impl Waiter {
 
     /// Reports the stages of a write that was published at `published`.
     pub(super) fn written(&mut self, stages: &Stages, published: Instant) {
-        if let Self::Call(reply) = self {
-            reply.written(stages, published);
+        match self {
+            Self::Call(reply) => reply.written(stages, published),
+            Self::Write(reply) => reply.written(stages, published),
+            Self::V2(_) => {}
         }
     }
 
     pub(super) fn fail(self, unavailable: Unavailable) {
         match self {
             Self::Call(reply) => reply.fail(unavailable.into()),
+            Self::Write(reply) => reply.fail(unavailable.into()),
             Self::V2(waiting) => drop(waiting.send(Err(unavailable.into()))),
         }
     }
@@ -110,6 +125,7 @@ impl Proposals {
             || self.bytes.get() >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2;
         let under_way = || match waiter {
             Waiter::Call(reply) => reply.under_way(),
+            Waiter::Write(reply) => reply.under_way(),
             Waiter::V2(_) => 0,
         };
         self.is_full() || (is_busy && under_way() > limits::REQUESTS_OF_A_BUSY_CONNECTION_MAX)

@@ -20,8 +20,9 @@ use crate::store::keys::{self, ChangeId, MIRROR_KEY};
 use crate::store::lease::{self, Lease, LeaseChange};
 use crate::store::meta::Meta;
 use crate::store::mvcc::Writer;
+use crate::store::outcome::{Outcome, Response};
 use crate::store::record::Record;
-use crate::store::store::{Outcome, Response, Store};
+use crate::store::store::Store;
 use crate::store::value::Form;
 use crate::tree::{Counted, Cursor, Read};
 

@@ -1,11 +1,12 @@
 //! Compares the store with a model after random requests, in everything that clients can see.
 
+use std::task::Poll;
+
 use bytes::BytesMut;
 use fastrand::Rng;
 use prost::Message;
-use urd_proto::etcdserverpb::{
-    AlarmType, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
-};
+use urd_proto::etcdserverpb::response_op::Response as Operation;
+use urd_proto::etcdserverpb::{AlarmType, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
 
 use super::generator::Generator;
 use super::oracle::Oracle;
@@ -15,7 +16,9 @@ use crate::ids::LeaseId;
 use crate::limits::TXN_OPS_DEFAULT;
 use crate::store::command::Command;
 use crate::store::lease::Lease;
-use crate::store::{LargeRead, RangeScan, Response, Step, TxnRead, View, is_read_only, validate};
+use crate::store::{
+    Draft, LargeRead, Outcome, RangeScan, Response, Step, TxnRead, View, has_writes, validate,
+};
 
 const COMMANDS: usize = 400;
 const RANGES_EACH: usize = 6;
@@ -43,9 +46,13 @@ pub(super) fn range_in_slices(
 }
 
 /// Decodes a large response, after measuring it in slices of `budget` bytes and encoding it in parts of random size.
-fn in_parts<M: Message + Default>(mut read: LargeRead, budget: usize, rng: &mut Rng) -> M {
+fn in_parts<M: Message + Default>(
+    mut read: LargeRead,
+    header: ResponseHeader,
+    budget: usize,
+    rng: &mut Rng,
+) -> M {
     while !read.measure(budget) {}
-    let header = ResponseHeader { revision: 7, raft_term: 9, ..ResponseHeader::default() };
     let mut message = read.into_message(header);
     let length = message.left();
     let mut encoded = BytesMut::new();
@@ -70,25 +77,46 @@ pub(super) fn range_in_parts(
     if let Step::Done(_) = scan.step(budget, &mut begun) {
         return view.range(request);
     }
-    let response: RangeResponse = in_parts(LargeRead::range(scan, begun.freeze()), budget, rng);
+    let header = ResponseHeader { revision: 7, raft_term: 9, ..ResponseHeader::default() };
+    let response: RangeResponse =
+        in_parts(LargeRead::range(scan, begun.freeze()), header, budget, rng);
     assert_eq!(response.header.map(|header| (header.revision, header.raft_term)), Some((7, 9)));
     Ok(RangeResponse { header: view.range(request)?.header, ..response })
 }
 
-fn txn_in_parts(
-    view: &View,
-    request: &TxnRequest,
-    budget: usize,
-    rng: &mut Rng,
-) -> Result<TxnResponse, Rejected> {
-    Ok(match view.read_txn(request, budget)? {
-        TxnRead::Whole(response) => response,
-        TxnRead::Large(read) => {
-            let response: TxnResponse = in_parts(read, budget, rng);
-            assert_eq!(response.header.map(|header| header.raft_term), Some(9));
-            let header = ResponseHeader { revision: view.revision().0, ..Default::default() };
-            TxnResponse { header: Some(header), ..response }
+/// Reads the key-values of a draft as the api does: at once if `budget` suffices, else in parts.
+pub(super) fn complete(view: &View, draft: Draft, budget: usize, rng: &mut Rng) -> Response {
+    let draft = match draft.complete(view, budget) {
+        Ok(response) => return response,
+        Err(draft) => draft,
+    };
+    let header = ResponseHeader { revision: draft.revision().0, ..ResponseHeader::default() };
+    let read = LargeRead::draft(view.clone(), draft.clone());
+    match draft.response() {
+        Operation::ResponsePut(_) => Response::Put(in_parts(read, header, budget, rng)),
+        Operation::ResponseDeleteRange(_) => {
+            Response::DeleteRange(in_parts(read, header, budget, rng))
         }
+        _ => Response::Txn(in_parts(read, header, budget, rng)),
+    }
+}
+
+fn txn_in_slices(view: &View, request: &TxnRequest, budget: usize, rng: &mut Rng) -> Outcome {
+    let mut read = TxnRead::new(view.clone(), request.clone());
+    loop {
+        if let Poll::Ready(draft) = read.step(budget) {
+            return Ok(complete(view, draft?, budget, rng));
+        }
+    }
+}
+
+/// Applies a command in slices of random size, and reads its key-values afterwards.
+fn apply_sliced(feed: &mut Feed, command: &Command, rng: &mut Rng) -> Outcome {
+    let mut any_work = || [1, 700, 5000, usize::MAX][rng.usize(..4)];
+    let (work, budget) = (any_work(), any_work() - 1);
+    Ok(match feed.apply_in_slices(&[command], work, |_| {}).remove(0)? {
+        Response::Draft(draft) => complete(&feed.view(), *draft, budget, rng),
+        whole => whole,
     })
 }
 
@@ -139,16 +167,18 @@ fn run(seed: u64, compresses: bool) {
         let before = feed.store.view();
         let expected = oracle.apply(&command);
         let compressed = (compresses && generator.rng().bool()).then(|| command.compressed());
-        let outcome = feed.apply(compressed.flatten().as_ref().unwrap_or(&command));
+        let compressed = compressed.flatten();
+        let outcome =
+            apply_sliced(&mut feed, compressed.as_ref().unwrap_or(&command), generator.rng());
         assert_eq!(outcome, expected, "{at}: {command:?}");
         if let Command::Txn(request) = &command
-            && is_read_only(request)
+            && !has_writes(request)
             // As a request in the log it may be rejected; as a read it never is.
             && expected != Err(Rejected::Corrupt)
         {
             for budget in [usize::MAX, 100, 1] {
-                let read = txn_in_parts(&before, request, budget, generator.rng());
-                assert_eq!(read.map(Response::Txn), expected, "{at}, {budget}: {request:?}");
+                let read = txn_in_slices(&before, request, budget, generator.rng());
+                assert_eq!(read, expected, "{at}, {budget}: {request:?}");
             }
         }
         // Background work must not change any result.

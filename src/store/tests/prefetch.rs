@@ -136,7 +136,7 @@ fn a_prefetched_command_reads_no_further_page() {
             prefetch(&view, &command, usize::MAX);
             let prefetched = feed.store.pages_read();
             // Some are rejected, which needs reads, too.
-            drop(feed.apply(&command));
+            drop(feed.apply_in_slices(&[&command], usize::MAX, |_| {}));
             assert_eq!(feed.store.pages_read(), prefetched, "{command:?}");
         }
     }

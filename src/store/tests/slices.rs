@@ -77,7 +77,9 @@ fn counting_an_old_revision_is_sliced() {
     let view = feed.view();
     let revision = view.revision().0 - 1;
     let request = RangeRequest { revision, count_only: true, ..range("key", "\0") };
-    let expected = view.range(&request).expect("readable").count;
+    // Without a limit, the walk counts the keys, and the count is not remembered.
+    let whole = RangeRequest { count_only: false, ..request.clone() };
+    let expected = view.range(&whole).expect("readable").count;
     let mut scan = RangeScan::new(view, &request).expect("readable");
     let (mut out, mut steps) = (BytesMut::new(), 1);
     let tail = loop {

@@ -2,6 +2,8 @@
 //!
 //! The checks have the same order and error causes as in etcd, so that clients see the same error texts.
 
+use std::task::{Poll, ready};
+
 use super::error::{Error, ErrorCode};
 use super::event::{Action as EventAction, Event, Node, Outcome};
 use super::get::find;
@@ -11,6 +13,7 @@ use super::meta::{Counts, Ends, Numbers};
 use super::path::Path;
 use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, Request};
+use crate::store::work::{self, spend};
 use crate::tree::{Cursor, Read, Tree};
 
 /// Earlier expirations, before the year 2000, never expire, as in etcd.
@@ -22,34 +25,94 @@ const REMOVED_PER_ROUND: usize = 256;
 pub const AUTH_ENABLED: &str = "/enabled";
 pub const AUTH_IS_ENABLED: &str = "true";
 
-pub(in crate::store) fn apply(
-    tree: &mut Tree,
-    numbers: &mut Numbers,
-    request: &Request,
-) -> Outcome {
-    let (now, bound) = (request.now, request.history);
-    let mut change = Change { tree, numbers, now, bound };
-    let outcome = change.request(request);
-    let counts = &mut change.numbers.counts;
-    counts.of(request.action()).count(outcome.is_ok());
-    if request.auth && outcome.is_ok() && Path::new(&request.path).as_str() == AUTH_ENABLED {
-        change.numbers.auth_enabled = request.value == AUTH_IS_ENABLED;
-    }
-    outcome
+/// Progress of a request between two slices. Only the contents of a directory that it removes take more than one.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Progress {
+    /// The beginning of the keys in a removed directory, until they are removed too.
+    content: Option<Vec<u8>>,
+    outcome: Option<Box<Outcome>>,
+    /// Events and removed nodes of an expiry.
+    events: u64,
+    removed: u64,
 }
 
-/// Removes expired nodes. Returns the number of events.
-pub(in crate::store) fn expire(tree: &mut Tree, numbers: &mut Numbers, request: &Expiry) -> u64 {
-    let (now, bound) = (request.cutoff, request.history);
-    let mut change = Change { tree, numbers, now, bound };
-    let (mut events, mut removed) = (0, 0);
-    while removed < request.nodes_max
-        && let Some(path) = change.first_expired()
-    {
-        removed += change.expire(&path);
-        events += 1;
+impl Progress {
+    pub(in crate::store) fn apply(
+        &mut self,
+        (tree, numbers): (&mut Tree, &mut Numbers),
+        request: &Request,
+        work: &mut usize,
+    ) -> Poll<Box<Outcome>> {
+        if self.outcome.is_none() {
+            let (now, bound) = (request.now, request.history);
+            let mut change = Change { tree, numbers, now, bound, content: &mut self.content };
+            let outcome = change.request(request);
+            numbers.counts.of(request.action()).count(outcome.is_ok());
+            if request.auth && outcome.is_ok() && Path::new(&request.path).as_str() == AUTH_ENABLED
+            {
+                numbers.auth_enabled = request.value == AUTH_IS_ENABLED;
+            }
+            spend(work, work::OPERATION + request.value.len());
+            self.outcome = Some(Box::new(outcome));
+        }
+        ready!(self.remove_content(tree, work));
+        Poll::Ready(self.outcome.take().expect("invariant: it was set above"))
     }
-    events
+
+    /// Removes expired nodes. Returns the number of events.
+    pub(in crate::store) fn expire(
+        &mut self,
+        (tree, numbers): (&mut Tree, &mut Numbers),
+        request: &Expiry,
+        work: &mut usize,
+    ) -> Poll<u64> {
+        loop {
+            ready!(self.remove_content(tree, work));
+            if *work == 0 {
+                return Poll::Pending;
+            }
+            let (now, bound) = (request.cutoff, request.history);
+            let mut change = Change { tree, numbers, now, bound, content: &mut self.content };
+            let next = (self.removed < request.nodes_max).then(|| change.first_expired());
+            let Some(path) = next.flatten() else { return Poll::Ready(self.events) };
+            change.expire(&path);
+            spend(work, work::DELETED_KEY + path.as_str().len());
+            self.removed += 1;
+            self.events += 1;
+        }
+    }
+
+    fn remove_content(&mut self, tree: &mut Tree, work: &mut usize) -> Poll<()> {
+        while let Some(begin) = &self.content {
+            if *work == 0 {
+                return Poll::Pending;
+            }
+            let mut round = Vec::new();
+            let mut cursor = tree.cursor_at(begin);
+            while cursor.valid()
+                && cursor.key().starts_with(begin)
+                && round.len() < REMOVED_PER_ROUND
+                && *work > 0
+            {
+                let record = Record::read(cursor.value());
+                let record = record.expect("invariant: a node's record was written here");
+                spend(work, work::DELETED_KEY + cursor.key().len() + cursor.value_len());
+                round.push((cursor.key().to_vec(), record.expiration, record.created));
+                cursor.next();
+            }
+            if round.is_empty() {
+                self.content = None;
+            }
+            self.removed += round.len() as u64;
+            for (key, expiration, created) in round {
+                if let Some(expiration) = expiration {
+                    tree.remove(&keys::expiring(expiration, created, &key));
+                }
+                tree.remove(&key);
+            }
+        }
+        Poll::Ready(())
+    }
 }
 
 impl Counts {
@@ -80,6 +143,8 @@ struct Change<'a> {
     numbers: &'a mut Numbers,
     now: i64,
     bound: u64,
+    /// See [`Progress::content`].
+    content: &'a mut Option<Vec<u8>>,
 }
 
 impl Change<'_> {
@@ -308,44 +373,13 @@ impl Change<'_> {
         !cursor.valid() || !cursor.key().starts_with(&begin)
     }
 
-    /// Removes a node and its contents. Returns the number of removed nodes.
-    fn remove(&mut self, path: &Path, found: &Record) -> u64 {
-        let mut removed = 1;
-        if found.dir {
-            removed += self.remove_content(path);
-        }
+    /// Removes a node, and leaves its contents to [`Progress::remove_content`].
+    fn remove(&mut self, path: &Path, found: &Record) {
+        let node = keys::node(path.as_str());
+        *self.content = found.dir.then(|| keys::content(&node));
         self.forget_expiration(path, found);
-        let was_there = self.tree.remove(&keys::node(path.as_str()));
+        let was_there = self.tree.remove(&node);
         assert!(was_there, "invariant: {path} was found");
-        removed
-    }
-
-    fn remove_content(&mut self, path: &Path) -> u64 {
-        let begin = keys::content(&keys::node(path.as_str()));
-        let mut removed = 0;
-        loop {
-            let mut round = Vec::new();
-            let mut cursor = self.tree.cursor_at(&begin);
-            while cursor.valid() && cursor.key().starts_with(&begin) {
-                if round.len() == REMOVED_PER_ROUND {
-                    break;
-                }
-                let record = Record::read(cursor.value());
-                let record = record.expect("invariant: a node's record was written here");
-                round.push((cursor.key().to_vec(), record));
-                cursor.next();
-            }
-            if round.is_empty() {
-                return removed;
-            }
-            removed += round.len() as u64;
-            for (key, record) in round {
-                if let Some(expiration) = record.expiration {
-                    self.tree.remove(&keys::expiring(expiration, record.created, &key));
-                }
-                self.tree.remove(&key);
-            }
-        }
     }
 
     fn forget_expiration(&mut self, path: &Path, found: &Record) {
@@ -365,12 +399,11 @@ impl Change<'_> {
         (expiration <= self.now).then(|| Path::of_clean(path))
     }
 
-    fn expire(&mut self, path: &Path) -> u64 {
+    fn expire(&mut self, path: &Path) {
         let found = self.find(path);
         let found = found.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        let removed = self.remove(path, &found);
+        self.remove(path, &found);
         self.removed(EventAction::Expire, path, &found);
         self.numbers.counts.expired += 1;
-        removed
     }
 }

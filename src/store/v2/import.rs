@@ -2,7 +2,7 @@
 //!
 //! These changes are in no entry. A member that imports data makes a checkpoint before it applies an entry.
 
-use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, apply, expire};
+use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, Progress};
 use super::event::{Action, Event, Node, Outcome};
 use super::history;
 use super::keys;
@@ -13,6 +13,7 @@ use super::request::{Expiry, Request};
 use crate::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
 use crate::store::store::Store;
 use crate::store::view::View;
+use crate::store::work::at_once;
 use crate::tree::{Cursor, Read};
 
 impl Store {
@@ -54,12 +55,14 @@ impl Store {
 
     /// Applies a request from another server's log, regardless of v3's alarms.
     pub(crate) fn change_v2(&mut self, request: &Request) -> Outcome {
-        apply(&mut self.tree, &mut self.state.v2, request)
+        let data = (&mut self.tree, &mut self.state.v2);
+        *at_once(|work| Progress::default().apply(data, request, work))
     }
 
     /// Removes the nodes that the other server found expired.
     pub(crate) fn expire_v2(&mut self, request: &Expiry) {
-        expire(&mut self.tree, &mut self.state.v2, request);
+        let data = (&mut self.tree, &mut self.state.v2);
+        at_once(|work| Progress::default().expire(data, request, work));
     }
 
     /// Adds a node that does not exist yet. Its directory may be added later. `node.key` is the whole path; the path of an auth

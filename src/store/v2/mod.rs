@@ -39,6 +39,6 @@ pub use meta::{Counts, Ends, Numbers};
 pub use path::Path;
 pub use request::{Action, Expiry, Request};
 
-pub(super) use apply::{apply, expire};
+pub(super) use apply::Progress;
 pub(super) use check::{check, is_sound};
 pub(super) use prefetch::{prefetch, prefetch_expiry};

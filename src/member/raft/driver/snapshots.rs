@@ -125,10 +125,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             && conf.voters.iter().chain(&conf.learners).any(|member| *member == raft.id)
     }
 
-    /// Replaces the store by the snapshot that `message` has announced, which is durable in the checkpoint file. No write
-    /// and no checkpoint may be in progress.
+    /// Replaces the store by the snapshot that `message` has announced, which is durable in the checkpoint file. No write,
+    /// checkpoint or entry may be in progress.
     pub fn install_snapshot(&mut self, message: Message, store: Store) -> Result<(), Fatal> {
         assert!(self.writes.is_empty(), "writes to the log are in flight");
+        assert!(!self.is_applying(), "an entry is applied in part");
         let (applied, term) = (store.applied().0, store.term().0);
         // Before the window restarts. Otherwise raft-rs would find that it has the snapshot's entries.
         self.node.step(message)?;
@@ -136,7 +137,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.mut_store().restart((applied, term));
         self.log.restart(applied);
         self.state.replace(store);
-        self.queue.entries.clear();
+        self.queue.clear();
         self.pending.note_snapshot();
         self.changes.clear();
         self.since_checkpoint.size = LogSize::default();

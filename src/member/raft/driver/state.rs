@@ -1,13 +1,15 @@
 //! The store, its newest published view, and its background work between passes.
 
+use std::task::{Poll, ready};
+
 use raft::eraftpb::Entry;
 use urd_wal::disk::Disk;
 
-use super::super::fatal::Fatal;
 use super::super::replay::{self, ApplyObserver};
 use super::Driver;
-use crate::ids::{Index, PageId, Revision};
+use crate::ids::{Index, PageId, Revision, Term};
 use crate::limits;
+use crate::store::command::Batch;
 use crate::store::members::Member;
 use crate::store::{CompactionSlice, Outcome, Store, View};
 use crate::tree::{Checkpoint, Statistics, Written};
@@ -42,10 +44,18 @@ impl AppliedState {
         self.store.force_new_cluster(own);
     }
 
-    pub(super) fn apply(&mut self, entry: Entry) -> Result<Vec<Outcome>, Fatal> {
-        self.has_changed = true;
-        self.may_compact = true;
-        replay::apply_observed(&mut self.store, entry, &mut self.observer)
+    /// See [`Store::apply_slice`]. `batch` is that of `entry`.
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        batch: &Batch,
+        work: &mut usize,
+    ) -> Poll<Vec<Outcome>> {
+        let (index, term) = (Index(entry.index), Term(entry.term));
+        let outcomes = ready!(self.store.apply_slice(index, term, batch, work));
+        (self.has_changed, self.may_compact) = (true, true);
+        replay::observe(&self.store, entry, &mut self.observer);
+        Poll::Ready(outcomes)
     }
 
     /// Replaces the store by an installed snapshot.
@@ -54,9 +64,9 @@ impl AppliedState {
         (self.has_changed, self.may_compact, self.may_free_pages) = (true, true, true);
     }
 
-    /// Returns whether there was a change to publish.
+    /// Returns whether there was a change to publish. A part of an entry is never published.
     pub(super) fn publish(&mut self) -> bool {
-        let has_changed = std::mem::take(&mut self.has_changed);
+        let has_changed = !self.store.is_applying() && std::mem::take(&mut self.has_changed);
         if has_changed {
             self.may_free_pages = true;
             self.published = self.store.publish();

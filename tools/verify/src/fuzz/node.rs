@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use urd::api::Respond;
 use urd::api::cors::Origins;
 use urd::api::limits::Limits;
 use urd::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
@@ -22,6 +21,7 @@ use urd::api::state::ShardState;
 use urd::api::v2;
 use urd::api::v3::watch::Hub;
 use urd::api::v3::{self, kv};
+use urd::api::{Reply, Respond};
 use urd::auth::{Authenticator, Tokens};
 use urd::error::Error;
 use urd::fair::Turns;
@@ -47,6 +47,7 @@ const NANOSECONDS: i64 = 1_000_000_000;
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 pub(super) struct Member {
+    own: Weak<Self>,
     state: ShardState,
     store: RefCell<Store>,
     published: RefCell<Arc<Published>>,
@@ -104,7 +105,8 @@ impl Member {
             v2_tally: Arc::default(),
             turns: Turns::default(),
         };
-        Rc::new(Self {
+        Rc::new_cyclic(|own| Self {
+            own: own.clone(),
             state,
             store: RefCell::new(store),
             published: RefCell::new(published),
@@ -286,14 +288,27 @@ impl Tasks for Member {
     }
 }
 
+/// An entry with one request of the caller of `reply`.
+fn entry(kind: Kind, message: &Bytes, reply: &dyn Respond) -> Bytes {
+    let mut batch = BatchBuilder::default();
+    if let Some(caller) = reply.caller() {
+        batch.append_caller(caller);
+    }
+    batch.append(kind, message);
+    batch.finish()
+}
+
 impl Log for Member {
     fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>) {
-        let mut batch = BatchBuilder::default();
-        if let Some(caller) = reply.caller() {
-            batch.append_caller(caller);
-        }
-        batch.append(kind, message);
-        self.answer(batch.finish(), reply);
+        self.answer(entry(kind, message, &*reply), reply);
+    }
+
+    fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>) {
+        let outcome = self.apply(entry(kind, message, &*reply)).pop();
+        let outcome = outcome.expect("a request has one outcome");
+        let published = self.published();
+        let own = self.own.upgrade().expect("the member is in an Rc");
+        v3::txn::answer_write(&own, (&published, &published.view), reply, outcome);
     }
 
     fn propose_v2(&self, request: store::v2::Request) -> oneshot::Receiver<V2Response> {

@@ -318,7 +318,24 @@ impl Clients {
             true => vec![op(Op::RequestRange(RangeRequest { key, ..RangeRequest::default() }))],
             false => self.branch(rng, key),
         };
-        TxnRequest { compare, success, failure }
+        let txn = TxnRequest { compare, success, failure };
+        if rng.u32(0..4) == 0 { self.nest(rng, txn) } else { txn }
+    }
+
+    /// Puts a transaction into another one, which compares all keys, and reads ranges before and after it.
+    fn nest(&self, rng: &mut Rng, txn: TxnRequest) -> TxnRequest {
+        let compare = Compare {
+            result: CompareResult::Less.into(),
+            target: CompareTarget::Version.into(),
+            key: ALL.0.into(),
+            range_end: ALL.1.into(),
+            target_union: Some(TargetUnion::Version(rng.i64(1..100))),
+        };
+        let mut ranges = || -> Vec<RequestOp> {
+            (0..rng.usize(0..3)).map(|_| op(Op::RequestRange(self.range_in_txn(rng)))).collect()
+        };
+        let success = [ranges(), vec![op(Op::RequestTxn(txn))], ranges()].concat();
+        TxnRequest { compare: vec![compare], success, failure: ranges() }
     }
 
     /// Operations of a transaction, which may put a key only once.

@@ -398,6 +398,7 @@ fn member_settings(
         bounds: member::Bounds {
             entry_bytes: ENTRY_BYTES,
             entry_requests: if is_one { 1 } else { settings.batch_max },
+            apply_work: settings.apply_work(),
             compaction_changes: settings.slice_max,
             ..member::Bounds::default()
         },

@@ -205,6 +205,11 @@ impl Space {
 }
 
 impl Settings {
+    /// Work that a pass spends on applying entries. With the lower values, most entries take several passes.
+    pub(super) fn apply_work(&self) -> usize {
+        *pick(&mut Rng::with_seed(self.seed ^ 0x0051_1ce5), &[600, 3000, 4 << 20, 4 << 20])
+    }
+
     /// The settings of `seed`.
     #[must_use]
     pub fn of(seed: u64, canary: Option<Canary>) -> Self {

@@ -257,10 +257,12 @@ impl Shards {
     fn take(&mut self, published: &Published, number: usize, response: Response) {
         let waiting = &mut self.shards[number].waiting;
         match response {
-            Response::Applied { key, outcomes, .. } => {
+            Response::Applied { key, outcomes, view, .. } => {
                 let Waiting::Batch(owners) = waiting.remove(key) else { unreachable!("no batch") };
                 assert_eq!(owners.len(), outcomes.len(), "an outcome for each request");
-                owners.into_iter().zip(outcomes).for_each(|(owner, it)| self.applied(owner, it));
+                for (owner, outcome) in owners.into_iter().zip(outcomes) {
+                    self.applied(owner, outcome.map(|response| view.complete(response)));
+                }
             }
             Response::Failed { key, unavailable } => {
                 let Waiting::Batch(owners) = waiting.remove(key) else { unreachable!("no batch") };

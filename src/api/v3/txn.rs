@@ -1,0 +1,168 @@
+//! Reads the key-values of responses to transactions, puts and deletions.
+//!
+//! The store has done the compares and writes, and left a [`Draft`]. A transaction without writes makes its draft here. Few
+//! key-values are read at once. Others take the way of [`large`] ranges, with their turns and their budget of memory.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+
+use urd_proto::etcdserverpb::TxnRequest;
+
+use super::kv::{self, answer_later};
+use super::large::{self, Origin};
+use crate::api::node::{Tasks, Upkeep, header};
+use crate::api::operations::Operations;
+use crate::api::reply::Reply;
+use crate::api::slow::Details;
+use crate::api::status::{CANCELLED, Status};
+use crate::error::{Rejected, Unavailable};
+use crate::fair::Held;
+use crate::limits::RANGE_SLICE_BYTES;
+use crate::published::Published;
+use crate::store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
+
+/// Sends the outcome of a put, a deletion or a transaction. `view` is the one that has published it.
+pub fn answer_write<N: Tasks>(
+    node: &Rc<N>,
+    (published, view): (&Published, &View),
+    reply: Box<dyn Reply>,
+    outcome: Outcome,
+) {
+    match outcome {
+        Ok(Response::Draft(draft)) => {
+            answer_draft(node, view.clone(), (*draft, Origin::Write), reply, Details::default);
+        }
+        outcome => kv::answer(&**node, published, reply, outcome),
+    }
+}
+
+/// Runs a transaction without writes on the newest state.
+pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn Reply>) {
+    if reply.congested() {
+        return answer_later(node, reply, |node, reply| answer_read(node, request, reply));
+    }
+    let view = node.published().view.clone();
+    if view.auth().is_enabled() {
+        let reader = reply.reader(view.auth().revision());
+        if let Err(rejected) = view.permit_txn(reader.as_ref(), &request) {
+            return reply.fail(rejected.into());
+        }
+    }
+    let read = TxnRead::new(view, request);
+    read_then(
+        node,
+        move || step(read),
+        |node, (read, draft)| {
+            if let Poll::Ready(draft) = draft {
+                return answer_drafted(node, read, draft, reply);
+            }
+            let working = Rc::clone(node);
+            node.spawn(async move {
+                match draft_in_turns(&*working, read, &*reply).await {
+                    Ok((read, draft)) => answer_drafted(&working, read, draft, reply),
+                    Err(status) => reply.fail(status),
+                }
+            });
+        },
+    );
+}
+
+fn step(mut read: TxnRead) -> (TxnRead, Poll<Result<Draft, Rejected>>) {
+    let draft = read.step(RANGE_SLICE_BYTES);
+    (read, draft)
+}
+
+/// Continues with long compares, or many operations. The shard does other work between the slices.
+async fn draft_in_turns<N: Tasks>(
+    node: &N,
+    mut read: TxnRead,
+    reply: &dyn Reply,
+) -> Result<(TxnRead, Result<Draft, Rejected>), Status> {
+    let (turns, share) = (&node.state().turns, reply.share());
+    let mut held = Held::new(Arc::clone(turns.memory()));
+    if turns.refuses(&share) || !held.try_set(read.held_bytes()) {
+        return Err(Unavailable::TooManyRequests.into());
+    }
+    while !reply.cancelled() {
+        turns.next(&share).await;
+        let draft;
+        (read, draft) = node.aside(move || step(read)).await;
+        if let Poll::Ready(draft) = draft {
+            return Ok((read, draft));
+        }
+    }
+    Err(CANCELLED)
+}
+
+fn answer_drafted<N: Upkeep>(
+    node: &Rc<N>,
+    read: TxnRead,
+    draft: Result<Draft, Rejected>,
+    reply: Box<dyn Reply>,
+) {
+    let draft = match draft {
+        Ok(draft) => draft,
+        Err(rejected) => return reply.fail(rejected.into()),
+    };
+    let mut operations = Operations::default();
+    operations.add_operation(draft.response());
+    (0..operations.ranges).for_each(|_| node.count_range());
+    let (view, request) = (read.view().clone(), read.into_request());
+    answer_draft(node, view, (draft, Origin::Read), reply, move || Details::of_txn(&request));
+}
+
+/// Reads the key-values that a draft lacks from `view`, and sends the response. `details` are for the log of slow calls.
+fn answer_draft<N: Tasks>(
+    node: &Rc<N>,
+    view: View,
+    (draft, origin): (Draft, Origin),
+    mut reply: Box<dyn Reply>,
+    details: impl Fn() -> Details + 'static,
+) {
+    // The way of large responses waits for the client without key-values in memory.
+    let work = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
+    let complete = move || (draft.complete(&view, work), view);
+    read_then(node, complete, move |node, (response, view)| {
+        let published = node.published();
+        match response {
+            Ok(response) => {
+                let answer = || kv::answer(&**node, &published, reply, Ok(response));
+                match origin {
+                    Origin::Read => node.state().slow_calls.answer(answer, details),
+                    // The caller has the details of the entry.
+                    Origin::Write => answer(),
+                }
+            }
+            Err(_) if origin == Origin::Read && node.state().turns.refuses(&reply.share()) => {
+                reply.fail(Unavailable::TooManyRequests.into());
+            }
+            Err(draft) => {
+                if origin == Origin::Write {
+                    reply.applied(&draft.head());
+                }
+                let header = header(&node.state().identity, &published, draft.revision());
+                large::answer(
+                    node,
+                    (LargeRead::draft(view, draft), origin),
+                    header,
+                    reply,
+                    details,
+                );
+            }
+        }
+    });
+}
+
+/// Calls `then` with the result of `read`: at once, unless reads may wait for the disk.
+fn read_then<N: Tasks, T: Send + 'static>(
+    node: &Rc<N>,
+    read: impl FnOnce() -> T + Send + 'static,
+    then: impl FnOnce(&Rc<N>, T) + 'static,
+) {
+    if !node.reads_aside() {
+        return then(node, read());
+    }
+    let working = Rc::clone(node);
+    node.spawn(async move { then(&working, working.aside(read).await) });
+}

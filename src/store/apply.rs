@@ -1,0 +1,334 @@
+//! Applies entries.
+//!
+//! An entry may delete millions of keys, or compare them. So it can be applied in slices of [work](super::work), between which
+//! the member responds to its peers. Nothing is published and no other entry is applied until its last slice, so the result does
+//! not depend on where the slices end.
+
+use std::task::{Poll, ready};
+
+use urd_proto::etcdserverpb::response_op::Response as Operation;
+use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
+
+use super::ahead::{self, WrittenKeys};
+use super::alarm::{self, Raised};
+use super::auth::{self, Caller};
+use super::command::{Batch, Command, LeaseExpiry};
+use super::compressed::Values;
+use super::draft::Drafting;
+use super::lease_requests::Leases;
+use super::meta::Meta;
+use super::mvcc::{Writer, check_put};
+use super::outcome::{Outcome, Response};
+use super::store::Store;
+use super::work::{self, at_once, spend};
+use super::{txn, v2};
+use crate::error::Rejected;
+use crate::ids::{Index, LeaseId, Revision, Term};
+use crate::version::Feature;
+
+/// The state of applying, between two calls.
+#[derive(Debug, Default)]
+pub(super) struct Application {
+    ahead: WrittenKeys,
+    paused: Option<Box<Paused>>,
+}
+
+/// An entry that is applied in part.
+#[derive(Debug)]
+struct Paused {
+    index: Index,
+    /// One for each request that has ended.
+    outcomes: Vec<Outcome>,
+    progress: Progress,
+}
+
+/// Progress of one request.
+#[derive(Debug, Default)]
+struct Progress {
+    /// Whether alarms and permissions have let it begin.
+    is_admitted: bool,
+    /// Changes of keys in the revision that it is making.
+    changes: u32,
+    drafting: Drafting,
+    txn: txn::Progress,
+    /// Leases of an expiry that have ended.
+    leases: usize,
+    v2: v2::Progress,
+}
+
+impl Store {
+    /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.
+    /// Readers see the changes after [`Store::publish`].
+    pub fn apply(&mut self, index: Index, term: Term, batch: &Batch) -> Vec<Outcome> {
+        at_once(|work| self.apply_slice(index, term, batch, work))
+    }
+
+    /// Like [`Store::apply`], but pauses when `work` is spent. Then the next call must be for the same entry.
+    pub fn apply_slice(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+        work: &mut usize,
+    ) -> Poll<Vec<Outcome>> {
+        let (mut outcomes, mut progress) = if let Some(paused) = self.application.paused.take() {
+            assert_eq!(paused.index, index, "invariant: a paused entry is continued first");
+            (paused.outcomes, paused.progress)
+        } else {
+            self.begin_entry(index, term);
+            (Vec::with_capacity(batch.len()), Progress::default())
+        };
+        for (at, (command, caller)) in batch.requests().enumerate().skip(outcomes.len()) {
+            if at % ahead::REQUESTS == 0 && !progress.is_admitted {
+                let next = &batch.commands()[at..batch.len().min(at + ahead::REQUESTS)];
+                self.tree.warm(self.application.ahead.of(next));
+            }
+            let outcome = match *work {
+                0 => Poll::Pending,
+                _ => self.apply_command(index, (command, caller), &mut progress, work),
+            };
+            let Poll::Ready(outcome) = outcome else {
+                self.application.paused = Some(Box::new(Paused { index, outcomes, progress }));
+                return Poll::Pending;
+            };
+            outcomes.push(outcome);
+            progress = Progress::default();
+        }
+        self.end_entry(index, term);
+        Poll::Ready(outcomes)
+    }
+
+    /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
+    pub fn is_applying(&self) -> bool {
+        self.application.paused.is_some()
+    }
+
+    /// Requests the leaves that the puts of `batch` change from the kernel, so that the disk reads them side by side.
+    pub(crate) fn request_leaves(&mut self, batch: &Batch) {
+        self.tree.prefetch_each(self.application.ahead.of(batch.commands()));
+    }
+
+    /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
+    /// is reached.
+    pub(crate) fn apply_until(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+        until: Revision,
+    ) -> bool {
+        self.begin_entry(index, term);
+        for (command, caller) in batch.requests() {
+            for part in command.revisions() {
+                if self.state.meta.revision >= until {
+                    break;
+                }
+                // The request got its response when the entry was applied first.
+                let progress = &mut Progress::default();
+                drop(at_once(|work| self.apply_command(index, (&part, caller), progress, work)));
+            }
+        }
+        self.end_entry(index, term);
+        self.state.meta.revision >= until
+    }
+
+    fn begin_entry(&mut self, index: Index, term: Term) {
+        let Meta { applied, term: applied_term, .. } = self.state.meta;
+        assert!(index > applied, "entry {index} comes after entry {applied}");
+        assert!(term >= applied_term, "entry {index} goes back from term {applied_term} to {term}");
+        self.lease_changes.clear();
+        self.auth_changes.clear();
+    }
+
+    fn end_entry(&mut self, index: Index, term: Term) {
+        self.state.meta.applied = index;
+        self.state.meta.term = term;
+        self.state.meta.check();
+    }
+
+    /// Checks what may forbid a request before it begins.
+    fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), Rejected> {
+        if let Some(refusal) = self.alarms.refusal(command) {
+            return Err(refusal);
+        }
+        if self.state.mirror.is_some() && !command.is_allowed_in_migration() {
+            return Err(Rejected::Migrating);
+        }
+        if self.state.auth.is_enabled() {
+            auth::permit(&self.state.auth, &self.tree, caller, command)?;
+        }
+        Ok(())
+    }
+
+    fn apply_command(
+        &mut self,
+        index: Index,
+        (command, caller): (&Command, Option<&Caller>),
+        progress: &mut Progress,
+        work: &mut usize,
+    ) -> Poll<Outcome> {
+        if !std::mem::replace(&mut progress.is_admitted, true) {
+            self.admit(command, caller)?;
+        }
+        let Progress { changes, drafting, .. } = progress;
+        let response = match command {
+            Command::Put(request) => return self.put(request, Values::Plain, progress, work),
+            Command::CompressedPut(request) => {
+                return self.put(request, Values::Marked, progress, work);
+            }
+            Command::Txn(request) => return self.txn(request, Values::Plain, progress, work),
+            Command::CompressedTxn(request) => {
+                return self.txn(request, Values::Marked, progress, work);
+            }
+            Command::DeleteRange(request) => {
+                let response = ready!(self.write(Values::Plain, changes, |writer, _| {
+                    drafting.delete(writer, request, work).map(Ok)
+                }))?;
+                std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
+            }
+            Command::LeaseRevoke(request) => {
+                let revoked = self.lease(index, changes, |leases| leases.revoke(request, work));
+                Response::LeaseRevoke(ready!(revoked)?)
+            }
+            Command::LeaseExpiry(request) => return self.expire(index, request, progress, work),
+            Command::V2(request) => {
+                let data = (&mut self.tree, &mut self.state.v2);
+                Response::V2(ready!(progress.v2.apply(data, request, work)))
+            }
+            Command::V2Expiry(request) => {
+                let data = (&mut self.tree, &mut self.state.v2);
+                Response::V2Expiry(ready!(progress.v2.expire(data, request, work)))
+            }
+            _ => {
+                spend(work, work::OPERATION);
+                return self.apply_short(index, command, changes);
+            }
+        };
+        Poll::Ready(Ok(response))
+    }
+
+    /// Applies a request that never pauses.
+    fn apply_short(&mut self, index: Index, command: &Command, changes: &mut u32) -> Poll<Outcome> {
+        Poll::Ready(match command {
+            Command::Compaction(request) => self.compact(request).map(Response::Compaction),
+            Command::LeaseGrant(request) => {
+                let granted = self.lease(index, changes, |leases| leases.grant(request).into());
+                ready!(granted).map(Response::LeaseGrant)
+            }
+            Command::LeaseCheckpoints(request) => ready!(self.lease(index, changes, |leases| {
+                leases.checkpoint(request);
+                Poll::Ready(Ok(Response::LeaseCheckpoints))
+            })),
+            Command::Alarm(request) => {
+                let response = alarm::apply(&mut self.tree, self.state.meta.revision, request);
+                self.alarms = Raised::read(&self.tree);
+                Ok(Response::Alarm(response))
+            }
+            Command::MemberAdd(_)
+            | Command::MemberRemove(_)
+            | Command::MemberPromote(_)
+            | Command::MemberUpdate(_)
+            | Command::MemberPublish(_)
+            | Command::ClusterVersion(_)
+            | Command::Downgrade(_) => self.change_members(command),
+            Command::Auth(request) => self.change_auth(request).map(Response::Auth),
+            Command::Mirror(request) => self.change_mirror(index, request),
+            Command::Put(_)
+            | Command::CompressedPut(_)
+            | Command::Txn(_)
+            | Command::CompressedTxn(_)
+            | Command::DeleteRange(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseExpiry(_)
+            | Command::V2(_)
+            | Command::V2Expiry(_) => unreachable!("invariant: the caller applies it"),
+        })
+    }
+
+    fn put(
+        &mut self,
+        request: &PutRequest,
+        values: Values,
+        progress: &mut Progress,
+        work: &mut usize,
+    ) -> Poll<Outcome> {
+        let Progress { changes, drafting, .. } = progress;
+        let response = ready!(self.write(values, changes, |writer, meta| {
+            check_put(writer.tree(), request, meta.revision)?;
+            Poll::Ready(Ok(drafting.put(writer, request, work)))
+        }))?;
+        Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
+    }
+
+    fn txn(
+        &mut self,
+        request: &TxnRequest,
+        values: Values,
+        progress: &mut Progress,
+        work: &mut usize,
+    ) -> Poll<Outcome> {
+        let Progress { changes, drafting, txn, .. } = progress;
+        let limits_compares = self.state.members.version().has(Feature::LimitedCompares);
+        let response = ready!(self.write(values, changes, |writer, meta| {
+            txn.apply((writer, drafting), (meta, limits_compares), request, work)
+        }))?;
+        Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
+    }
+
+    /// Each lease's keys are deleted in a revision of their own.
+    fn expire(
+        &mut self,
+        index: Index,
+        request: &LeaseExpiry,
+        progress: &mut Progress,
+        work: &mut usize,
+    ) -> Poll<Outcome> {
+        while let Some(&id) = request.leases.get(progress.leases) {
+            if *work == 0 {
+                return Poll::Pending;
+            }
+            ready!(self.lease(index, &mut progress.changes, |leases| {
+                leases.expire(LeaseId(id), Index(request.as_of), work).map(Ok)
+            }))?;
+            progress.leases += 1;
+        }
+        Poll::Ready(Ok(Response::LeaseExpiry))
+    }
+
+    fn lease<T>(
+        &mut self,
+        index: Index,
+        changes: &mut u32,
+        request: impl FnOnce(&mut Leases<'_, '_>) -> Poll<Result<T, Rejected>>,
+    ) -> Poll<Result<T, Rejected>> {
+        let mut lease_changes = std::mem::take(&mut self.lease_changes);
+        let result = self.write(Values::Plain, changes, |writer, _| {
+            request(&mut Leases::new(writer, index, &mut lease_changes))
+        });
+        self.lease_changes = lease_changes;
+        result
+    }
+
+    /// Runs a slice of a request that may change keys, and updates the revision after the last one. `changes` counts the
+    /// changes of the slices until then.
+    fn write<T>(
+        &mut self,
+        values: Values,
+        changes: &mut u32,
+        request: impl FnOnce(&mut Writer<'_>, &Meta) -> Poll<Result<T, Rejected>>,
+    ) -> Poll<Result<T, Rejected>> {
+        if values == Values::Marked {
+            self.note_compressed();
+        }
+        let begin = self.state.meta.revision;
+        let mut writer =
+            Writer::new(&mut self.tree, &mut self.scratch, begin).resume(values, *changes);
+        let result = request(&mut writer, &self.state.meta);
+        *changes = writer.changes();
+        let result = ready!(result);
+        assert!(result.is_ok() || *changes == 0, "a rejected request has changed keys");
+        self.state.meta.revision = writer.revision();
+        self.changes += u64::from(std::mem::take(changes));
+        Poll::Ready(result)
+    }
+}

@@ -1,0 +1,139 @@
+//! Evaluates the compares of a transaction, in slices.
+//!
+//! A compare over a range holds if it holds for every key in it. For a missing key, values compare false with any relation,
+//! and numbers compare as zero.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::task::{Poll, ready};
+
+use urd_proto::etcdserverpb::Compare;
+use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+
+use super::value::Value;
+use super::walk::{Bounds, Live, walk_newest};
+use super::work::{self, spend};
+use crate::error::Rejected;
+use crate::limits;
+use crate::tree::Read;
+
+/// Progress in the compares of one transaction and those nested in it.
+#[derive(Debug, Default)]
+pub(super) struct Compares {
+    /// Compares of the current list that hold.
+    held: usize,
+    /// The keys that the current compare has not seen, if it has seen some.
+    rest: Option<Bounds>,
+    /// Work for keys and values so far. It depends on the live keys only, so it is equal on all members.
+    compared: u64,
+}
+
+impl Compares {
+    /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails after
+    /// [`limits::COMPARED_KEYS_MAX`].
+    pub(super) fn all_hold<R: Read>(
+        &mut self,
+        reader: &R,
+        compares: &[Compare],
+        is_limited: bool,
+        work: &mut usize,
+    ) -> Poll<Result<bool, Rejected>> {
+        let mut all_hold = true;
+        while all_hold && let Some(compare) = compares.get(self.held) {
+            if *work == 0 {
+                return Poll::Pending;
+            }
+            all_hold = ready!(self.holds(reader, compare, work));
+            self.held += 1;
+            if is_limited && self.is_over_limit(reader) {
+                return Poll::Ready(Err(Rejected::TooManyCompared));
+            }
+        }
+        self.held = 0;
+        Poll::Ready(Ok(all_hold))
+    }
+
+    fn is_over_limit<R: Read>(&self, reader: &R) -> bool {
+        let keys = self.compared / work::COMPARED_KEY as u64;
+        keys > limits::COMPARED_KEYS_MAX
+            && keys > limits::COMPARED_KEYS_MAX + reader.count(&[], None)
+    }
+
+    fn holds<R: Read>(&mut self, reader: &R, compare: &Compare, work: &mut usize) -> Poll<bool> {
+        let mut has_keys = self.rest.is_some();
+        let mut rest =
+            self.rest.take().unwrap_or_else(|| Bounds::new(&compare.key, &compare.range_end));
+        let mut holds = true;
+        let walked = walk_newest(reader, &mut rest, work, |live| {
+            let (order, bytes) = order(compare, Some(&live));
+            (has_keys, holds) = (true, relation_holds(compare, order));
+            let units = work::COMPARED_KEY + bytes;
+            self.compared += units as u64;
+            if holds { ControlFlow::Continue(units) } else { ControlFlow::Break(units) }
+        });
+        if walked.is_pending() {
+            self.rest = Some(rest);
+            return Poll::Pending;
+        }
+        spend(work, work::OPERATION);
+        let holds_without_keys = || {
+            compare.target != CompareTarget::Value as i32
+                && relation_holds(compare, order(compare, None).0)
+        };
+        Poll::Ready(if has_keys { holds } else { holds_without_keys() })
+    }
+}
+
+/// Whether a compare has to read values of any length. Equality is refuted by the length alone.
+pub(super) fn orders_values(compare: &Compare) -> bool {
+    compare.target == CompareTarget::Value as i32
+        && [CompareResult::Greater as i32, CompareResult::Less as i32].contains(&compare.result)
+}
+
+/// The value that a compare of values names. One of another type counts as empty.
+pub(super) fn given_value(compare: &Compare) -> &[u8] {
+    match &compare.target_union {
+        Some(TargetUnion::Value(value)) => value,
+        _ => &[],
+    }
+}
+
+/// Compares a key's field with the value in the request, and returns the bytes of the key's value that this has read. A missing
+/// value or one of another type counts as zero or empty. An unknown target is equal to anything.
+fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
+    let Ok(target) = CompareTarget::try_from(compare.target) else { return (Ordering::Equal, 0) };
+    let record = live.map(|live| live.record);
+    let actual = match target {
+        CompareTarget::Value => {
+            let value = record.map_or(Value::EMPTY, |record| record.value);
+            let (given, bytes) = (given_value(compare), value.len());
+            if !orders_values(compare) && bytes != given.len() {
+                return (bytes.cmp(&given.len()), 0);
+            }
+            return (value.with(|value| value.cmp(given)), bytes);
+        }
+        CompareTarget::Version => record.map_or(0, |record| record.version),
+        CompareTarget::Create => record.map_or(0, |record| record.create_revision.0),
+        CompareTarget::Mod => live.map_or(0, |live| live.mod_revision().0),
+        CompareTarget::Lease => record.map_or(0, |record| record.lease),
+    };
+    let given = match (target, &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(given)))
+        | (CompareTarget::Create, Some(TargetUnion::CreateRevision(given)))
+        | (CompareTarget::Mod, Some(TargetUnion::ModRevision(given)))
+        | (CompareTarget::Lease, Some(TargetUnion::Lease(given))) => *given,
+        _ => 0,
+    };
+    (actual.cmp(&given), 0)
+}
+
+/// An unknown relation always holds, as in etcd.
+fn relation_holds(compare: &Compare, order: Ordering) -> bool {
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => order.is_eq(),
+        Ok(CompareResult::NotEqual) => order.is_ne(),
+        Ok(CompareResult::Greater) => order.is_gt(),
+        Ok(CompareResult::Less) => order.is_lt(),
+        Err(_) => true,
+    }
+}

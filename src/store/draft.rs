@@ -1,0 +1,237 @@
+//! Responses that lack their key-values.
+//!
+//! Applying an entry does its compares and writes, and reads no key-values: every member and every replay would pay for them.
+//! For each range, and for each `prev_kv`, it records what to read and after which change. Only the member that answers reads
+//! them, from the view that publishes the entry. That view has all versions that are needed, because a compaction removes
+//! nothing before the pass after the one that has published it.
+//!
+//! A short draft is completed at once ([`Draft::complete`]), a long one in parts ([`LargeRead`](super::LargeRead)).
+
+use std::task::{Poll, ready};
+
+use prost::Message;
+use urd_proto::etcdserverpb::response_op::Response as Operation;
+use urd_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    TxnResponse,
+};
+
+use super::encoding::header;
+use super::keys::ChangeId;
+use super::mvcc::Writer;
+use super::outcome::Response;
+use super::scan::{Scan, ScanEnd, stops_early};
+use super::view::View;
+use super::walk::Bounds;
+use super::work::{self, spend};
+use crate::ids::Revision;
+use crate::tree::Read;
+
+/// About the memory of one operation while its response is made: request, response and scan.
+pub(super) const OPERATION_BYTES: usize = 1024;
+
+/// The response to a put, a deletion or a transaction, without key-values.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Draft {
+    pub(super) response: Operation,
+    /// In the order of the operations.
+    pub(super) reads: Vec<DeferredRead>,
+    /// Number of ranges, puts and deletions.
+    pub(super) operations: usize,
+}
+
+/// The key-values that the response of one operation lacks.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct DeferredRead {
+    /// Number of ranges, puts and deletions before the operation, at any depth.
+    pub(super) operation: usize,
+    request: RangeRequest,
+    /// The last change that the read sees.
+    until: ChangeId,
+    /// The keys in the range, if the tree could count them when the operation ran.
+    count: Option<u64>,
+}
+
+impl DeferredRead {
+    pub(super) fn scan(&self, view: &View) -> Scan {
+        assert!(self.until.main <= view.revision(), "invariant: the view contains the request");
+        Scan::new(view, &self.request, self.until, self.count)
+            .expect("invariant: all operations were checked before the first one ran")
+    }
+}
+
+/// Runs the operations of one request, and records their reads.
+#[derive(Debug, Default)]
+pub(super) struct Drafting {
+    reads: Vec<DeferredRead>,
+    operations: usize,
+    /// The last change before the deletion that is under way, and the writer's number of changes then.
+    before_deletion: Option<(ChangeId, u32)>,
+}
+
+impl Drafting {
+    /// A range that was checked. `newest` is the last change of `reader`.
+    pub(super) fn range<R: Read>(
+        &mut self,
+        reader: &R,
+        request: &RangeRequest,
+        newest: ChangeId,
+        work: &mut usize,
+    ) -> Operation {
+        let is_newest = request.revision <= 0;
+        let until = if is_newest { newest } else { ChangeId::last_of(Revision(request.revision)) };
+        // A later view could count these keys only by walking them.
+        let count = (is_newest && stops_early(request)).then(|| {
+            let bounds = Bounds::new(&request.key, &request.range_end);
+            reader.count(&bounds.from, Some(&bounds.to))
+        });
+        self.end_operation(Some(request.clone()), until, count);
+        spend(work, work::OPERATION);
+        Operation::ResponseRange(RangeResponse {
+            header: header(newest.main),
+            ..Default::default()
+        })
+    }
+
+    /// A put that was checked.
+    pub(super) fn put(
+        &mut self,
+        writer: &mut Writer<'_>,
+        request: &PutRequest,
+        work: &mut usize,
+    ) -> PutResponse {
+        let before = writer.last_change();
+        let has_previous = writer.put(request, work);
+        let previous = || RangeRequest { key: request.key.clone(), ..RangeRequest::default() };
+        self.end_operation((request.prev_kv && has_previous).then(previous), before, None);
+        PutResponse { header: header(writer.revision()), prev_kv: None }
+    }
+
+    /// A slice of a deletion.
+    pub(super) fn delete(
+        &mut self,
+        writer: &mut Writer<'_>,
+        request: &DeleteRangeRequest,
+        work: &mut usize,
+    ) -> Poll<DeleteRangeResponse> {
+        let (before, changes) =
+            *self.before_deletion.get_or_insert((writer.last_change(), writer.changes()));
+        ready!(writer.delete_range(request, work));
+        self.before_deletion = None;
+        let deleted = i64::from(writer.changes() - changes);
+        let previous = || {
+            let (key, range_end) = (request.key.clone(), request.range_end.clone());
+            RangeRequest { key, range_end, ..RangeRequest::default() }
+        };
+        self.end_operation((request.prev_kv && deleted > 0).then(previous), before, None);
+        let header = header(writer.revision());
+        Poll::Ready(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() })
+    }
+
+    fn end_operation(&mut self, read: Option<RangeRequest>, until: ChangeId, count: Option<u64>) {
+        if let Some(request) = read {
+            self.reads.push(DeferredRead { operation: self.operations, request, until, count });
+        }
+        self.operations += 1;
+    }
+
+    pub(super) fn finish(self, response: Operation) -> Draft {
+        Draft { response, reads: self.reads, operations: self.operations }
+    }
+
+    /// The response of a request that was applied: a draft only if it lacks key-values.
+    pub(super) fn into_response(self, response: Operation) -> Response {
+        match self.reads.is_empty() {
+            true => whole(response),
+            false => Response::Draft(Box::new(self.finish(response))),
+        }
+    }
+}
+
+fn whole(response: Operation) -> Response {
+    match response {
+        Operation::ResponsePut(response) => Response::Put(response),
+        Operation::ResponseDeleteRange(response) => Response::DeleteRange(response),
+        Operation::ResponseTxn(response) => Response::Txn(response),
+        Operation::ResponseRange(_) => unreachable!("invariant: ranges are in transactions"),
+    }
+}
+
+impl Draft {
+    /// The response without its key-values.
+    pub fn response(&self) -> &Operation {
+        &self.response
+    }
+
+    /// The revision in the response's header.
+    pub fn revision(&self) -> Revision {
+        let header = match &self.response {
+            Operation::ResponseRange(response) => &response.header,
+            Operation::ResponsePut(response) => &response.header,
+            Operation::ResponseDeleteRange(response) => &response.header,
+            Operation::ResponseTxn(response) => &response.header,
+        };
+        Revision(header.map_or(0, |header| header.revision))
+    }
+
+    /// The encoded fields of the response, except for key-values and the responses of operations.
+    pub fn head(&self) -> Vec<u8> {
+        match &self.response {
+            Operation::ResponseRange(response) => response.encode_to_vec(),
+            Operation::ResponsePut(response) => response.encode_to_vec(),
+            Operation::ResponseDeleteRange(response) => response.encode_to_vec(),
+            &Operation::ResponseTxn(TxnResponse { header, succeeded, .. }) => {
+                TxnResponse { header, succeeded, responses: Vec::new() }.encode_to_vec()
+            }
+        }
+    }
+
+    /// Reads the key-values from `view`. Returns the draft if that takes more than about `work` units.
+    #[expect(clippy::result_large_err, reason = "the draft is moved on, whatever the result")]
+    pub fn complete(mut self, view: &View, mut work: usize) -> Result<Response, Self> {
+        let mut found = Vec::new();
+        for read in &self.reads {
+            if work == 0 {
+                return Err(self);
+            }
+            let mut kvs = Vec::new();
+            let Some(end) = read.scan(view).step(view.snapshot(), &mut work, &mut kvs) else {
+                return Err(self);
+            };
+            spend(&mut work, work::OPERATION);
+            found.push((read.operation, kvs, end));
+        }
+        let (mut found, mut number) = (found.into_iter().peekable(), 0);
+        for_each_operation(&mut self.response, &mut |response| {
+            if let Some((_, mut kvs, end)) = found.next_if(|(of, ..)| *of == number) {
+                match response {
+                    Operation::ResponseRange(range) => {
+                        let ScanEnd { more, count } = end;
+                        (range.kvs, range.more, range.count) = (kvs, more, count);
+                    }
+                    Operation::ResponsePut(put) => put.prev_kv = kvs.pop(),
+                    Operation::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,
+                    Operation::ResponseTxn(_) => unreachable!("invariant: it has no key-values"),
+                }
+            }
+            number += 1;
+        });
+        Ok(whole(self.response))
+    }
+}
+
+/// Calls `visit` with the response of each range, put and deletion, in order.
+fn for_each_operation(response: &mut Operation, visit: &mut impl FnMut(&mut Operation)) {
+    let Operation::ResponseTxn(txn) = response else { return visit(response) };
+    for nested in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+        for_each_operation(nested, visit);
+    }
+}
+
+impl View {
+    /// Reads all key-values that a response lacks, at once. The view must be the one that has published the request.
+    pub fn complete(&self, response: Response) -> Response {
+        let Response::Draft(draft) = response else { return response };
+        draft.complete(self, usize::MAX).expect("invariant: work is left")
+    }
+}

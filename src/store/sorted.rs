@@ -1,0 +1,172 @@
+//! The keys of a range that is sorted by something other than the key.
+//!
+//! Each key is inserted at its place as the scan comes to it, so no slice has to sort everything. With a limit, only so many are
+//! kept. A sort by value keeps their values until the walk has ended.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+
+use super::encoding::{KeyValueFields, Shape};
+use super::walk::{Live, Progress};
+use super::work::spend;
+use crate::tree::{Cursor, Read};
+
+/// Memory of a key while it is sorted, besides its own bytes and those of its value.
+const SORTING_BYTES: usize = 144;
+/// Memory of a key afterwards, besides its own bytes.
+const SORTED_BYTES: usize = 40;
+/// Work of moving a key into the order or out of it, or of finding its record again.
+const KEY_WORK: usize = 128;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum SortKey {
+    Number(i64),
+    NumberDescending(Reverse<i64>),
+    Value(Box<[u8]>),
+    ValueDescending(Reverse<Box<[u8]>>),
+}
+
+impl SortKey {
+    fn value_bytes(&self) -> usize {
+        match self {
+            Self::Number(_) | Self::NumberDescending(_) => 0,
+            Self::Value(value) | Self::ValueDescending(Reverse(value)) => value.len(),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+struct SortingKey {
+    /// The key of its record in the tree.
+    key: Box<[u8]>,
+    /// Size of its key-value.
+    bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Sorted {
+    target: SortTarget,
+    order: SortOrder,
+    /// By sort key and position in the natural order.
+    sorting: BTreeMap<(SortKey, u64), SortingKey>,
+    inserted: u64,
+    /// Keys that have left `sorting`, in order.
+    sorted: VecDeque<Box<[u8]>>,
+    /// Size of the key-values of all keys that the limit has left.
+    bytes: u64,
+    held_bytes: usize,
+    has_dropped: bool,
+}
+
+impl Sorted {
+    pub(super) fn new(target: SortTarget, order: SortOrder) -> Self {
+        Self {
+            target,
+            order,
+            sorting: BTreeMap::new(),
+            inserted: 0,
+            sorted: VecDeque::new(),
+            bytes: 0,
+            held_bytes: 0,
+            has_dropped: false,
+        }
+    }
+
+    /// Adds a key, and returns the work that this took.
+    pub(super) fn insert(&mut self, live: &Live<'_>, limit: Option<u64>, shape: Shape) -> usize {
+        let place = (self.sort_key(live), self.inserted);
+        let value_bytes = place.0.value_bytes();
+        self.inserted += 1;
+        if limit.is_some_and(|limit| self.sorting.len() as u64 >= limit) {
+            self.has_dropped = true;
+            let Some(last) = self.sorting.last_entry().filter(|last| place < *last.key()) else {
+                return value_bytes;
+            };
+            let ((sort_key, _), SortingKey { key, bytes }) = last.remove_entry();
+            self.bytes -= bytes;
+            self.held_bytes -= SORTING_BYTES + key.len() + sort_key.value_bytes();
+        }
+        let key = live.key.to_boxed_slice();
+        let bytes = KeyValueFields::of(live, shape).field_len() as u64;
+        self.bytes += bytes;
+        self.held_bytes += SORTING_BYTES + key.len() + value_bytes;
+        let work = KEY_WORK + key.len() + value_bytes;
+        self.sorting.insert(place, SortingKey { key, bytes });
+        work
+    }
+
+    fn sort_key(&self, live: &Live<'_>) -> SortKey {
+        let descending = self.order == SortOrder::Descend;
+        let number = match self.target {
+            SortTarget::Version => live.record.version,
+            SortTarget::Create => live.record.create_revision.0,
+            // `Key` does not occur: it is the natural order.
+            SortTarget::Mod | SortTarget::Key => live.mod_revision().0,
+            SortTarget::Value => {
+                let value = live.record.value.with(|value| Box::from(value));
+                return if descending {
+                    SortKey::ValueDescending(Reverse(value))
+                } else {
+                    SortKey::Value(value)
+                };
+            }
+        };
+        if descending {
+            SortKey::NumberDescending(Reverse(number))
+        } else {
+            SortKey::Number(number)
+        }
+    }
+
+    /// After the last key: frees the sort keys, until `budget` is spent.
+    pub(super) fn settle(&mut self, budget: &mut usize) -> Progress {
+        while let Some(((sort_key, _), SortingKey { key, .. })) = self.sorting.pop_first() {
+            self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();
+            self.sorted.push_back(key);
+            spend(budget, KEY_WORK);
+            if *budget == 0 && !self.sorting.is_empty() {
+                return Progress::More;
+            }
+        }
+        Progress::Done
+    }
+
+    /// After [`Sorted::settle`]: visits the next keys in order, until the work that `visit` returns has spent `budget`.
+    pub(super) fn visit<R: Read>(
+        &mut self,
+        reader: &R,
+        budget: &mut usize,
+        mut visit: impl FnMut(&Live<'_>) -> usize,
+    ) -> Progress {
+        let mut cursor = reader.cursor();
+        while let Some(key) = self.sorted.pop_front() {
+            self.held_bytes -= SORTED_BYTES + key.len();
+            cursor.seek(&key);
+            assert!(cursor.valid() && cursor.key() == &*key, "a snapshot lost {key:?}");
+            let live = Live::read(cursor.key(), cursor.value());
+            let live = live.expect("invariant: only live keys are collected");
+            spend(budget, visit(&live).saturating_add(KEY_WORK));
+            if *budget == 0 && !self.sorted.is_empty() {
+                return Progress::More;
+            }
+        }
+        Progress::Done
+    }
+
+    /// Size of the key-values of all keys that the limit has left.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether the limit has dropped a key.
+    pub(super) fn has_dropped(&self) -> bool {
+        self.has_dropped
+    }
+
+    /// About the memory of the keys and values that are kept.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+}
