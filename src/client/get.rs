@@ -1,5 +1,6 @@
-//! Fetches HTTP pages, such as `/metrics`, from the member that the client is connected to.
+//! Fetches HTTP pages, such as `/metrics`, from the member that the client is connected to, or from all.
 
+use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -20,13 +21,23 @@ impl Client {
     pub async fn get(&self, path: &'static str) -> Result<Bytes, Status> {
         self.run_while_wanted(async move |endpoints| endpoints.get(path).await).await
     }
+
+    /// Fetches the page at `path` from each endpoint, within the dial timeout. Returns each URL with its page, or with the
+    /// reason why there is none.
+    pub async fn get_each(&self, path: &'static str) -> Vec<(String, Result<Bytes, String>)> {
+        let get = async move |endpoints: Rc<Endpoints>, at: usize| {
+            fetch(endpoints.http1_connector(at), path).await.map_err(|error| error.to_string())
+        };
+        let fetched = self.run(move |endpoints| async move { Ok(endpoints.ask_each(get).await) });
+        fetched.await.unwrap_or_default()
+    }
 }
 
 impl Endpoints {
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let link = self.link(deadline).await?;
-        let connector = self.http1_connector(&link);
+        let connector = self.http1_connector(link.target);
         let fetched = within(deadline, fetch(connector, path)).await;
         let fetched = fetched.unwrap_or_else(|| Err("no response in time".into()));
         fetched.map_err(|error| {

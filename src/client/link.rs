@@ -1,12 +1,13 @@
 //! The connection to one of etcd's endpoints: selection, login, and failover.
 //!
 //! All of this runs on the client's thread. Calls share one HTTP/2 connection. An endpoint can be used if it responds to
-//! `Status`, knows a leader, and belongs to the same cluster as the endpoints before it.
+//! `Status`, knows a leader, is no learner, and belongs to the same cluster as the endpoints before it.
 //!
 //! Each long stream has its own connection. Otherwise a slow reader could fill the connection's window and block all calls.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ use tonic_prost::ProstCodec;
 use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
-use super::{Login, Metadata, OUTCOME_UNKNOWN, Source, StartError, Timing};
+use super::{LEARNER, Login, Metadata, OUTCOME_UNKNOWN, Source, StartError, Timing};
 use crate::tls::Identity;
 use crate::url::{Scheme, Url};
 
@@ -37,6 +38,8 @@ const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
 
 const UNTRUSTED: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
+/// End of the status text with which a learner refuses a request. Its code and its beginning differ between versions of etcd.
+const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
 
 /// Status text of a member without a leader. The request has changed nothing.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
@@ -98,7 +101,8 @@ pub(super) struct Endpoints {
 #[derive(Clone)]
 pub(super) struct Link {
     number: u64,
-    target: usize,
+    /// Index of the endpoint.
+    pub(super) target: usize,
     channel: Channel,
     /// Has the token, if there is one.
     metadata: Metadata,
@@ -167,8 +171,9 @@ impl Endpoints {
                 self.renew(&link).await?;
                 continue;
             }
-            let has_no_leader = status.message() == NO_LEADER;
-            if !is_broken(&status) && !has_no_leader {
+            // The member has refused the request and changed nothing.
+            let is_unusable = status.message() == NO_LEADER || self.is_of_learner(&status);
+            if !is_broken(&status) && !is_unusable {
                 if is_read(path) && status.code() == Code::Unavailable {
                     // For example "leader changed".
                     tokio::time::sleep(PAUSE).await;
@@ -180,7 +185,7 @@ impl Endpoints {
             }
             let reason = reason(&status);
             self.leave(&link, &reason);
-            if !is_read(path) && !has_no_leader {
+            if !is_read(path) && !is_unusable {
                 return Err(self.broken(path, &link, &reason));
             }
         }
@@ -215,7 +220,9 @@ impl Endpoints {
         let opened = streaming(&link, path, &metadata, requests);
         match within(deadline, opened).await {
             Some(Ok(stream)) => Ok((stream, link)),
-            Some(Err(status)) if is_broken(&status) => Err(self.lost(&shared, &reason(&status))),
+            Some(Err(status)) if is_broken(&status) || self.is_of_learner(&status) => {
+                Err(self.lost(&shared, &reason(&status)))
+            }
             Some(Err(status)) => Err(status),
             None => Err(self.lost(&shared, NO_RESPONSE)),
         }
@@ -233,8 +240,12 @@ impl Endpoints {
             return Ok(link.clone());
         }
         within(deadline, self.connect()).await.unwrap_or_else(|| {
-            let reasons = self.reasons.borrow();
-            let reasons = if reasons.is_empty() { NO_RESPONSE } else { &**reasons };
+            let mut reasons = self.reasons.borrow().clone();
+            if reasons.is_empty() {
+                let urls: Vec<&str> =
+                    self.targets.iter().map(|target| target.url.as_str()).collect();
+                reasons = format!("{}: {NO_RESPONSE}", urls.join(", "));
+            }
             Err(Status::unavailable(format!("etcd cannot be reached: {reasons}")))
         })
     }
@@ -246,11 +257,13 @@ impl Endpoints {
                 return Ok(link.clone());
             }
             let mut reasons = Vec::new();
-            for offset in 0..self.targets.len() {
-                let at = (self.next.get() + offset) % self.targets.len();
+            for _ in 0..self.targets.len() {
+                // If the call ends during this attempt, the next call begins with the next endpoint.
+                let at = self.next.replace((self.next.get() + 1) % self.targets.len());
                 match within(Instant::now() + self.timing.dial_timeout, self.dial(at)).await {
                     Some(Ok(link)) => {
                         self.next.set(at);
+                        self.reasons.borrow_mut().clear();
                         *self.link.borrow_mut() = Some(link.clone());
                         tracing::info!(endpoint = %self.name(&link), "connected to etcd");
                         return Ok(link);
@@ -298,6 +311,9 @@ impl Endpoints {
         if status.leader == 0 {
             return Err(Unusable::new("it has no leader"));
         }
+        if status.is_learner && self.skips_learners() {
+            return Err(Unusable::new(LEARNER));
+        }
         let cluster = status.header.map_or(0, |header| header.cluster_id);
         match self.cluster.get() {
             Some(known) if known != cluster => Err(Unusable::new(format!(
@@ -308,6 +324,16 @@ impl Endpoints {
                 Ok(link)
             }
         }
+    }
+
+    /// A proxy whose only endpoint is a learner passes on the few requests that a learner serves.
+    fn skips_learners(&self) -> bool {
+        !self.passes || self.targets.len() > 1
+    }
+
+    /// Whether a learner has refused a request that another endpoint may serve.
+    pub(super) fn is_of_learner(&self, status: &Status) -> bool {
+        self.skips_learners() && status.message().ends_with(REFUSED_BY_LEARNER)
     }
 
     /// Adds the flag for trusted CAs to the error about an untrusted certificate.
@@ -327,18 +353,31 @@ impl Endpoints {
     }
 
     /// See [`Client::statuses`](super::Client::statuses).
-    pub(super) async fn statuses(&self) -> Vec<(String, Result<pb::StatusResponse, String>)> {
-        let mut statuses = Vec::new();
-        for (at, target) in self.targets.iter().enumerate() {
-            let status = async {
-                let link = self.dial(at).await.map_err(Unusable::text)?;
-                status(&link).await.map_err(|status| reason(&status))
-            };
-            let status = within(Instant::now() + self.timing.dial_timeout, status).await;
-            let status = status.unwrap_or_else(|| Err(NO_RESPONSE.to_owned()));
-            statuses.push((target.url.to_string(), status));
+    pub(super) async fn statuses(
+        self: Rc<Self>,
+    ) -> Vec<(String, Result<pb::StatusResponse, String>)> {
+        self.ask_each(async |endpoints, at| {
+            let link = endpoints.dial(at).await.map_err(Unusable::text)?;
+            status(&link).await.map_err(|status| reason(&status))
+        })
+        .await
+    }
+
+    /// Runs `ask` with the index of each endpoint, all at the same time and within the dial timeout. Returns the URL and the
+    /// outcome of each.
+    pub(super) async fn ask_each<T: 'static>(
+        self: Rc<Self>,
+        ask: impl AsyncFnOnce(Rc<Self>, usize) -> Result<T, String> + Copy + 'static,
+    ) -> Vec<(String, Result<T, String>)> {
+        let deadline = Instant::now() + self.timing.dial_timeout;
+        let start = |at| tokio::task::spawn_local(within(deadline, ask(Rc::clone(&self), at)));
+        let tasks: Vec<_> = (0..self.targets.len()).map(start).collect();
+        let mut outcomes = Vec::new();
+        for (target, task) in self.targets.iter().zip(tasks) {
+            let outcome = task.await.ok().flatten().unwrap_or_else(|| Err(NO_RESPONSE.to_owned()));
+            outcomes.push((target.url.to_string(), outcome));
         }
-        statuses
+        outcomes
     }
 
     /// Requests a token. `None` without a user, or if authentication is not enabled.
@@ -348,6 +387,7 @@ impl Endpoints {
         match unary(link, path, &Metadata::default(), login.clone()).await {
             Ok(pb::AuthenticateResponse { token, .. }) => Ok(Some(token.into())),
             Err(status) if status.message().contains("authentication is not enabled") => Ok(None),
+            Err(status) if self.is_of_learner(&status) => Err(Unusable::new(LEARNER)),
             Err(status) if is_broken(&status) || status.code() == Code::Unavailable => {
                 Err(Unusable::new(reason(&status)))
             }
@@ -400,9 +440,9 @@ impl Endpoints {
         }
     }
 
-    /// A connector to the same member, for HTTP/1.1.
-    pub(super) fn http1_connector(&self, link: &Link) -> Connector {
-        let target = self.targets.get(link.target).expect("invariant: a link has a target");
+    /// A connector to the endpoint with index `at`, for HTTP/1.1.
+    pub(super) fn http1_connector(&self, at: usize) -> Connector {
+        let target = self.targets.get(at).expect("invariant: the index is of an endpoint");
         let encryption = target.encryption.clone().map(|(config, name)| {
             let mut config = ClientConfig::clone(&config);
             config.alpn_protocols = vec![b"http/1.1".to_vec()];

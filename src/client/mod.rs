@@ -24,8 +24,9 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::stream::{self, Stream, StreamExt};
 use prost::Message;
@@ -33,7 +34,10 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
-use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusResponse};
+use urd_proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    StatusResponse,
+};
 
 use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
 pub use self::passing::Metadata;
@@ -45,7 +49,13 @@ use crate::url::Url;
 /// Part of the status text if etcd may have carried out the request.
 const OUTCOME_UNKNOWN: &str = "it is not known whether the request was carried out";
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(7);
+/// The reason why the endpoint of a learner is not used.
+pub const LEARNER: &str = "it is a learner";
+
+/// Timeout of [`Client::unary`].
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
+/// Concurrent requests of [`Client::lease_times`].
+const LEASE_REQUESTS_MAX: usize = 64;
 /// Messages of a stream that may wait for their reader.
 const RESPONSES_MAX: usize = 64;
 
@@ -139,6 +149,7 @@ type Job = Box<dyn FnOnce(Rc<Endpoints>) -> Pin<Box<dyn Future<Output = ()>>> + 
 #[derive(Clone)]
 pub struct Client {
     jobs: mpsc::UnboundedSender<Job>,
+    urls: Arc<str>,
 }
 
 impl Client {
@@ -175,7 +186,13 @@ impl Client {
             });
             runtime.block_on(local);
         })?;
-        Ok(Client { jobs })
+        let urls: Vec<&str> = source.endpoints.iter().map(Url::as_str).collect();
+        Ok(Client { jobs, urls: urls.join(", ").into() })
+    }
+
+    /// The URLs of all endpoints, for error messages.
+    pub fn endpoints(&self) -> &str {
+        &self.urls
     }
 
     /// Calls the method at `path` (`/package.Service/Method`).
@@ -203,6 +220,35 @@ impl Client {
     {
         self.run(move |endpoints| async move { endpoints.unary(timeout, path, request).await })
             .await
+    }
+
+    /// Connects to an endpoint, unless there is a connection.
+    ///
+    /// # Errors
+    /// etcd refuses the login, or `Unavailable` with the reason of each endpoint.
+    pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
+        let deadline = Instant::now() + timeout;
+        self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
+    }
+
+    /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0 if the lease does not exist.
+    /// Dropping the future cancels the requests that are not sent yet.
+    pub async fn lease_times(&self, ids: Vec<i64>) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
+        let ask = async |endpoints: Rc<Endpoints>, id| {
+            let request = LeaseTimeToLiveRequest { id, keys: false };
+            endpoints.unary(CALL_TIMEOUT, "/etcdserverpb.Lease/LeaseTimeToLive", request).await
+        };
+        self.run_while_wanted(async move |endpoints: Rc<Endpoints>| {
+            let mut found = Vec::with_capacity(ids.len());
+            for ids in ids.chunks(LEASE_REQUESTS_MAX) {
+                let start = |&id: &i64| tokio::task::spawn_local(ask(Rc::clone(&endpoints), id));
+                for task in ids.iter().map(start).collect::<Vec<_>>() {
+                    found.push(task.await.map_err(|_| ended())??);
+                }
+            }
+            Ok(found)
+        })
+        .await
     }
 
     /// Restricts the client to endpoints of the cluster with this id.

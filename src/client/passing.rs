@@ -117,13 +117,13 @@ impl Endpoints {
                 continue;
             }
             // The member has refused the request and changed nothing.
-            let is_leaderless = status.message() == NO_LEADER;
-            if is_leaderless || status.message().starts_with(TIMED_OUT) {
+            let is_unusable = status.message() == NO_LEADER || self.is_of_learner(&status);
+            if is_unusable || status.message().starts_with(TIMED_OUT) {
                 // The member may be partitioned from the others.
                 self.leave(&link, status.message());
             }
             let may_repeat = is_read(path) && status.code() == Code::Unavailable;
-            if Instant::now() >= deadline || !(is_leaderless || may_repeat) {
+            if Instant::now() >= deadline || !(is_unusable || may_repeat) {
                 return Err(status);
             }
             refused = Some(status);
@@ -143,8 +143,8 @@ impl Endpoints {
             Ok(responses) => Ok((responses, link)),
             Err(status) if is_broken(&status) => Err(self.lost(&link, &reason(&status))),
             Err(status) => {
-                if status.message() == NO_LEADER {
-                    self.leave(&link, NO_LEADER);
+                if status.message() == NO_LEADER || self.is_of_learner(&status) {
+                    self.leave(&link, status.message());
                 }
                 Err(status)
             }
