@@ -22,7 +22,7 @@
 //! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
-//! | 10 | a limit on the keys that the compares of a transaction read |
+//! | 10 | a limit on the keys that the compares of a transaction read; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases |
 //!
 //! # How to add a feature
 //!
@@ -89,6 +89,9 @@ pub enum Feature {
     RemovalByTable,
     /// Applying a transaction fails if its compares read too many keys.
     LimitedCompares,
+    /// In a migration: changes that are larger than an entry, the mark of copied users, and the
+    /// [hold](crate::store::mirror::Hold) on etcd's leases.
+    MigrationHold,
 }
 
 impl Feature {
@@ -105,6 +108,7 @@ impl Feature {
             Self::CompressedValues => Version(8),
             Self::RemovalByTable => Version(9),
             Self::LimitedCompares => Version(10),
+            Self::MigrationHold => Version(10),
         }
     }
 }

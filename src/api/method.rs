@@ -98,6 +98,7 @@ methods! {
     MigrationStatus Unary "/urdpb.Migration/Status"
     MigrationFinish Unary "/urdpb.Migration/Finish"
     MigrationAbort Unary "/urdpb.Migration/Abort"
+    MigrationRelease Unary "/urdpb.Migration/Release"
     HealthCheck Unary "/grpc.health.v1.Health/Check"
     HealthList Unary "/grpc.health.v1.Health/List"
     HealthWatch Answers "/grpc.health.v1.Health/Watch"

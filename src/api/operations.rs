@@ -57,7 +57,7 @@ impl Operations {
                 self.leases_revoked += 1;
                 self.leases_expired += u64::from(*expired);
             }
-            LeaseChange::Replaced => {}
+            LeaseChange::Replaced | LeaseChange::Released { .. } | LeaseChange::HoldEnded => {}
         }
     }
 

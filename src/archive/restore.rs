@@ -13,7 +13,7 @@ use super::{last, output};
 use crate::ids::Revision;
 use crate::limits::{EVICT_PAGES_PER_SLICE, RESTORE_HEAP_PAGES, RESTORE_PUBLISH_BYTES};
 use crate::store::command::{Batch, BatchBuilder, Command};
-use crate::store::mirror::{self, Finish, Mirror, Phase, SetPhase, Settled, Step};
+use crate::store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
 use crate::store::{Fault, Store};
 use crate::tree::checkpoint::{CheckpointFile, OpenError};
 use crate::tree::import::{Failure, Import};
@@ -188,15 +188,19 @@ impl<D: Disk> Restored<D> {
         Ok(is_done)
     }
 
-    /// Ends a migration that was under way at that moment, so that the store takes writes.
+    /// Ends a migration that was under way at that moment, so that the store takes writes and its leases expire.
     fn end_migration(&mut self) -> Result<(), RestoreError> {
-        let Some(&Mirror { revision, .. }) = self.store.mirror() else { return Ok(()) };
+        let steps = match (self.store.mirror(), self.store.hold()) {
+            (Some(&Mirror { revision, .. }), _) => vec![
+                Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
+                Step::Settled(Settled {}),
+                Step::Finish(Finish { revision, holds_leases: false }),
+            ],
+            (None, Some(_)) => vec![Step::Release(Release { leases: Vec::new(), ends_hold: true })],
+            (None, None) => return Ok(()),
+        };
         let mut builder = BatchBuilder::default();
-        for step in [
-            Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
-            Step::Settled(Settled {}),
-            Step::Finish(Finish { revision }),
-        ] {
+        for step in steps {
             builder.append_command(&Command::Mirror(mirror::Request { step: Some(step) }));
         }
         let batch = Batch::decode(builder.finish()).expect("invariant: it was built here");

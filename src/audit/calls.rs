@@ -51,7 +51,8 @@ fn is_change(method: Method) -> bool {
         | Method::Proclaim
         | Method::Resign
         | Method::MigrationFinish
-        | Method::MigrationAbort => true,
+        | Method::MigrationAbort
+        | Method::MigrationRelease => true,
         Method::Range
         | Method::RangeStream
         | Method::Watch

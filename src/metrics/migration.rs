@@ -1,4 +1,4 @@
-//! Metrics of a migration from etcd. They are missing unless the cluster copies an etcd.
+//! Metrics of a migration from etcd. They are missing unless the cluster copies an etcd, or holds its leases.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -9,6 +9,8 @@ use crate::published::Published;
 #[derive(Debug, Default)]
 pub(super) struct Migration {
     failures: AtomicU64,
+    held_leases: AtomicU64,
+    watchers: AtomicU64,
 }
 
 impl Metrics {
@@ -16,10 +18,28 @@ impl Metrics {
     pub fn migration_failed(&self) {
         self.migration.failures.fetch_add(1, Relaxed);
     }
+
+    /// Sets the number of held leases.
+    pub fn migration_holds(&self, leases: u64) {
+        self.migration.held_leases.store(leases, Relaxed);
+    }
+
+    /// Sets the number of watchers that are left at etcd.
+    pub fn migration_left_watchers(&self, watchers: u64) {
+        self.migration.watchers.store(watchers, Relaxed);
+    }
 }
 
 impl Migration {
     pub(super) fn show(&self, page: &mut Page, published: &Published) {
+        if published.view.hold().is_some() {
+            let help =
+                "Leases that do not expire because etcd may still renew them. 0 on followers.";
+            page.gauge("urd_migration_held_leases", help, self.held_leases.load(Relaxed));
+            let help = "Watchers that are left at etcd after the switch. 0 on followers.";
+            page.gauge("urd_migration_source_watchers", help, self.watchers.load(Relaxed));
+            self.show_failures(page);
+        }
         let Some(mirror) = published.view.mirror() else { return };
         let help = "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.";
         page.gauge("urd_migration_phase", help, mirror.phase);
@@ -27,6 +47,10 @@ impl Migration {
         page.gauge("urd_migration_revision", help, mirror.revision);
         let help = "Newest revision that etcd has reported.";
         page.gauge("urd_migration_source_revision", help, mirror.source_revision);
+        self.show_failures(page);
+    }
+
+    fn show_failures(&self, page: &mut Page) {
         let failures = self.failures.load(Relaxed);
         let help = "Errors that interrupted the copying from etcd.";
         page.counter("urd_migration_failures_total", help, failures);

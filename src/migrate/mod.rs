@@ -2,6 +2,7 @@
 
 pub(crate) mod follow;
 mod state;
+pub(crate) mod watchers;
 
 use crate::client;
 

@@ -1,7 +1,8 @@
 //! One member's state of a migration: the connection to etcd, and the progress in the newest view of the store.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -10,6 +11,9 @@ use crate::ids::Revision;
 use crate::limits::{FORWARDED_BYTES_MAX, FORWARDED_REQUEST_OVERHEAD_BYTES};
 use crate::store::View;
 use crate::store::mirror::Phase;
+
+/// How long an error of the follower counts as current. It tries again within 5 s, and an attempt may take 7 s.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// All shards share it.
 pub struct Migration {
@@ -20,6 +24,10 @@ pub struct Migration {
     cluster: AtomicU64,
     /// Whether this member has had a complete copy since its start, which includes etcd's users.
     has_copied: AtomicBool,
+    /// Whether etcd's users have been copied, perhaps without the data.
+    has_users: AtomicBool,
+    /// The last error of the follower on this member, and its time.
+    failure: watch::Sender<Option<(Instant, String)>>,
     /// Bytes of requests that wait for etcd.
     waiting: AtomicUsize,
     progress: watch::Sender<Progress>,
@@ -50,6 +58,13 @@ pub struct Progress {
     pub is_settled: bool,
 }
 
+impl Progress {
+    /// Whether the copy is not complete, or the migration was aborted.
+    pub fn is_incomplete(&self) -> bool {
+        matches!(self.phase, Some(Phase::Copying | Phase::Aborted))
+    }
+}
+
 impl Migration {
     /// With a client, an empty cluster accepts no writes until the migration begins.
     #[must_use]
@@ -60,6 +75,8 @@ impl Migration {
             is_on: AtomicBool::new(phase.is_some()),
             cluster: AtomicU64::new(0),
             has_copied: AtomicBool::new(false),
+            has_users: AtomicBool::new(false),
+            failure: watch::Sender::new(None),
             waiting: AtomicUsize::new(0),
             progress: watch::Sender::new(progress),
             is_aborted: watch::Sender::new(false),
@@ -86,9 +103,30 @@ impl Migration {
         (before < FORWARDED_BYTES_MAX).then_some(waiting)
     }
 
-    /// Whether this member has etcd's users, and so can authenticate callers.
+    /// Whether this member has had a complete copy since its start, and so can check the permissions for keys and leases.
     pub fn has_copied(&self) -> bool {
         self.has_copied.load(Relaxed)
+    }
+
+    /// Whether this member has etcd's users, and so knows whether authentication is enabled.
+    pub fn has_users(&self) -> bool {
+        self.has_users.load(Acquire)
+    }
+
+    /// Whether the data must not be read: the copy is not complete, or the migration was aborted.
+    #[inline]
+    pub fn is_incomplete(&self) -> bool {
+        self.is_on() && self.progress().is_incomplete()
+    }
+
+    pub fn record_failure(&self, text: String) {
+        self.failure.send_replace(Some((Instant::now(), text)));
+    }
+
+    /// The error that has interrupted the follower in the last seconds. Only the leader has one.
+    pub fn recent_failure(&self) -> Option<String> {
+        let (time, text) = self.failure.borrow().clone()?;
+        (time.elapsed() < FAILURE_AGE_MAX).then_some(text)
     }
 
     pub fn progress(&self) -> Progress {
@@ -111,11 +149,13 @@ impl Migration {
     /// while [`Migration::is_on`].
     pub fn note(&self, view: &View) {
         let begins = self.client.is_some() && is_empty(view);
-        if let (Some(mirror), Some(client)) = (view.mirror(), &self.client)
-            && self.cluster.swap(mirror.cluster_id, Relaxed) != mirror.cluster_id
+        let copied = view.mirror().map(|mirror| mirror.cluster_id);
+        let cluster = copied.or(view.hold().map(|hold| hold.cluster_id));
+        if let (Some(cluster), Some(client)) = (cluster, &self.client)
+            && self.cluster.swap(cluster, Relaxed) != cluster
         {
             // --migrate-from may name another cluster since the last start.
-            client.stay_with(mirror.cluster_id);
+            client.stay_with(cluster);
         }
         let phase = match view.mirror() {
             Some(mirror) => Some(mirror.phase()),
@@ -125,6 +165,9 @@ impl Migration {
         let next = Progress { phase, revision: view.revision().0, is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied.store(true, Relaxed);
+        }
+        if self.has_copied() || view.mirror().is_some_and(|mirror| mirror.has_users) {
+            self.has_users.store(true, Release);
         }
         if phase == Some(Phase::Aborted) {
             self.is_aborted.send_if_modified(|it| !std::mem::replace(it, true));

@@ -64,8 +64,17 @@ impl Member for Link {
         receiver
     }
 
-    fn count_failure(&self) {
+    fn record_failure(&self, text: String) {
         self.shared.metrics.migration_failed();
+        self.shared.migration.record_failure(text);
+    }
+
+    fn record_held(&self, leases: usize) {
+        self.shared.metrics.migration_holds(leases as u64);
+    }
+
+    fn record_watchers(&self, watchers: i64) {
+        self.shared.metrics.migration_left_watchers(watchers.unsigned_abs());
     }
 }
 

@@ -45,7 +45,8 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.shared().migration;
     check(migration, view, data_dir)?;
-    if let Some(client) = migration.client().filter(|_| migration.is_on()) {
+    if let Some(client) = migration.client().filter(|_| migration.is_on() || view.hold().is_some())
+    {
         let following = follower::run(Rc::clone(shard), client.clone(), data_dir.to_owned());
         glommio::spawn_local(following).detach();
         glommio::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
@@ -57,6 +58,10 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
     migration.note(view);
     let mark = data_dir.join(MARK);
     let Some(mirror) = view.mirror() else {
+        if view.hold().is_some() {
+            warn_of_hold(migration, view);
+            return Ok(());
+        }
         if migration.client().is_none() {
             return Ok(());
         }
@@ -89,6 +94,22 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
         }
     }
     Ok(())
+}
+
+fn warn_of_hold(migration: &Migration, view: &View) {
+    let leases = view.held_leases().len();
+    if migration.client().is_some() {
+        tracing::warn!(
+            leases,
+            "the migration is finished: stop etcd, run `urdctl migrate release`, and remove --migrate-from"
+        );
+    } else if leases > 0 {
+        tracing::warn!(
+            leases,
+            "leases from etcd do not expire while this member leads, because it lacks --migrate-from: stop etcd, and run \
+             `urdctl migrate release`"
+        );
+    }
 }
 
 #[cfg(test)]

@@ -27,8 +27,12 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Appends the compressed value to `out`. Returns false, and appends nothing, if it would take more than `bytes_max`.
+/// Appends the compressed value to `out`. Returns false, and appends nothing, if it would take more than `bytes_max`, or
+/// if the value is too long for [`value_len`]. Only data from etcd have such values.
 pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> bool {
+    if value.len() > limits::REQUEST_BYTES_MAX {
+        return false;
+    }
     // zstd writes to a slice. It stops at its end.
     let begin = out.len();
     out.resize(begin + bytes_max, 0);

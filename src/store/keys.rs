@@ -17,6 +17,7 @@
 //! | `role` | `0A`, name | `authpb.Role` message |
 //! | `mirror` | `0B` | progress of a migration ([`super::mirror`]) |
 //! | `mirror` | `0B`, part (4) | changes of a revision that is not complete yet |
+//! | `mirror` | `0B 00` | the hold on the leases of a finished migration |
 //! | `downgrade` | `0C` | the target of an enabled downgrade, such as `3.6.0` |
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
 //! | `v2 expiring` | `10`, expiration (8), created index (8), node's name | nothing |
@@ -88,6 +89,7 @@ pub(super) const USERS_BEGIN: &[u8] = &[USER];
 /// After the tables `user` and `role`.
 pub(super) const ROLES_END: &[u8] = &[ROLE + 1];
 pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
+pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
@@ -383,7 +385,7 @@ pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
         }
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
-        Some(&MIRROR) => matches!(key.len(), 1 | 5),
+        Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == COMPRESSED_KEY,
         Some(&ALARM) => alarm_key(key).is_some(),

@@ -73,6 +73,12 @@ pub enum LeaseChange {
     },
     /// The cluster began or stopped following another one, which decides when leases end. All leases may have changed.
     Replaced,
+    /// A [held](super::mirror::Hold) lease has expired at etcd, so it may expire here.
+    Released {
+        id: LeaseId,
+    },
+    /// The hold has ended. etcd may have renewed the held leases until now.
+    HoldEnded,
 }
 
 pub(super) fn find<R: Read>(reader: &R, id: LeaseId) -> Option<Lease> {

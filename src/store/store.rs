@@ -72,6 +72,7 @@ impl Store {
             auth: Arc::new(auth::open(&tree)?),
             v2: v2::Numbers::open(&tree)?,
             mirror: mirror::open(&tree)?.map(Arc::new),
+            hold: mirror::Hold::open(&tree)?,
             has_compressed: compressed::open(&tree)?,
             recent_counts: Arc::default(),
         };

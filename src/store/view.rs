@@ -7,7 +7,7 @@ use super::compaction::Order;
 use super::count::RecentCounts;
 use super::members::Members;
 use super::meta::Meta;
-use super::mirror::Mirror;
+use super::mirror::{Hold, Mirror};
 use super::v2::meta::Numbers;
 use crate::ids::{Index, Revision, Term};
 use crate::tree::{Export, Format, Read, Resting, Snapshot, Stamp};
@@ -33,6 +33,7 @@ pub(super) struct State {
     pub(super) auth: Arc<Auth>,
     pub(super) v2: Numbers,
     pub(super) mirror: Option<Arc<Mirror>>,
+    pub(super) hold: Option<Hold>,
     /// Whether there may be [compressed values](super::compressed).
     pub(super) has_compressed: bool,
     pub(super) recent_counts: Arc<RecentCounts>,
@@ -44,7 +45,9 @@ impl State {
     pub(super) fn format(&self) -> Format {
         match self {
             _ if self.has_compressed => Format::V3,
-            _ if self.auth.has_changed() || self.mirror.is_some() => Format::V2,
+            _ if self.auth.has_changed() || self.mirror.is_some() || self.hold.is_some() => {
+                Format::V2
+            }
             _ if self.may_lack_revisions() => Format::V2,
             _ => Format::V1,
         }
@@ -141,6 +144,11 @@ impl View {
     /// Progress of a migration. `None`: this cluster follows no other one.
     pub fn mirror(&self) -> Option<&Mirror> {
         self.0.state.mirror.as_deref()
+    }
+
+    /// The hold on the leases of a finished migration, until an operator ends it.
+    pub fn hold(&self) -> Option<Hold> {
+        self.0.state.hold
     }
 
     /// Exports the state for a follower that lags.

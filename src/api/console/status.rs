@@ -16,7 +16,7 @@ use crate::api::busiest::Sampler;
 use crate::api::http::responses;
 use crate::api::node::{Log, State, Upkeep};
 use crate::api::v2;
-use crate::api::v3::{Rank, rank};
+use crate::api::v3::{Rank, migration, rank};
 use crate::ids::MemberId;
 use crate::member_report::{MemberReport, Reported};
 
@@ -27,6 +27,11 @@ pub(super) async fn serve<N: Log + Upkeep>(
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.map(|token| Bytes::copy_from_slice(token.as_bytes()));
     let rank = rank(node, token).await;
+    // The page reports a missing leader itself.
+    let refusal = match node.is_leaderless() {
+        true => migration::why_incomplete(&**node),
+        false => migration::find_obstacle(node).await,
+    };
     let status = json!({
         "member": node.state().identity.member.to_string(),
         "cluster": node.state().identity.cluster.to_string(),
@@ -34,6 +39,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
         "gateway": node.state().limits.gateway,
         "authentication": node.is_auth_enabled(),
         "v2_open": v2::is_open_to_guests(&node.state().limits, &node.published().view),
+        "refusal": refusal,
         "user": rank >= Rank::User,
         "root": rank == Rank::Root,
         "members": if rank >= Rank::User { members(&**node) } else { Value::Null },

@@ -3,6 +3,8 @@
 //! Each named check also has a path, as in Kubernetes. `/readyz` has a check that etcd does not have: `disk_space`. A
 //! member with a full disk serves reads, so it stays ready, as with etcd's NOSPACE alarm. `/readyz?verbose` shows the
 //! check when it fails, and `/readyz/disk_space` fails then.
+//!
+//! A member without a complete copy of the etcd that it follows refuses all reads. It is alive, but neither ready nor healthy.
 
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -13,6 +15,7 @@ use urd_proto::etcdserverpb::AlarmType;
 
 use super::responses::{TEXT, text, with_type};
 use crate::api::node::{Log, Upkeep, linearizable};
+use crate::api::v3::migration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
@@ -20,12 +23,14 @@ enum Check {
     DiskSpace,
     LinearizableRead,
     NonLearner,
+    /// The shard can read the published state. Has the name of [`Check::SerializableRead`], as in etcd.
+    Responsive,
     SerializableRead,
 }
 
 impl Check {
     /// The checks of `/livez`. A restart may help if one fails.
-    const LIVE: &'static [Self] = &[Self::SerializableRead];
+    const LIVE: &'static [Self] = &[Self::Responsive];
     /// The checks of `/readyz`. If one fails, clients should use another member.
     const READY: &'static [Self] = &[
         Self::DataCorruption,
@@ -41,7 +46,7 @@ impl Check {
             Self::DiskSpace => "disk_space",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
-            Self::SerializableRead => "serializable_read",
+            Self::Responsive | Self::SerializableRead => "serializable_read",
         }
     }
 
@@ -57,16 +62,23 @@ impl Check {
             }
             Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
             // A shard that runs this check can read the published state.
-            Self::DiskSpace | Self::NonLearner | Self::SerializableRead => Ok(()),
+            Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
+            Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
                 Err(super::starting::STARTING.to_owned())
             }
             // It times out without a leader or a quorum.
             Self::LinearizableRead => {
-                linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))
+                unless(migration::why_incomplete(&**node))?;
+                linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))?;
+                unless(migration::find_obstacle(node).await)
             }
         }
     }
+}
+
+fn unless(obstacle: Option<&str>) -> Result<(), String> {
+    obstacle.map_or(Ok(()), |reason| Err(format!("urd: {reason}")))
 }
 
 /// The checks of `/livez` or `/readyz`.
@@ -143,7 +155,7 @@ impl Parameters<'_> {
     }
 }
 
-/// `/health`: whether a leader is known and a linearizable read works. With `serializable=true`, only alarms count. The
+/// `/health`: whether a leader is known and a linearizable read works. With `serializable=true`, no leader is needed. The
 /// parameter `exclude` names alarms to ignore.
 pub(super) async fn health<N: Log + Upkeep>(
     node: &Rc<N>,
@@ -169,13 +181,12 @@ async fn find_fault<N: Log>(node: &Rc<N>, parameters: &Parameters<'_>) -> String
     if let Some(alarm) = alarm {
         return format!("ALARM {alarm}");
     }
-    if parameters.values("serializable").next() == Some("true") {
-        return String::new();
-    }
-    if published.leader.is_none() {
-        return "RAFT NO LEADER".to_owned();
-    }
-    match Check::LinearizableRead.run(node).await {
+    let check = match parameters.values("serializable").next() {
+        Some("true") => Check::SerializableRead,
+        _ if published.leader.is_none() => return "RAFT NO LEADER".to_owned(),
+        _ => Check::LinearizableRead,
+    };
+    match check.run(node).await {
         Ok(()) => String::new(),
         Err(error) => format!("RANGE ERROR:{error}"),
     }

@@ -38,6 +38,9 @@ pub(super) async fn serve<N: Log + Upkeep>(
 }
 
 async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
+    if v3::migration::is_closed(&**node) {
+        return false;
+    }
     if !node.is_auth_enabled() {
         return v2::is_root(node, request).await;
     }

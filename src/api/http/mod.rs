@@ -22,7 +22,9 @@ use super::call::Client;
 use super::console;
 use super::node::Node;
 use super::scope::Scope;
-use super::v2;
+use super::status::Status;
+use super::{v2, v3};
+use crate::error::Unavailable;
 
 /// Answers a request to an address of `scope`.
 pub async fn serve<N: Node>(
@@ -56,7 +58,13 @@ async fn serve_clients<N: Node>(
         // A browser asks for the header fields. The path does not matter.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
-        v2::serve(node, client, &request).await
+        if v3::migration::is_closed(&**node) {
+            let reason = Status::from(Unavailable::Incomplete).message;
+            let body = serde_json::json!({"message": reason}).to_string();
+            responses::json(StatusCode::SERVICE_UNAVAILABLE, body + "\n").map(Body::Whole)
+        } else {
+            v2::serve(node, client, &request).await
+        }
     } else if limits.serves_profiles && profiles::is_ours(path) {
         profiles::serve(&request).await.map(Body::Whole)
     } else if limits.console && console::is_ours(path) {

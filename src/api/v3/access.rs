@@ -15,7 +15,7 @@ use bytes::Bytes;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::{decode, kv, serve};
+use super::{decode, kv, migration, serve};
 use crate::api::call::{Call, Client, Credentials};
 use crate::api::encoded::Encoded;
 use crate::api::method::Method;
@@ -106,7 +106,8 @@ fn need(method: Method, message: &Bytes) -> Need {
         | Method::Downgrade
         | Method::MigrationStatus
         | Method::MigrationFinish
-        | Method::MigrationAbort => Need::Root,
+        | Method::MigrationAbort
+        | Method::MigrationRelease => Need::Root,
     }
 }
 
@@ -223,6 +224,9 @@ pub(in crate::api) enum Rank {
 
 /// The rank of a token's user.
 pub(in crate::api) async fn rank<N: Log>(node: &Rc<N>, token: Option<Bytes>) -> Rank {
+    if migration::is_closed(&**node) {
+        return Rank::Nobody;
+    }
     if !node.is_auth_enabled() {
         return Rank::Root;
     }

@@ -12,58 +12,80 @@ use urd_proto::grpc_health_v1::{
 
 use super::decode;
 use crate::api::encoded::Encoded;
-use crate::api::node::Tasks;
+use crate::api::node::{State, Tasks};
 use crate::api::reply::Reply;
 use crate::api::status::{Code, Status};
 use crate::error::Unavailable;
 
-const SERVING: HealthCheckResponse = HealthCheckResponse { status: ServingStatus::Serving as i32 };
+/// As in etcd, a member without a leader is serving: it has serializable reads, and probes would otherwise restart the remaining
+/// members of a cluster that has lost its quorum. A member without a complete copy of etcd refuses all reads.
+fn response(is_incomplete: bool) -> HealthCheckResponse {
+    let status = if is_incomplete { ServingStatus::NotServing } else { ServingStatus::Serving };
+    HealthCheckResponse { status: status.into() }
+}
 
-/// `Check` of the server (an empty service name). As in etcd, a running server is always serving, even without a
-/// leader. Otherwise probes would restart the remaining members of a cluster that has lost its quorum.
-pub fn check(message: &Bytes, reply: Box<dyn Reply>) {
+/// `Check` of the server (an empty service name).
+pub fn check<N: State>(node: &N, message: &Bytes, reply: Box<dyn Reply>) {
+    let now = response(node.state().migration.is_incomplete());
     match decode::<HealthCheckRequest>(message) {
-        Ok(request) if request.service.is_empty() => reply.unary(Encoded::new(&SERVING)),
+        Ok(request) if request.service.is_empty() => reply.unary(Encoded::new(&now)),
         Ok(_) => reply.fail(Status::new(Code::NotFound, "unknown service")),
         Err(status) => reply.fail(status),
     }
 }
 
 /// `List`: the only service with a status is the server.
-pub fn list(message: &Bytes, reply: Box<dyn Reply>) {
+pub fn list<N: State>(node: &N, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<HealthListRequest>(message) {
         Ok(_) => {
-            let statuses = [(String::new(), SERVING)].into();
+            let statuses =
+                [(String::new(), response(node.state().migration.is_incomplete()))].into();
             reply.unary(Encoded::new(&HealthListResponse { statuses }));
         }
         Err(status) => reply.fail(status),
     }
 }
 
-/// `Watch`: sends the status, which never changes, and stays open until either side ends the stream.
+/// `Watch`: sends the status and each change of it, and stays open until either side ends the stream.
 pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let request = match decode::<HealthCheckRequest>(message) {
-        Ok(request) => request,
+    let is_known = match decode::<HealthCheckRequest>(message) {
+        Ok(request) => request.service.is_empty(),
         Err(status) => return reply.fail(status),
     };
-    let now = match request.service.as_str() {
-        "" => SERVING,
-        _ => HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 },
-    };
+    let mut is_incomplete = node.state().migration.is_incomplete();
+    let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
     let mut stream = reply.stream();
-    stream.send(Encoded::new(&now));
-    let drained = node.drained();
+    stream.send(Encoded::new(&if is_known { response(is_incomplete) } else { unknown }));
+    let working = Rc::clone(node);
     node.spawn(async move {
-        let stopped = async {
-            drained.await;
-            true
-        };
-        let cancelled = async {
-            poll_fn(|context| stream.poll_cancelled(context)).await;
-            false
-        };
-        if or(cancelled, stopped).await {
-            stream.finish(Unavailable::Stopped.into());
+        loop {
+            let changed = async {
+                let migration = &working.state().migration;
+                migration.wait_for(|now| is_known && now.is_incomplete() != is_incomplete).await;
+                Event::Changed
+            };
+            let stopped = async {
+                working.drained().await;
+                Event::Stopped
+            };
+            let cancelled = async {
+                poll_fn(|context| stream.poll_cancelled(context)).await;
+                Event::Cancelled
+            };
+            match or(cancelled, or(stopped, changed)).await {
+                Event::Cancelled => return,
+                Event::Stopped => return stream.finish(Unavailable::Stopped.into()),
+                Event::Changed => is_incomplete = !is_incomplete,
+            }
+            // The status changes once for each copy of etcd, so few messages can queue up.
+            stream.send(Encoded::new(&response(is_incomplete)));
         }
     });
+}
+
+/// What a watch waits for.
+enum Event {
+    Cancelled,
+    Stopped,
+    Changed,
 }

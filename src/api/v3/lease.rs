@@ -12,8 +12,9 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::decode;
+use super::migration::hold;
 use crate::api::encoded::Encoded;
-use crate::api::node::{Leader, Log, State, Tasks, header, linearizable, next_turn};
+use crate::api::node::{Leader, State, Tasks, header, linearizable, next_turn};
 use crate::api::quota;
 use crate::api::reply::{Reply, Respond, callback_for};
 use crate::api::status::{CANCELLED, Code, Status};
@@ -68,8 +69,11 @@ fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<
 }
 
 /// `LeaseRevoke`.
-pub fn revoke<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn revoke<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<LeaseRevokeRequest>(message) {
+        Ok(LeaseRevokeRequest { id }) if node.published().view.is_held(LeaseId(id)) => {
+            hold::revoke(node, LeaseId(id), message.clone(), reply);
+        }
         Ok(_) => node.propose(Kind::LeaseRevoke, message, reply),
         Err(status) => reply.fail(status),
     }
@@ -93,6 +97,7 @@ pub fn time_to_live<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Rep
                 {
                     return reply.fail(unavailable.into());
                 }
+                let remaining = hold::remaining(&*working, LeaseId(request.id), remaining).await;
                 answer_time_to_live(&*working, &request, remaining, reply).await;
             }
             Err(unavailable) => reply.fail(unavailable.into()),

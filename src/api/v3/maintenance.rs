@@ -40,6 +40,9 @@ pub fn status<N: State>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if leader == 0 {
         errors.insert(0, "etcdserver: no leader".to_owned());
     }
+    if node.state().migration.is_incomplete() {
+        errors.push(Status::from(Unavailable::Incomplete).message.into_owned());
+    }
     if published.is_disk_full {
         errors.push(Status::from(Unavailable::DiskFull).message.into_owned());
     }

@@ -47,6 +47,9 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
     if call.needs_leader && node.is_leaderless() {
         return call.reply.fail(Unavailable::NoLeader.into());
     }
+    if migration::is_closed(&**node) {
+        return migration::admit(node, call);
+    }
     if node.is_auth_enabled() { access::admit(node, call) } else { serve(node, call) }
 }
 
@@ -115,11 +118,14 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::Observe => {
             election::observe(node, needs_leader, credentials, &message, reply);
         }
-        Method::MigrationStatus | Method::MigrationFinish | Method::MigrationAbort => {
+        Method::MigrationStatus
+        | Method::MigrationFinish
+        | Method::MigrationAbort
+        | Method::MigrationRelease => {
             migration::call(node, method, &message, reply);
         }
-        Method::HealthCheck => health::check(&message, reply),
-        Method::HealthList => health::list(&message, reply),
+        Method::HealthCheck => health::check(&**node, &message, reply),
+        Method::HealthList => health::list(&**node, &message, reply),
         Method::HealthWatch => health::watch(node, &message, reply),
     }
 }

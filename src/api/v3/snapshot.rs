@@ -34,6 +34,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         return reply.fail(status);
     }
     let view = node.published().view.clone();
+    // A new copy may have begun since the call was admitted.
     if view.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying) {
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));

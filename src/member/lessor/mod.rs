@@ -28,6 +28,11 @@
 //!
 //! Checkpoints are cheap: a lease that is renewed before its first checkpoint is due has none, and the interval grows with the
 //! number of leases.
+//!
+//! # Held leases
+//!
+//! After a migration, etcd may still renew a [held](crate::store::mirror::Hold) lease. Such a lease has no timer: it neither
+//! expires nor gets checkpoints, and it can be renewed after its time has run out.
 
 mod wheel;
 
@@ -69,8 +74,9 @@ struct Timed {
     ttl: Duration,
     expires: Instant,
     stored: Stored,
-    /// Due when the lease expires, or at its next checkpoint. `None` if it has expired.
+    /// Due when the lease expires, or at its next checkpoint. `None` if it has expired, or is held.
     timer: Option<Timer>,
+    is_held: bool,
 }
 
 /// The entry under way.
@@ -139,7 +145,9 @@ impl<A> Lessor<A> {
             let left = seconds(lease.seconds_left());
             let stored = if lease.remaining == 0 { Stored::Whole } else { Stored::Part };
             let ttl = seconds(lease.ttl);
-            self.leases.insert(id, Timed { ttl, expires: now + left, stored, timer: None });
+            let is_held = view.hold().is_some_and(|hold| hold.covers(&lease));
+            self.leases
+                .insert(id, Timed { ttl, expires: now + left, stored, timer: None, is_held });
         });
         let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for id in ids {
@@ -161,7 +169,7 @@ impl<A> Lessor<A> {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let (ttl, stored) = (seconds(ttl), Stored::Whole);
-                let timed = Timed { ttl, expires: now + ttl, stored, timer: None };
+                let timed = Timed { ttl, expires: now + ttl, stored, timer: None, is_held: false };
                 self.leases.insert(id, timed);
                 self.set_timer(id, now);
             }
@@ -174,6 +182,24 @@ impl<A> Lessor<A> {
             }
             // Its owner has it lead again when this cluster decides about leases.
             LeaseChange::Replaced => self.demote(now),
+            LeaseChange::Released { id } => self.release(id, now),
+            LeaseChange::HoldEnded => {
+                let mut held = Vec::new();
+                for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.is_held) {
+                    lease.expires = now + lease.ttl;
+                    held.push(*id);
+                }
+                for id in held {
+                    self.release(id, now);
+                }
+            }
+        }
+    }
+
+    fn release(&mut self, id: LeaseId, now: Instant) {
+        if let Some(lease) = self.leases.get_mut(&id) {
+            lease.is_held = false;
+            self.set_timer(id, now);
         }
     }
 
@@ -195,7 +221,7 @@ impl<A> Lessor<A> {
             self.answers.push((asker, Ok(None)));
             return;
         };
-        if lease.expires <= now {
+        if lease.expires <= now && !lease.is_held {
             // The lease has expired. Its holder gets the response once its keys are deleted.
             self.waiting.entry(id).or_default().push(asker);
             return;
@@ -233,7 +259,7 @@ impl<A> Lessor<A> {
     /// Sets a lease's timer to its expiry, or to its next checkpoint if that is earlier.
     fn set_timer(&mut self, id: LeaseId, now: Instant) {
         let interval = self.checkpoint_interval(id);
-        let Some(lease) = self.leases.get_mut(&id) else { return };
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held) else { return };
         let at = lease.expires.min(now + interval);
         if let Some(timer) = lease.timer.take() {
             self.wheel.remove(timer);
@@ -333,7 +359,7 @@ impl<A> Lessor<A> {
             let left = lease.expires.saturating_duration_since(now);
             let remaining_ttl = whole_seconds(left + Duration::from_nanos(999_999_999));
             let is_news = left > Duration::ZERO && remaining_ttl < whole_seconds(lease.ttl);
-            if is_news && lease.stored != Stored::Clearing {
+            if is_news && lease.stored != Stored::Clearing && !lease.is_held {
                 lease.stored = Stored::Part;
                 checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl });
             }

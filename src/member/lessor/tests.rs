@@ -420,3 +420,42 @@ fn a_cluster_that_follows_another_one_decides_about_no_leases() {
     bench.command(&Command::Mirror(mirror::Request { step: Some(begin) }));
     assert!(!bench.lessor.leads());
 }
+
+#[test]
+fn a_held_lease_expires_only_after_its_release() {
+    let mut bench = Bench::new();
+    let step = |step| Command::Mirror(mirror::Request { step: Some(step) });
+    let release = |leases, ends_hold| step(Step::Release(mirror::Release { leases, ends_hold }));
+    let set = (1..=3).map(|id| mirror::Lease { id, ttl: 20, remaining: 0 }).collect();
+    for next in [
+        Step::Begin(mirror::Begin { cluster_id: 1 }),
+        Step::Copied(mirror::Copied {}),
+        Step::Leases(mirror::Leases { set, gone: Vec::new() }),
+        Step::SetPhase(mirror::SetPhase { phase: mirror::Phase::Switching.into() }),
+        Step::Settled(mirror::Settled {}),
+        Step::Finish(mirror::Finish { revision: 0, holds_leases: true }),
+    ] {
+        bench.command(&step(next));
+    }
+    bench.restart();
+    bench.grant(4, 20);
+    bench.live(10);
+    bench.lessor.checkpoint_all();
+    bench.live(20);
+    assert_eq!([1, 2, 3, 4].map(|id| bench.exists(id)), [true, true, true, false]);
+    assert_eq!((bench.checkpointed(1), bench.store.view().held_leases()), (0, vec![1, 2, 3]));
+
+    assert_eq!(bench.renew(7, 2), [(7, Ok(Some(20)))], "its holder has moved");
+    bench.command(&release(vec![1, 2, 4], false));
+    bench.live(1);
+    assert_eq!([1, 2, 3].map(|id| bench.exists(id)), [false, true, true]);
+    bench.restart();
+    bench.live(30);
+    assert_eq!([2, 3].map(|id| bench.exists(id)), [false, true], "the next leader knows both");
+
+    bench.command(&release(Vec::new(), true));
+    bench.live(19);
+    assert!(bench.exists(3), "etcd may have renewed it until the hold ended");
+    bench.live(2);
+    assert!(!bench.exists(3));
+}

@@ -19,6 +19,7 @@ use crate::ids::Revision;
 use crate::store::Record;
 use crate::store::mirror::{Change, Clear, Copied, Lease, Leases, Mirror, Snapshot, Step, Users};
 use crate::store::watch::for_each_change;
+use crate::version::Feature;
 
 const FILE: &str = "etcd-snapshot.part";
 /// Approximate number of changes that one entry clears.
@@ -91,6 +92,8 @@ impl<M: Member> Follower<M> {
             took = ?begun.elapsed(),
             "copying a snapshot of etcd"
         );
+        // Before the data, which the users' permissions protect.
+        self.copy_users(database).await?;
         if !self.mirror()?.can_continue_from(snapshot) {
             self.clear().await?;
         }
@@ -120,11 +123,23 @@ impl<M: Member> Follower<M> {
                 proposals.add(Step::Changes(entry)).await?;
             }
         }
-        proposals.add(Step::Users(users(database)?)).await?;
         proposals.add(Step::Copied(Copied {})).await?;
         proposals.end().await?;
         tracing::info!(revision = snapshot.revision, took = ?begun.elapsed(), "copied etcd's data");
         Ok(())
+    }
+
+    /// Replaces the users and roles by those of a snapshot.
+    pub(super) async fn copy_users(&self, database: &Database) -> Result<(), Interruption> {
+        let (is_enabled, revision) = restore::auth(database)?;
+        let users = Users {
+            is_enabled,
+            revision: revision.max(1),
+            users: restore::messages(database, buckets::AUTH_USERS)?,
+            roles: restore::messages(database, buckets::AUTH_ROLES)?,
+            is_marked: self.member.view().members().version().has(Feature::MigrationHold),
+        };
+        self.propose_all([Step::Users(users)]).await
     }
 
     fn mirror(&self) -> Result<Mirror, Interruption> {
@@ -170,14 +185,4 @@ fn leases(database: &Database) -> Result<Vec<Lease>, Error> {
     let leases = restore::messages::<buckets::Lease>(database, buckets::LEASE)?;
     let copy = |lease: buckets::Lease| Lease { id: lease.id, ttl: lease.ttl.max(1), remaining: 0 };
     Ok(leases.into_iter().map(copy).collect())
-}
-
-pub(super) fn users(database: &Database) -> Result<Users, Error> {
-    let (is_enabled, revision) = restore::auth(database)?;
-    Ok(Users {
-        is_enabled,
-        revision: revision.max(1),
-        users: restore::messages(database, buckets::AUTH_USERS)?,
-        roles: restore::messages(database, buckets::AUTH_ROLES)?,
-    })
 }

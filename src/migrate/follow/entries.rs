@@ -1,7 +1,12 @@
 //! Groups changes into entries of bounded size. All changes of a revision are in one entry, unless they are too large for it.
+//! A change that does not fit into any entry is cut into [pieces](Changes::piece).
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+use prost::Message;
+
+use crate::limits::REQUEST_BYTES_MAX;
 use crate::store::mirror::{Change, Changes};
 
 /// Size of an entry, unless a single revision is larger.
@@ -10,10 +15,14 @@ const ENTRY_BYTES: usize = 1 << 20;
 const PART_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_BYTES: usize = 48;
+/// A larger change is cut into pieces. The rest of a request is for the other fields of [`Changes`].
+const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 
 #[derive(Debug)]
 pub struct Entries {
     after: i64,
+    /// The revision of the last change that was added.
+    last: i64,
     /// The newest revision that etcd has reported.
     source_revision: i64,
     changes: Vec<Change>,
@@ -30,6 +39,7 @@ impl Entries {
     pub fn new(after: i64) -> Self {
         Self {
             after,
+            last: after,
             source_revision: after,
             changes: Vec::new(),
             bytes: 0,
@@ -47,7 +57,11 @@ impl Entries {
     /// Adds a change, in the order of revisions.
     pub fn add(&mut self, change: Change) {
         let bytes = change.key.len() + change.value.len() + CHANGE_BYTES;
-        if self.changes.last().is_some_and(|last| last.revision != change.revision) {
+        if self.last != change.revision {
+            if self.part > 0 || bytes > CHANGE_BYTES_MAX {
+                // The parts of a revision have no changes of another one.
+                self.end();
+            }
             self.whole = (self.changes.len(), self.bytes);
         }
         let (whole, whole_bytes) = self.whole;
@@ -60,13 +74,29 @@ impl Entries {
         if self.bytes + bytes > PART_BYTES && !self.changes.is_empty() {
             self.make(true);
         }
+        self.last = change.revision;
+        if bytes > CHANGE_BYTES_MAX {
+            return self.add_pieces(change);
+        }
         self.bytes += bytes;
         self.changes.push(change);
     }
 
+    fn add_pieces(&mut self, change: Change) {
+        let whole = Changes { changes: vec![change], ..Changes::default() };
+        let mut rest = Bytes::from(whole.encode_to_vec());
+        while !rest.is_empty() {
+            let piece = rest.split_to(rest.len().min(PART_BYTES));
+            self.make(true);
+            if let Some(entry) = self.ready.back_mut() {
+                entry.piece = piece;
+            }
+        }
+    }
+
     /// Marks the last revision as complete, and creates an entry with the remaining changes.
     pub fn end(&mut self) {
-        if !self.changes.is_empty() {
+        if !self.changes.is_empty() || self.part > 0 {
             self.make(false);
         }
     }
@@ -78,9 +108,16 @@ impl Entries {
     fn make(&mut self, has_more: bool) {
         let changes = std::mem::take(&mut self.changes);
         (self.bytes, self.whole) = (0, (0, 0));
-        let last = changes.last().map_or(self.after, |change| change.revision);
+        let last = changes.last().map_or(self.last, |change| change.revision);
         let (after, part, source_revision) = (self.after, self.part, self.source_revision);
-        self.ready.push_back(Changes { after, changes, source_revision, part, has_more });
+        self.ready.push_back(Changes {
+            after,
+            changes,
+            source_revision,
+            part,
+            has_more,
+            piece: Bytes::new(),
+        });
         if has_more {
             self.part += 1;
         } else {
@@ -122,5 +159,15 @@ mod tests {
         let cut = entries(&[(5, 0, 1), (6, 0, PART), (6, 1, PART), (6, 2, 1), (7, 0, 1)]);
         let expected = [(4, 1, 0, false), (5, 1, 0, true), (5, 2, 1, false), (6, 1, 0, false)];
         assert_eq!(cut, expected);
+    }
+
+    #[test]
+    fn a_change_that_fits_into_no_entry_is_cut_into_pieces() {
+        let cut = entries(&[(5, 0, 1), (6, 0, REQUEST_BYTES_MAX), (7, 0, 1)]);
+        let pieces = [(5, 0, 0, true), (5, 0, 1, true), (5, 0, 2, true), (5, 0, 3, false)];
+        assert_eq!(cut, [&[(4, 1, 0, false)][..], &pieces, &[(6, 1, 0, false)]].concat());
+        let cut = entries(&[(5, 0, 1), (5, 1, REQUEST_BYTES_MAX), (5, 2, 1)]);
+        let pieces = [(4, 0, 1, true), (4, 0, 2, true), (4, 0, 3, true)];
+        assert_eq!(cut, [&[(4, 1, 0, true)][..], &pieces, &[(4, 1, 4, false)]].concat());
     }
 }

@@ -12,9 +12,12 @@
 //!
 //! The copy starts again only if etcd has compacted revisions that are not copied yet. The store applies all changes of a
 //! revision together: they are in one entry, or in several that the store keeps until the last one arrives.
+//!
+//! After the switch, `hold` releases the leases that have expired at etcd.
 
 mod copy;
 mod entries;
+mod hold;
 mod rest;
 mod watch;
 
@@ -28,6 +31,7 @@ use tonic::{Code, Status};
 use urd_proto::etcdserverpb as pb;
 
 use super::client::Client;
+use super::is_empty;
 use crate::etcd;
 use crate::store::View;
 use crate::store::mirror::{Begin, Change, Phase, Step};
@@ -53,8 +57,14 @@ pub trait Member: Send + Sync + 'static {
     /// Proposes a step. Its outcome arrives when a view with the step is published. An error is a text for the log.
     fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>>;
 
-    /// Counts an error of etcd or of a proposal.
-    fn count_failure(&self);
+    /// Counts an error of etcd or of a proposal, and keeps its text for `urdctl migrate status`.
+    fn record_failure(&self, text: String);
+
+    /// Reports the number of held leases. 0 when this member stops leading.
+    fn record_held(&self, leases: usize);
+
+    /// Reports the number of watchers at etcd after the switch. 0 when this member stops leading.
+    fn record_watchers(&self, watchers: i64);
 }
 
 /// Why the follower interrupts its work.
@@ -79,6 +89,11 @@ enum Interruption {
     Lost { found: i64, copied: i64 },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
+    #[error(
+        "etcd has a value of about 16 MiB or more after revision {after}, which needs cluster version {}: upgrade all members",
+        Feature::MigrationHold.needs()
+    )]
+    TooLarge { after: i64 },
     #[error("{0}")]
     Refused(String),
     #[error("snapshot of etcd: {0}")]
@@ -93,7 +108,8 @@ impl From<std::convert::Infallible> for Interruption {
     }
 }
 
-/// Follows etcd until the migration or the member ends. `directory` is for a temporary snapshot of etcd.
+/// Follows etcd until the migration and the hold on its leases have ended, or the member stops. `directory` is for a temporary
+/// snapshot of etcd.
 pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
     let follower = Follower {
         member,
@@ -104,14 +120,12 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
         checked_lease: Cell::new(i64::MIN),
     };
     follower.remove_leftover();
-    let (mut has_begun, mut pause, mut failures) = (false, PAUSES.0, 0_u32);
+    let (mut pause, mut failures) = (PAUSES.0, 0_u32);
     while !follower.member.is_stopping() {
-        let is_migrating = follower.member.view().mirror().is_some();
-        if has_begun && !is_migrating {
+        if is_finished(&follower.member.view()) {
             tracing::info!("the migration is finished: this cluster accepts writes");
-            return;
+            return follower.release_leases().await;
         }
-        has_begun |= is_migrating;
         if !follower.member.leads() {
             tokio::time::sleep(LOOK_INTERVAL).await;
             continue;
@@ -129,7 +143,7 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
                     (pause, failures) = (PAUSES.0, 0);
                 }
                 failures += 1;
-                follower.member.count_failure();
+                follower.member.record_failure(interruption.to_string());
                 match failures {
                     1 => tracing::warn!(%interruption, "cannot follow etcd; trying again"),
                     _ => tracing::debug!(%interruption, failures, "cannot follow etcd"),
@@ -139,6 +153,11 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
             }
         }
     }
+}
+
+/// Whether the migration has ended with a switch.
+fn is_finished(view: &View) -> bool {
+    view.mirror().is_none() && !is_empty(view)
 }
 
 struct Follower<M> {
@@ -162,7 +181,9 @@ impl<M: Member> Follower<M> {
     async fn work(&self) -> Endless {
         let view = self.member.view();
         let Some(mirror) = view.mirror() else {
-            self.begin(&view).await?;
+            if !is_finished(&view) {
+                self.begin(&view).await?;
+            }
             return Err(Interruption::Phase);
         };
         match mirror.phase() {
@@ -239,10 +260,14 @@ impl<'a, M: Member> Proposals<'a, M> {
         while self.under_way.len() >= UNDER_WAY_MAX {
             self.next().await?;
         }
-        if let Step::Changes(request) = &mut step
-            && self.member.view().members().version().has(Feature::CompressedValues)
-        {
-            request.changes.iter_mut().for_each(Change::compress);
+        if let Step::Changes(request) = &mut step {
+            let version = self.member.view().members().version();
+            if !request.piece.is_empty() && !version.has(Feature::MigrationHold) {
+                return Err(Interruption::TooLarge { after: request.after });
+            }
+            if version.has(Feature::CompressedValues) {
+                request.changes.iter_mut().for_each(Change::compress);
+            }
         }
         self.under_way.push_back(self.member.propose(step));
         Ok(())

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use urd_proto::etcdserverpb as pb;
@@ -33,8 +32,6 @@ const LEASES_PER_SECOND: usize = 10_000;
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Largest database of an etcd 3.4 that is downloaded again for changed passwords while its writes are stopped.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// Concurrent requests for TTLs.
-const REQUESTS_MAX: usize = 64;
 /// Known TTLs that are checked in a comparison, and in the last one.
 const TTLS_COMPARED: [usize; 2] = [64, 512];
 const LEASES_PER_ENTRY: usize = 10_000;
@@ -134,11 +131,11 @@ impl<M: Member> Follower<M> {
         // After the last lease, the next comparison begins with the first one again.
         let next = in_turn.next();
         self.checked_lease.set(next.map_or(i64::MIN, |next| next - 1));
-        let checked: Vec<i64> = checked.into_iter().collect();
-        let found = self.ttls_at_etcd(&checked).await?;
+        let found = self.client.lease_times(checked.iter().copied().collect()).await?;
         let (mut set, mut gone) = (Vec::new(), Vec::new());
-        for (id, ttl) in found {
-            match ttl {
+        for (id, times) in checked.into_iter().zip(found) {
+            // An expired lease exists until etcd revokes it, which is impossible while its writes are stopped.
+            match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
                 Some(ttl) if known.get(&id) != Some(&ttl) => {
                     set.push(Lease { id, ttl, remaining: 0 });
                 }
@@ -153,29 +150,6 @@ impl<M: Member> Follower<M> {
         self.propose_all(steps).await?;
         let now = ttls(&self.member.view());
         Ok(gone.iter().all(|id| !now.contains_key(id)))
-    }
-
-    /// The granted TTLs. `None`: etcd does not have the lease.
-    async fn ttls_at_etcd(&self, ids: &[i64]) -> Result<Vec<(i64, Option<i64>)>, Interruption> {
-        let mut found = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(REQUESTS_MAX) {
-            let mut requests = JoinSet::new();
-            for &id in ids {
-                let client = self.client.clone();
-                requests.spawn(async move {
-                    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-                    let path = "/etcdserverpb.Lease/LeaseTimeToLive";
-                    let response: pb::LeaseTimeToLiveResponse = client.unary(path, request).await?;
-                    // An expired lease exists until etcd revokes it, which is impossible while its writes are stopped.
-                    let exists = response.granted_ttl > 0;
-                    Ok::<_, Status>((id, exists.then_some(response.granted_ttl)))
-                });
-            }
-            while let Some(response) = requests.join_next().await {
-                found.push(response.map_err(|error| Interruption::Refused(error.to_string()))??);
-            }
-        }
-        Ok(found)
     }
 
     async fn follow_users(&self, is_last: bool) -> Result<(), Interruption> {
@@ -199,8 +173,7 @@ impl<M: Member> Follower<M> {
         }
         tracing::info!("users have changed at etcd: taking a snapshot for their passwords");
         let snapshot = self.download().await?;
-        let users = super::copy::users(&snapshot.database)?;
-        self.propose_all([Step::Users(users)]).await
+        self.copy_users(&snapshot.database).await
     }
 
     /// Whether there are passwords, and the database is small enough to download it while etcd's writes are stopped.

@@ -37,6 +37,9 @@ impl Store {
 
     pub(in crate::store) fn change_mirror(&mut self, index: Index, request: &Request) -> Outcome {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
+        if let Step::Release(request) = step {
+            return self.release(index, request).map(|()| Response::Mirror);
+        }
         let mut mirror = if let Step::Begin(request) = step {
             self.begin_mirror(*request)?
         } else {
@@ -44,12 +47,15 @@ impl Store {
             *mirror.ok_or(Rejected::NotMigrating)?
         };
         match step {
-            Step::Begin(_) => {}
+            Step::Begin(_) | Step::Release(_) => {}
             Step::Snapshot(request) => self.begin_snapshot(&mut mirror, *request)?,
             Step::Changes(request) => self.copy_changes(index, &mut mirror, request)?,
             Step::Copied(_) => self.end_copying(&mut mirror)?,
             Step::Leases(request) => self.copy_leases(index, request)?,
-            Step::Users(request) => self.replace_auth(request)?,
+            Step::Users(request) => {
+                self.replace_auth(request)?;
+                mirror.has_users |= request.is_marked;
+            }
             Step::Compaction(request) => self.copy_compaction(&mirror, *request)?,
             Step::Clear(request) => self.clear_copy(&mut mirror, *request)?,
             Step::SetPhase(request) => set_phase(&mut mirror, *request)?,
@@ -59,6 +65,9 @@ impl Store {
                 check_finish(&mirror, *request)?;
                 self.tree.remove(MIRROR_KEY);
                 self.state.mirror = None;
+                if request.holds_leases {
+                    self.begin_hold(index, mirror.cluster_id);
+                }
                 self.lease_changes.push(LeaseChange::Replaced);
                 return Ok(Response::Mirror);
             }
@@ -140,11 +149,16 @@ impl Store {
             mirror.staged += 1;
             return Ok(());
         }
-        match mirror.staged {
-            0 => self.write_changes(index, &request.changes),
-            _ => self.write_staged(index, mirror, request)?,
-        }
-        if let Some(last) = request.changes.last() {
+        let joined;
+        let changes = if mirror.staged == 0 {
+            &request.changes
+        } else {
+            joined = self.join_staged(mirror, request)?;
+            self.drop_staged(mirror);
+            &joined
+        };
+        self.write_changes(index, changes);
+        if let Some(last) = changes.last() {
             mirror.revision = last.revision;
             self.state.meta.revision = self.state.meta.revision.max(Revision(last.revision));
         }
@@ -152,27 +166,25 @@ impl Store {
         Ok(())
     }
 
-    /// Writes a revision whose first parts came with earlier entries.
-    fn write_staged(
-        &mut self,
-        index: Index,
-        mirror: &mut Mirror,
-        last: &Changes,
-    ) -> Result<(), Rejected> {
-        let mut changes = Vec::new();
+    /// All changes of a revision whose first parts came with earlier entries.
+    fn join_staged(&self, mirror: &Mirror, last: &Changes) -> Result<Vec<Change>, Rejected> {
+        let (mut changes, mut pieces) = (Vec::new(), Vec::new());
         for part in 0..mirror.staged {
             let record = self.tree.get(&keys::mirror_part(part)).map(Bytes::copy_from_slice);
             let record = record.expect("invariant: each staged part has its record");
-            changes
-                .extend(Changes::decode(record).expect("invariant: it was written here").changes);
+            let part = Changes::decode(record).expect("invariant: it was written here");
+            changes.extend(part.changes);
+            pieces.extend_from_slice(&part.piece);
         }
         changes.extend_from_slice(&last.changes);
-        if !is_valid(last.after, &changes) {
-            return Err(Rejected::MirrorMismatch);
+        if !pieces.is_empty() {
+            let large = Changes::decode(Bytes::from(pieces)).ok().map(|large| large.changes);
+            let is_plain = |change: &Change| change.form == Form::Plain as u32;
+            let large = large.filter(|large| large.iter().all(is_plain));
+            changes.extend(large.ok_or(Rejected::MirrorMismatch)?);
+            changes.sort_by_key(|change| (change.revision, change.sub));
         }
-        self.drop_staged(mirror);
-        self.write_changes(index, &changes);
-        Ok(())
+        if is_valid(last.after, &changes) { Ok(changes) } else { Err(Rejected::MirrorMismatch) }
     }
 
     fn drop_staged(&mut self, mirror: &mut Mirror) {

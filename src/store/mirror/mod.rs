@@ -8,7 +8,8 @@
 //! Copied   -> Following: changes, compactions, leases and users as they happen.
 //! SetPhase -> Switching: etcd takes no writes any more. Or back to Following.
 //! Settled: compactions, leases and users are as they were when etcd stopped.
-//! Finish   -> the record is removed, and the cluster takes writes.
+//! Finish   -> the record is removed, and the cluster takes writes. etcd's leases are held (`hold`).
+//! Release: held leases may expire.
 //! ```
 //!
 //! **Progress** is a record in the tree ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
@@ -18,10 +19,12 @@
 //! Changes of the members, alarms, logins and the cluster version continue.
 
 mod apply;
+mod hold;
 
 use prost::Message;
 use urd_proto::authpb;
 
+pub use self::hold::{Hold, Release};
 use super::compressed::for_record;
 use super::fault::Fault;
 use super::keys::MIRROR_KEY;
@@ -54,6 +57,9 @@ pub struct Mirror {
     /// Counts how often the phase became [`Phase::Switching`].
     #[prost(uint32, tag = "9")]
     pub switches: u32,
+    /// etcd's users are copied, so it is known whether authentication is enabled. See [`Users::is_marked`].
+    #[prost(bool, tag = "10")]
+    pub has_users: bool,
     /// Number of entries that are kept until their revision is complete.
     #[prost(uint32, tag = "7")]
     staged: u32,
@@ -76,7 +82,7 @@ pub enum Phase {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// `None` if this program does not know the step.
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub step: Option<Step>,
 }
 
@@ -112,6 +118,9 @@ pub enum Step {
     /// Notes that only changes of keys can be missing; see [`Mirror::is_settled`].
     #[prost(message, tag = "11")]
     Settled(Settled),
+    /// Lets held leases expire, after the migration. Needs `Feature::MigrationHold`.
+    #[prost(message, tag = "12")]
+    Release(Release),
 }
 
 impl Request {
@@ -135,7 +144,8 @@ impl Request {
                 after: std::mem::replace(&mut after, next),
                 changes: changes.to_vec(),
                 part: std::mem::take(&mut part),
-                ..*request
+                source_revision: request.source_revision,
+                ..Changes::default()
             }
         });
         changes.map(|changes| Self { step: Some(Step::Changes(changes)) }).collect()
@@ -185,6 +195,10 @@ pub struct Changes {
     /// The revision continues in the next entry. Readers see it once it is complete.
     #[prost(bool, tag = "5")]
     pub has_more: bool,
+    /// A piece of a change that is too large for one entry. Only with `has_more`, and without `changes`. The pieces of a
+    /// revision together are the encoding of a [`Changes`] with plain values. Needs `Feature::MigrationHold`.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub piece: bytes::Bytes,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -265,6 +279,9 @@ pub struct Users {
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<authpb::Role>,
+    /// Sets [`Mirror::has_users`]. Needs `Feature::MigrationHold`.
+    #[prost(bool, tag = "5")]
+    pub is_marked: bool,
 }
 
 /// Omits the password hashes.
@@ -275,6 +292,7 @@ impl std::fmt::Debug for Users {
             .field("revision", &self.revision)
             .field("users", &self.users.len())
             .field("roles", &self.roles.len())
+            .field("is_marked", &self.is_marked)
             .finish()
     }
 }
@@ -310,6 +328,9 @@ pub struct Finish {
     /// Must be [`Mirror::revision`]: the last revision of etcd.
     #[prost(int64, tag = "1")]
     pub revision: i64,
+    /// Begins a [`Hold`]. Needs `Feature::MigrationHold`.
+    #[prost(bool, tag = "2")]
+    pub holds_leases: bool,
 }
 
 /// Reads the record of a tree that may be damaged.

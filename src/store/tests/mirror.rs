@@ -322,6 +322,33 @@ fn a_revision_in_several_entries_appears_at_once() {
 }
 
 #[test]
+fn a_change_in_pieces_takes_its_place_in_the_revision() {
+    let mut copy = follower();
+    let whole = Changes { changes: vec![version(2, 1, "b")], ..Changes::default() };
+    let mut second = bytes::Bytes::from(prost::Message::encode_to_vec(&whole));
+    let first = second.split_to(5);
+    let part = |part, has_more, changes, piece| {
+        step(Step::Changes(Changes {
+            after: 1,
+            changes,
+            part,
+            has_more,
+            piece,
+            source_revision: 2,
+        }))
+    };
+    ok(copy.apply(&part(0, true, vec![version(2, 0, "a")], bytes(""))));
+    ok(copy.apply(&part(1, true, Vec::new(), first)));
+    let too_early = copy.apply(&part(2, false, Vec::new(), bytes("")));
+    assert_eq!(too_early, Err(Rejected::MirrorMismatch), "a piece is missing");
+    ok(copy.apply(&part(2, true, Vec::new(), second)));
+    ok(copy.apply(&part(3, false, vec![version(2, 2, "c")], bytes(""))));
+    let expected = [version(2, 0, "a"), version(2, 1, "b"), version(2, 2, "c")];
+    assert_eq!(changes_after(&copy.view(), 1), expected);
+    copy.finish();
+}
+
+#[test]
 fn clients_write_only_before_and_after_a_migration() {
     let mut copy = follower();
     assert_eq!(copy.apply(&begin()).map(|_| ()), Ok(()), "a new leader begins again");
@@ -342,7 +369,7 @@ fn clients_write_only_before_and_after_a_migration() {
     assert_eq!(copy.apply(&update), Err(Rejected::MemberNotFound));
 
     ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "a")])))));
-    let finish = |revision| step(Step::Finish(Finish { revision }));
+    let finish = |revision| step(Step::Finish(Finish { revision, holds_leases: false }));
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::MirrorMismatch), "etcd takes writes");
     ok(copy.apply(&set_phase(Phase::Switching)));
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::MirrorMismatch), "leases may be missing");
@@ -403,7 +430,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
     let reader = authpb::Role { name: bytes("reader"), key_permission };
     let users = |users: Vec<authpb::User>, revision, is_enabled| {
         let roles = vec![reader.clone()];
-        step(Step::Users(Users { is_enabled, revision, users, roles }))
+        step(Step::Users(Users { is_enabled, revision, users, roles, is_marked: true }))
     };
     let mut copy = follower();
     let root = user("root", "1", "root");

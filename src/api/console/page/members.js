@@ -16,7 +16,7 @@ export const newest = (members) => Math.max(0, ...members.map((member) => member
 export function problems(status) {
   const { members, alarms } = status;
   const name = (id) => members.find((member) => member.id === id)?.name || id;
-  const found = [];
+  const found = status.refusal ? [`Requests are refused: ${status.refusal}.`] : [];
   if (!members.some((member) => member.leader)) {
     found.push("There is no leader. Writes wait until a majority of the members is connected.");
   }

@@ -230,7 +230,9 @@ export function open(content) {
 
   function cluster(status) {
     if (!status.members) {
-      say(title, "Log in to see the cluster");
+      say(title, status.refusal ? "Requests are refused" : "Log in to see the cluster");
+      say(detail, status.refusal ?? "");
+      list.replaceChildren();
       // What somebody is typing stays.
       if (!form) place.replaceChildren((form = loginForm(refresh)));
       return;

@@ -1,10 +1,13 @@
-//! Undoes a switch if its member has stopped, so that etcd accepts writes again.
+//! Keeps etcd's alarms right: undoes a switch if its member has stopped, and keeps etcd from writing after a finished one.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::switch::{SWITCH_TIMEOUT, age, alarms, go_back};
+use super::alarms;
+use super::switch::{SWITCH_TIMEOUT, go_back};
 use crate::api::node::Log;
+use crate::api::status::Status;
+use crate::client::Client;
 use crate::store::mirror::Phase;
 
 /// Interval at which the leader reads the alarms of etcd.
@@ -12,27 +15,65 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which the leader undoes a switch. Its member gives up before.
 const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// Runs on each member until the migration ends. Only the leader acts.
+/// Runs on each member until the migration and the hold on etcd's leases have ended. Only the leader acts.
 pub async fn guard<N: Log>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
+    let mut has_warned = false;
     while !node.is_draining() {
         node.sleep(INTERVAL).await;
-        let Some(phase) = node.state().migration.progress().phase else { return };
-        if phase == Phase::Copying {
-            continue;
+        let phase = node.state().migration.progress().phase;
+        if phase.is_none() && node.published().view.hold().is_none() {
+            return;
         }
         if node.published().leader != Some(node.state().identity.member) {
             continue;
         }
-        // The follower reports that etcd is unreachable.
-        let Ok(mut raised) = alarms(&client).await else { continue };
-        let count = raised.len();
-        raised.retain(|alarm| age(&*node, *alarm) > PATIENCE);
-        // A switch without a recent alarm has no member any more.
-        let is_stuck = phase == Phase::Switching && raised.len() == count;
-        if is_stuck || !raised.is_empty() {
-            tracing::warn!("undoing a switch that was not finished");
-            go_back(&node, &client, &raised).await;
+        // Errors are ignored: the follower reports that etcd is unreachable.
+        match phase {
+            None => {
+                let is_disarmed = keep_stopped(&client).await == Ok(false);
+                if is_disarmed && !std::mem::replace(&mut has_warned, true) {
+                    tracing::error!(
+                        "the alarms of the switch were disarmed: etcd takes writes, and this cluster does not get them"
+                    );
+                }
+            }
+            Some(Phase::Copying) => {}
+            // Later alarms are those of another cluster that takes etcd's place.
+            Some(Phase::Aborted) if alarms::own(&client).await.is_ok_and(|it| it.is_empty()) => {
+                return;
+            }
+            Some(phase) => undo_abandoned(&node, &client, phase).await,
         }
     }
+}
+
+async fn undo_abandoned<N: Log>(node: &Rc<N>, client: &Client, phase: Phase) {
+    let Ok(mut raised) = alarms::own_ids(client).await else { return };
+    let count = raised.len();
+    raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);
+    // A switch without a recent alarm has no member any more.
+    let is_stuck = phase == Phase::Switching && raised.len() == count;
+    if is_stuck || !raised.is_empty() {
+        tracing::warn!("undoing a switch that was not finished");
+        // The next round tries again.
+        go_back(node, client, &raised).await.ok();
+    }
+}
+
+/// Stops etcd's writes again if only one of the two alarms was disarmed. False if both were: that is how an operator goes back
+/// to etcd.
+async fn keep_stopped(client: &Client) -> Result<bool, Status> {
+    let raised = alarms::own(client).await?;
+    if let [alarm] = &raised[..]
+        && alarms::takes_writes(client).await?
+        // `etcdctl alarm disarm` may have been between its two requests.
+        && alarms::own(client).await? == raised
+    {
+        tracing::error!(
+            "etcd has taken writes since one of its alarms was disarmed: stopping them again"
+        );
+        alarms::raise_again(client, alarm.member_id).await?;
+    }
+    Ok(!raised.is_empty())
 }

@@ -18,13 +18,14 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::super::{decode, lease, serve};
+use super::alarms;
 use crate::api::call::Call;
 use crate::api::encoded::Encoded;
 use crate::api::method::Method;
 use crate::api::node::{Log, Node, State, Tasks, header, linearizable};
 use crate::api::status::{Code, Status};
-use crate::client::Raw;
-use crate::error::Unavailable;
+use crate::client::{Client, Raw};
+use crate::error::{Rejected, Unavailable};
 use crate::ids::LeaseId;
 use crate::store::command::Command;
 use crate::store::mirror::Phase;
@@ -34,9 +35,7 @@ use crate::store::{self, View};
 pub(super) const NO_CLIENT: &str =
     "this member was started without --migrate-from, so it has no connection to etcd";
 
-/// etcd's error for writes after the alarm of the switch.
-const STOPPED: &str = "etcdserver: corrupt cluster";
-/// Pause before a retry after that error, and the number of retries.
+/// Pause before a retry of a write that the alarms of a switch have stopped, and the number of retries.
 const STOPPED_PAUSE: Duration = Duration::from_millis(20);
 const STOPPED_PAUSES_MAX: u32 = 100;
 
@@ -71,7 +70,7 @@ pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
 
 /// Forwards a call, and sends etcd's response.
 pub(super) fn pass_on<N: Node>(node: &Rc<N>, call: Call) {
-    // Before etcd's users are copied, permissions cannot be checked here, and etcd sees only the user of this member.
+    // Before the first complete copy, permissions cannot be checked here, and etcd sees only the user of this member.
     if !node.state().migration.has_copied() {
         return call.reply.fail(Unavailable::Incomplete.into());
     }
@@ -156,15 +155,23 @@ async fn carry_out<N: Tasks>(
             Some(Phase::Copying | Phase::Following) => {}
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
-        match client.unary::<_, Raw>(path, Raw(message.clone())).await {
+        let status = match client.unary::<_, Raw>(path, Raw(message.clone())).await {
             Ok(Raw(answer)) => return Ok(Some(answered(node, answer).await)),
-            Err(status) if status.message() == STOPPED && pauses < STOPPED_PAUSES_MAX => {
-                pauses += 1;
-                node.sleep(STOPPED_PAUSE).await;
-            }
-            Err(status) => return Err(Status::from(&status)),
+            Err(status) => Status::from(&status),
+        };
+        if pauses == STOPPED_PAUSES_MAX || !is_stopped(client, &status).await {
+            return Err(status);
         }
+        pauses += 1;
+        node.sleep(STOPPED_PAUSE).await;
     }
+}
+
+/// Whether etcd has rejected a write because of the [`alarms`] of a switch.
+async fn is_stopped(client: &Client, status: &Status) -> bool {
+    *status == Rejected::Corrupt.into()
+        || *status == Rejected::NoSpace.into()
+            && alarms::own(client).await.is_ok_and(|raised| !raised.is_empty())
 }
 
 /// Waits until the revision of etcd's response is here, and replaces the header by this member's.

@@ -1,19 +1,16 @@
 //! `urdctl migrate finish`: stops writes at etcd, and lets this cluster accept them.
 //!
 //! 1. Run the checks of `--dry-run`. If one fails, nothing changes.
-//! 2. Raise a `CORRUPT` alarm at etcd, which rejects all writes. Reads, watches, `HashKV` and snapshots continue there.
+//! 2. Raise [`alarms`] at etcd, which rejects all writes from then on.
 //! 3. Set the phase [`Phase::Switching`]: members do not forward writes any more.
 //! 4. Wait until the follower has copied the last revision, and leases, users and compactions once more
 //!    ([`Progress::is_settled`](crate::migrate::Progress::is_settled)).
 //! 5. Compare `HashKV` at the last revision on both sides. If that takes longer than [`HASH_PAUSE_MAX`], it is done
 //!    after step 6: the checks have found the data equal, and both sides keep that revision.
-//! 6. An entry ends the migration, and all members accept writes.
+//! 6. An entry ends the migration, and all members accept writes. It begins the [`hold`](super::hold) on etcd's leases.
 //!
-//! After an error, an entry sets the phase back, and then the alarm is disarmed. If that entry comes after the one that
-//! ends the migration, it is rejected and the alarm stays. So the two clusters never accept writes at the same time.
-//!
-//! Each attempt has a separate alarm, so that undoing an attempt does not affect a later one. The member id of the
-//! alarm has [`ALARM`] in its upper half and the time in its lower half.
+//! After an error, an entry sets the phase back, and then the alarms are disarmed. If that entry comes after the one that
+//! ends the migration, it is rejected and the alarms stay. So the two clusters never accept writes at the same time.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -21,28 +18,27 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
-use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, RangeRequest,
-    RangeResponse, StatusRequest, StatusResponse,
+    AlarmType, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
 };
 use urd_proto::urdpb::{Check, FinishResponse};
 
 use super::super::maintenance;
 use super::passing::NO_CLIENT;
+use super::{alarms, why_incomplete};
 use crate::api::method::Method;
 use crate::api::node::{Log, State, Tasks, Upkeep};
 use crate::api::quota;
 use crate::api::reply::response_to;
 use crate::api::status::{Code, Status};
-use crate::client::Client;
+use crate::client::{CALL_TIMEOUT, Client, LEARNER};
 use crate::fair::Share;
+use crate::ids::LeaseId;
+use crate::migrate::watchers;
 use crate::store::command::Kind;
 use crate::store::mirror::{Finish, Phase, Request, SetPhase, Step};
+use crate::version::Feature;
 
-/// The upper half of the member ids in this cluster's alarms at etcd: "urd" and a zero byte.
-const ALARM: u64 = 0x7572_6400_0000_0000;
-const ALARM_MASK: u64 = 0xffff_ffff_0000_0000;
 /// Timeout of a switch. The guard of the leader undoes it later.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the check that this cluster has etcd's newest revision.
@@ -60,16 +56,13 @@ pub(super) async fn finish<N: Log + Upkeep>(
     node: &Rc<N>,
     is_dry_run: bool,
 ) -> Result<FinishResponse, Status> {
-    let phase = node.state().migration.progress().phase;
-    if phase != Some(Phase::Following) {
-        return Err(refused(match phase {
-            None => "no migration is under way: this cluster takes writes",
-            Some(Phase::Copying) => {
-                "the copy of etcd is not complete yet: see `urdctl migrate status`"
-            }
-            Some(Phase::Switching) => "another `urdctl migrate finish` is under way",
-            _ => "the migration was aborted: start a new cluster with empty data directories",
-        }));
+    match node.state().migration.progress().phase {
+        Some(Phase::Following) => {}
+        None => return Err(refused("no migration is under way: this cluster takes writes")),
+        Some(Phase::Switching) => {
+            return Err(refused("another `urdctl migrate finish` is under way"));
+        }
+        Some(_) => return Err(refused(why_incomplete(&**node).unwrap_or("try again"))),
     }
     let client = node.state().migration.client().ok_or_else(|| refused(NO_CLIENT))?.clone();
     let (mut checks, hash_time) = checks(node, &client).await;
@@ -79,7 +72,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     if let Some(Check { name, text, .. }) = checks.iter().find(|check| !check.passed) {
         return Err(refused(&format!("{name}: {text}; etcd was not stopped")));
     }
-    let alarm = ALARM | milliseconds(&**node);
+    let alarm = alarms::new_id(&**node);
     let late = async {
         node.sleep(SWITCH_TIMEOUT).await;
         Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}")))
@@ -101,21 +94,28 @@ pub(super) async fn finish<N: Log + Upkeep>(
         Err(status) => status.message,
     };
     tracing::warn!(%reason, "giving the switch up");
-    if go_back(node, &client, &[alarm]).await {
-        // The migration had ended before the error. etcd's newest revision is its last one.
-        let revision = newest(&client).await.map_or(0, |(revision, _)| revision);
-        return Ok(FinishResponse {
-            checks,
-            revision,
-            pause_ms: pause(begun),
-            ..FinishResponse::default()
-        });
-    }
     let reason = reason.trim_start_matches("urd: ");
-    Err(refused(&format!(
-        "the switch was given up, and etcd takes writes again: {reason}; `urdctl migrate finish --dry-run` \
-         says whether it can be tried again"
-    )))
+    match go_back(node, &client, &[alarm]).await {
+        Ok(true) => {
+            // The migration had ended before the error. etcd's newest revision is its last one.
+            let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
+            Ok(FinishResponse {
+                checks,
+                revision,
+                pause_ms: pause(begun),
+                ..FinishResponse::default()
+            })
+        }
+        Ok(false) => Err(refused(&format!(
+            "the switch was given up, and etcd takes writes again: {reason}; `urdctl migrate finish --dry-run` \
+             says whether it can be tried again"
+        ))),
+        Err(status) => Err(refused(&format!(
+            "the switch was given up: {reason}; etcd may refuse writes until this cluster reaches it again, or you run \
+             `etcdctl alarm disarm` there: {}",
+            status.message
+        ))),
+    }
 }
 
 /// Compares the data at etcd's last revision, while this cluster accepts writes.
@@ -139,10 +139,12 @@ async fn switch<N: Log + Upkeep>(
     is_hashed: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
-    change_alarm(client, AlarmAction::Activate, alarm).await?;
-    let (switching, newest) = zip(set_phase(node, Phase::Switching), newest(client)).await;
+    let holds_leases = can_hold(&**node);
+    alarms::raise(client, alarm, holds_leases).await?;
+    let (switching, last) =
+        zip(set_phase(node, Phase::Switching), newest(client, CALL_TIMEOUT)).await;
     switching?;
-    let (revision, _) = newest?;
+    let revision = last?;
     let migration = &node.state().migration;
     let is_over = |phase| phase != Some(Phase::Switching);
     let settling = migration.wait_for(|progress| {
@@ -158,10 +160,20 @@ async fn switch<N: Log + Upkeep>(
     }
     let hash = compared?;
     // Without the alarm, etcd may have accepted writes, which would be lost.
-    if !alarms(client).await?.contains(&alarm) {
+    let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
+    let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
+    if raised != 1 + usize::from(holds_leases) {
         return Err(refused("somebody has disarmed the alarm that stops etcd"));
     }
-    propose(node, Step::Finish(Finish { revision })).await?;
+    if takes_writes? {
+        return Err(refused(
+            "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
+        ));
+    }
+    if !holds_leases && has_leases(&**node) {
+        return Err(refused(&needs_upgrade("etcd has granted a lease")));
+    }
+    propose(node, Step::Finish(Finish { revision, holds_leases })).await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = pause(begun);
     Ok(FinishResponse { revision, hash, pause_ms, ..FinishResponse::default() })
@@ -172,82 +184,49 @@ fn pause(begun: Instant) -> i64 {
     i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Returns to [`Phase::Following`], and then disarms these alarms. True if the migration had already ended.
-pub(super) async fn go_back<N: Log>(node: &Rc<N>, client: &Client, alarms: &[u64]) -> bool {
+/// Returns to [`Phase::Following`], and then disarms the alarms with these ids. True if the migration had already ended.
+///
+/// # Errors
+/// etcd does not respond, so the alarms may still be raised.
+pub(super) async fn go_back<N: Log>(
+    node: &Rc<N>,
+    client: &Client,
+    ids: &[u64],
+) -> Result<bool, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
         match node.published().view.mirror().map(|mirror| mirror.phase()) {
-            None => return true,
+            None => return Ok(true),
             Some(Phase::Aborted) => break,
             Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),
         }
         node.sleep(PAUSE).await;
     }
-    while let Err(status) = disarm(client, alarms).await {
+    let begun = Instant::now();
+    while let Err(status) = alarms::disarm(client, ids).await {
         tracing::warn!(reason = %status.message, "cannot let etcd take writes again yet");
+        if begun.elapsed() > SWITCH_TIMEOUT {
+            return Err(status);
+        }
         node.sleep(PAUSE).await;
     }
-    false
-}
-
-/// The member ids of this cluster's alarms at etcd.
-pub(super) async fn alarms(client: &Client) -> Result<Vec<u64>, Status> {
-    let answer = alarm(client, AlarmAction::Get, 0).await?;
-    let ids = answer.alarms.iter().map(|alarm| alarm.member_id);
-    Ok(ids.filter(|id| id & ALARM_MASK == ALARM).collect())
-}
-
-/// Disarms alarms. It is no error if one is not raised.
-pub(super) async fn disarm(client: &Client, ids: &[u64]) -> Result<(), Status> {
-    for id in ids {
-        change_alarm(client, AlarmAction::Deactivate, *id).await?;
-    }
-    Ok(())
-}
-
-/// The time since an alarm was raised.
-pub(super) fn age<N: Tasks>(node: &N, alarm: u64) -> Duration {
-    let age = milliseconds(node).wrapping_sub(alarm) & !ALARM_MASK;
-    // The clock of the other member may be ahead.
-    Duration::from_millis(if age > !ALARM_MASK / 2 { 0 } else { age })
-}
-
-/// The lower half of an alarm's member id.
-fn milliseconds<N: Tasks>(node: &N) -> u64 {
-    (node.unix_nanoseconds() / 1_000_000) as u64 & !ALARM_MASK
-}
-
-async fn change_alarm(client: &Client, action: AlarmAction, id: u64) -> Result<(), Status> {
-    alarm(client, action, id).await.map(drop)
-}
-
-async fn alarm(client: &Client, action: AlarmAction, id: u64) -> Result<AlarmResponse, Status> {
-    let alarm = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
-    let request = AlarmRequest { action: action.into(), member_id: id, alarm: alarm.into() };
-    client.unary(Method::Alarm.path(), request).await.map_err(|status| Status::from(&status))
+    Ok(false)
 }
 
 pub(super) async fn set_phase<N: Log>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
     propose(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
-async fn propose<N: Log>(node: &Rc<N>, step: Step) -> Result<(), Status> {
+pub(super) async fn propose<N: Log>(node: &Rc<N>, step: Step) -> Result<(), Status> {
     let message = Bytes::from(Request { step: Some(step) }.encode_to_vec());
     response_to(|reply| node.propose(Kind::Mirror, &message, reply)).await.map(drop)
 }
 
-/// etcd's newest revision, and the size of its data.
-async fn newest(client: &Client) -> Result<(i64, i64), Status> {
+/// etcd's newest revision.
+pub(super) async fn newest(client: &Client, timeout: Duration) -> Result<i64, Status> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
-    let answer = client.unary::<_, RangeResponse>(Method::Range.path(), request).await;
-    let answer = answer.map_err(|status| Status::from(&status))?;
-    Ok((answer.header.map_or(0, |header| header.revision), answer.count))
-}
-
-/// etcd's newest revision and its version.
-pub(super) async fn etcd_state(client: &Client) -> Result<(i64, String), Status> {
-    let (revision, _) = newest(client).await?;
-    let answer = client.unary::<_, StatusResponse>(Method::Status.path(), StatusRequest {}).await;
-    Ok((revision, answer.map_err(|status| Status::from(&status))?.version))
+    let answer =
+        client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await;
+    Ok(answer.map_err(|status| Status::from(&status))?.header.map_or(0, |header| header.revision))
 }
 
 /// Compares the data of both sides at a revision that both have. Returns their hash.
@@ -298,7 +277,7 @@ async fn hashes<N: Upkeep>(
     Ok((own?, etcd.map_err(|status| Status::from(&status))?))
 }
 
-fn refused(reason: &str) -> Status {
+pub(super) fn refused(reason: &str) -> Status {
     Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
 }
 
@@ -315,18 +294,19 @@ async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Durati
     if !is_there {
         return (checks, hash_time);
     }
-    add("alarms of etcd", alarms_of_etcd(client).await);
+    add("alarms of etcd", alarms_of_etcd(client, can_hold(&**node)).await);
+    add("clients of etcd", clients_of_etcd(&**node, client).await);
     add("members of this cluster", own_members(&**node));
     add("quota", quota_left(node));
     let message = |status: Status| status.message.into_owned();
-    match newest(client).await {
+    match newest(client, CALL_TIMEOUT).await {
         Err(status) => add("lag", Err(message(status))),
         // An empty cluster looks like one whose migration has not begun.
-        Ok((..=1, _)) => add(
+        Ok(..=1) => add(
             "data",
             Err("etcd has never had a key: start Urd without --migrate-from instead".to_owned()),
         ),
-        Ok((revision, _)) => {
+        Ok(revision) => {
             let lag = lag(&**node, revision).await;
             let has_all = lag.is_ok();
             add("lag", lag);
@@ -347,6 +327,7 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
     for (endpoint, status) in client.statuses().await {
         match status {
             Ok(status) => found.push(format!("{endpoint} has version {}", status.version)),
+            Err(reason) if reason == LEARNER => lost.push(format!("{endpoint} is a learner")),
             Err(reason) => lost.push(format!("{endpoint} does not answer ({reason})")),
         }
     }
@@ -356,13 +337,46 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
     if is_alone { Err(text) } else { Ok(text) }
 }
 
-async fn alarms_of_etcd(client: &Client) -> Result<String, String> {
-    let answer = alarm(client, AlarmAction::Get, 0).await;
-    let alarms = answer.map_err(|status| status.message.into_owned())?.alarms;
+/// Whether all members understand the hold on etcd's leases, and the second alarm.
+fn can_hold<N: State>(node: &N) -> bool {
+    node.published().view.members().version().has(Feature::MigrationHold)
+}
+
+/// The error text of a check that fails unless [`can_hold`].
+fn needs_upgrade(finding: &str) -> String {
+    let version = Feature::MigrationHold.needs();
+    format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
+}
+
+async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, String> {
+    let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());
     }
-    Ok(if alarms.is_empty() { "none" } else { "NOSPACE is raised" }.to_owned())
+    match (alarms.is_empty(), can_hold) {
+        (true, _) => Ok("none".to_owned()),
+        (false, true) => Ok("NOSPACE is raised".to_owned()),
+        (false, false) => Err(needs_upgrade("NOSPACE is raised")),
+    }
+}
+
+async fn clients_of_etcd<N: State>(node: &N, client: &Client) -> Result<String, String> {
+    if !can_hold(node) && has_leases(node) {
+        return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
+    }
+    let members = watchers::count(client).await;
+    if members.iter().all(|member| !member.problem.is_empty()) {
+        return Ok("its watchers cannot be counted; they get no events after the switch".to_owned());
+    }
+    // One watcher is this cluster's.
+    Ok(match members.iter().map(|member| member.watchers).sum::<i64>() - 1 {
+        ..=0 => "no watchers".to_owned(),
+        watchers => format!("watchers that get no events after the switch: {watchers}"),
+    })
+}
+
+fn has_leases<N: State>(node: &N) -> bool {
+    node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {}).is_some()
 }
 
 fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {

@@ -30,6 +30,8 @@ pub(crate) const MIGRATION_FINISH: Method<urdpb::FinishRequest, urdpb::FinishRes
     of_migration("/urdpb.Migration/Finish", Effect::Change);
 pub(crate) const MIGRATION_ABORT: Method<urdpb::AbortRequest, urdpb::AbortResponse> =
     of_migration("/urdpb.Migration/Abort", Effect::Change);
+pub(crate) const MIGRATION_RELEASE: Method<urdpb::ReleaseRequest, urdpb::ReleaseResponse> =
+    of_migration("/urdpb.Migration/Release", Effect::Change);
 
 macro_rules! methods {
     ($($name:ident: $service:literal / $method:literal, $request:ident -> $response:ident, $effect:ident;)*) => {

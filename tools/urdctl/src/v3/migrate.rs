@@ -1,4 +1,4 @@
-//! `migrate status`, `finish` and `abort`: the migration of a cluster that was started with `--migrate-from`.
+//! `migrate status`, `finish`, `release` and `abort`: the migration of a cluster that was started with `--migrate-from`.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -8,15 +8,19 @@ use urd_proto::urdpb;
 
 use super::client::Client;
 use super::global::Global;
-use super::methods::{MIGRATION_ABORT, MIGRATION_FINISH, MIGRATION_STATUS};
+use super::methods::{MIGRATION_ABORT, MIGRATION_FINISH, MIGRATION_RELEASE, MIGRATION_STATUS};
 use crate::failure::Failure;
 
 /// The checks hash the data of both clusters.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
+/// Ids of leases that are printed in a line.
+const LEASES_SHOWN: usize = 10;
+const NEXT_STEPS: &str =
+    "Move all clients to this cluster, stop etcd, then run `urdctl migrate release`";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
-    /// Print the progress of the copy of etcd
+    /// Print the progress of the copy of etcd, or the clients that are left there
     Status,
     /// Stop writes at etcd and allow them at this cluster
     Finish {
@@ -24,6 +28,8 @@ pub(crate) enum MigrateCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// After finish: declare that etcd is stopped, so that its leases may expire
+    Release,
     /// Abort the migration. etcd continues as before
     Abort,
 }
@@ -47,10 +53,26 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
                 _ => Err(Failure::error(format!("{failed} of the checks failed"))),
             }
         }
+        MigrateCommand::Release => {
+            let response = client.call(&MIGRATION_RELEASE, &urdpb::ReleaseRequest {}).await?;
+            let text = format!(
+                "Released. Leases that were still held, and have their whole TTL now: {}. Remove --migrate-from\n",
+                response.leases
+            );
+            printer.show(&response, Some(text), None)
+        }
         MigrateCommand::Abort => {
             let response = client.call(&MIGRATION_ABORT, &urdpb::AbortRequest {}).await?;
-            let text = "Aborted: etcd goes on as before. This cluster takes no requests any more\n";
-            printer.show(&response, Some(text.to_owned()), None)
+            let mut text =
+                "Aborted: etcd goes on as before. This cluster takes no requests any more\n"
+                    .to_owned();
+            if !response.problem.is_empty() {
+                text += &format!(
+                    "etcd cannot be asked: {}\nIf a switch has left alarms there, run `etcdctl alarm disarm`\n",
+                    response.problem
+                );
+            }
+            printer.show(&response, Some(text), None)
         }
     }
 }
@@ -61,7 +83,7 @@ fn describe(response: &urdpb::StatusResponse) -> String {
         true => format!("etcd {etcd_version} is at revision {etcd_revision}"),
         false => format!("etcd cannot be asked: {problem}"),
     };
-    match response.phase() {
+    let mut text = match response.phase() {
         urdpb::Phase::None => {
             format!(
                 "No migration is under way. This cluster takes writes, at revision {revision}\n"
@@ -77,6 +99,61 @@ fn describe(response: &urdpb::StatusResponse) -> String {
             let lag = if problem.is_empty() { format!(", {lag} behind") } else { String::new() };
             format!("Following, at revision {revision}{lag}; {etcd}\n")
         }
+    };
+    if let Some(remains) = &response.remains {
+        for line in [etcd].into_iter().chain(describe_remains(remains, problem.is_empty())) {
+            text += &(line + "\n");
+        }
+    }
+    if !response.failure.is_empty() {
+        text += &format!("Last error: {}\n", response.failure);
+    }
+    text
+}
+
+/// Lines about the clients that are left at etcd. `is_reached`: etcd has responded.
+fn describe_remains(remains: &urdpb::Remains, is_reached: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    if remains.takes_writes {
+        lines.push(
+            "WARNING: etcd takes writes again, and this cluster does not get them".to_owned(),
+        );
+    }
+    let until =
+        if is_reached { "they expire at etcd" } else { "etcd responds or is declared stopped" };
+    lines.push(format!("Leases that are held until {until}: {}", remains.held_leases));
+    if is_reached {
+        lines.push(format!("Leases that are renewed at etcd: {}", ids(&remains.renewed_leases)));
+    }
+    if !remains.ended_leases.is_empty() {
+        let ids = ids(&remains.ended_leases);
+        lines.push(format!(
+            "WARNING: leases that have ended here, and that etcd can still renew: {ids}"
+        ));
+    }
+    if remains.unexamined_leases > 0 {
+        lines.push(format!("Leases that were not examined in time: {}", remains.unexamined_leases));
+    }
+    for urdpb::Watchers { endpoint, watchers, streams, problem } in &remains.watchers {
+        lines.push(match problem.is_empty() {
+            true => format!(
+                "Watchers at {endpoint}, which get no events: {watchers}; streams: {streams}"
+            ),
+            false => format!("Watchers at {endpoint}: unknown ({problem})"),
+        });
+    }
+    lines.push(NEXT_STEPS.to_owned());
+    lines
+}
+
+/// The number of leases, and the first ids.
+fn ids(leases: &[i64]) -> String {
+    let shown: Vec<String> =
+        leases.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
+    match leases.len() {
+        0 => "0".to_owned(),
+        count @ ..=LEASES_SHOWN => format!("{count} ({})", shown.join(", ")),
+        count => format!("{count} ({}, ...)", shown.join(", ")),
     }
 }
 
@@ -93,6 +170,10 @@ fn outcome(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
             response.revision, response.pause_ms
         )
         .expect("write to a string");
+    }
+    if response.held_leases > 0 {
+        let held = response.held_leases;
+        text += &format!("Leases that are held until they expire at etcd: {held}\n{NEXT_STEPS}\n");
     }
     text
 }

@@ -155,9 +155,10 @@ async fn is_following(server: &Server) {
         .await;
 }
 
-async fn hash(client: &mut Client) -> (i64, i64, u32) {
-    let answer = client.hash_kv(pb::HashKvRequest::default()).await.expect("a hash");
-    (answer.header.expect("a header").revision, answer.compact_revision, answer.hash)
+/// An error while Urd copies etcd again.
+async fn hash(client: &mut Client) -> Result<(i64, i64, u32), String> {
+    let answer = client.hash_kv(pb::HashKvRequest::default()).await.map_err(|it| it.to_string())?;
+    Ok((answer.header.expect("a header").revision, answer.compact_revision, answer.hash))
 }
 
 /// All leases with their TTLs and keys.
@@ -181,7 +182,7 @@ async fn assert_same(etcd: &Server, urd: &Server) {
     let (begun, expected) = (Instant::now(), hash(&mut at_etcd).await);
     loop {
         let found = hash(&mut at_urd).await;
-        if found == expected {
+        if found.is_ok() && found == expected {
             break;
         }
         assert!(

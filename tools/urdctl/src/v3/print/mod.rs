@@ -77,6 +77,10 @@ impl Named for urdpb::AbortResponse {
     const NAME: &'static str = "urdpb.AbortResponse";
 }
 
+impl Named for urdpb::ReleaseResponse {
+    const NAME: &'static str = "urdpb.ReleaseResponse";
+}
+
 type Header = Option<pb::ResponseHeader>;
 /// The text of a response in one format. `None` if that format does not support it.
 type Shown = Option<String>;

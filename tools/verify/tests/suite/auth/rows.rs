@@ -88,7 +88,10 @@ fn of(method: Method) -> Vec<Asked> {
         | Method::Observe
         | Method::Resign => rows_of_queues::of(method),
         // etcd does not have these methods. `migrate::access` tests them.
-        Method::MigrationStatus | Method::MigrationFinish | Method::MigrationAbort => Vec::new(),
+        Method::MigrationStatus
+        | Method::MigrationFinish
+        | Method::MigrationAbort
+        | Method::MigrationRelease => Vec::new(),
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
             vec![("the whole server", Raw::default())]
         }

@@ -287,12 +287,18 @@ impl Server {
             !NEVER_READY.load(Ordering::SeqCst),
             "an earlier start of a server was never ready; not waiting for another"
         );
+        // Such a server is not healthy until it has copied etcd, and tests act before that.
+        let migrates = self.launch.arguments.iter().any(|it| it.starts_with("--migrate-from="));
         let ended = try_wait_for(READY_TIMEOUT, || {
             let child = self.child.as_mut()?;
             if let Some(status) = child.ended().expect("wait for a child") {
                 return Some(Err(status));
             }
-            server::health(&endpoint).is_ok().then_some(Ok(()))
+            let is_up = match migrates {
+                true => super::http::get(&endpoint, "/livez").is_ok_and(|it| it.status == 200),
+                false => server::health(&endpoint).is_ok(),
+            };
+            is_up.then_some(Ok(()))
         });
         let Some(ended) = ended else {
             NEVER_READY.store(true, Ordering::SeqCst);

@@ -14,7 +14,7 @@ async fn add_user(client: &mut Client, name: &str) {
     let _: pb::AuthUserAddResponse = client.call(path, request).await.expect("add a user");
 }
 
-async fn ask(client: &mut Client) -> [Result<(), Status>; 3] {
+async fn ask(client: &mut Client) -> [Result<(), Status>; 4] {
     let status = client
         .call::<_, urdpb::StatusResponse>("/urdpb.Migration/Status", urdpb::StatusRequest {})
         .await;
@@ -23,7 +23,8 @@ async fn ask(client: &mut Client) -> [Result<(), Status>; 3] {
     let abort = client
         .call::<_, urdpb::AbortResponse>("/urdpb.Migration/Abort", urdpb::AbortRequest {})
         .await;
-    [status.map(drop), finish.map(drop), abort.map(drop)]
+    let release = client.call::<_, ()>("/urdpb.Migration/Release", urdpb::ReleaseRequest {}).await;
+    [status.map(drop), finish.map(drop), abort.map(drop), release]
 }
 
 #[tokio::test]
@@ -50,9 +51,9 @@ async fn only_root_may_read_and_end_a_migration() {
         assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied);
     }
     let mut root = client.log_in("root", PASSWORD).await.expect("log in");
-    let [status, finish, abort] = ask(&mut root).await;
+    let [status, finish, abort, release] = ask(&mut root).await;
     status.expect("root may ask");
-    for answer in [finish, abort] {
+    for answer in [finish, abort, release] {
         let text = answer.unwrap_err().message().to_owned();
         assert!(text.starts_with("urd: no migration is under way"), "{text}");
     }

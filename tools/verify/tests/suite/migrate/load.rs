@@ -16,6 +16,9 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use crate::harness::grpc::prefix_request;
 use crate::harness::{Client, SETTLE_TIMEOUT, put_request};
 
+/// etcd's errors after the alarms of the switch.
+const ALARMS: [&str; 2] =
+    ["etcdserver: mvcc: database space exceeded", "etcdserver: corrupt cluster"];
 const PREFIX: &str = "load/";
 /// Limit of a write during failures.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -95,7 +98,7 @@ async fn write(
                 last = Instant::now();
             }
             // The switch has stopped etcd, so the client goes to the other cluster.
-            Ok(Err(status)) if status.message() == "etcdserver: corrupt cluster" => {
+            Ok(Err(status)) if endpoint != then && ALARMS.contains(&status.message()) => {
                 endpoint.clone_from(&then);
                 client = None;
             }

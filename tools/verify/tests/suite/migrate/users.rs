@@ -7,13 +7,14 @@ use tonic::Code;
 use urd_proto::{authpb, etcdserverpb as pb, urdpb};
 
 use super::link::Link;
+use super::pair::wait_until_ready;
 use crate::harness::{Client, Launch, Program, Server, get_request, http, only_urd, put_request};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-const PASSWORD: &str = "sesame";
+pub(super) const PASSWORD: &str = "sesame";
 
 /// Starts an etcd with the users `root` and `writer`, who may read and write `a`.
-async fn start_etcd() -> Server {
+pub(super) async fn start_etcd() -> Server {
     let etcd = Server::start_fresh(Program::Etcd);
     let mut client = Client::connect(&etcd.endpoint()).await;
     for name in ["root", "writer"] {
@@ -43,7 +44,7 @@ async fn start_etcd() -> Server {
     etcd
 }
 
-/// Logs in as soon as Urd has the users.
+/// Logs in as soon as Urd reaches etcd.
 async fn log_in(urd: &Server, name: &str) -> Client {
     let begun = Instant::now();
     loop {
@@ -74,17 +75,8 @@ async fn users_have_the_same_permissions_through_urd() {
     let refused = guest.put(put_request("a", b"0")).await.unwrap_err();
     assert!(refused.message().contains("no complete copy of the etcd"), "{refused}");
     link.mend();
+    wait_until_ready(&urd).await;
     let mut root = log_in(&urd, "root").await;
-    let begun = Instant::now();
-    loop {
-        let status: urdpb::StatusResponse =
-            root.call("/urdpb.Migration/Status", urdpb::StatusRequest {}).await.expect("a status");
-        if status.phase() == urdpb::Phase::Following {
-            break;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{status:?}");
-        sleep(Duration::from_millis(20)).await;
-    }
     let mut writer = log_in(&urd, "writer").await;
     writer.put(put_request("a", b"1")).await.expect("a writer may put its key");
     assert_eq!(writer.range(get_request("a")).await.expect("and read it").kvs.len(), 1);

@@ -1,0 +1,117 @@
+//! Calls while this cluster does not have etcd's users, and so does not know whether authentication is enabled.
+//!
+//! The cluster is *closed* then. It serves only health checks, and the calls that manage it. For these etcd decides: logins go
+//! to etcd, and etcd must accept the caller's token as that of `root`, or have authentication disabled.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use prost::Message;
+use urd_proto::etcdserverpb::AuthenticateRequest;
+
+use super::super::serve;
+use super::passing::NO_CLIENT;
+use super::{ASK_TIMEOUT, status, within};
+use crate::api::call::Call;
+use crate::api::encoded::Encoded;
+use crate::api::method::Method;
+use crate::api::node::{Node, State, Tasks};
+use crate::api::status::{AUTH_NOT_ENABLED, Code, Status};
+use crate::auth::Secret;
+use crate::client::{Metadata, Raw};
+use crate::error::{Rejected, Unavailable};
+
+/// Whether this member must refuse guests although its authentication is not enabled.
+#[inline]
+pub(in crate::api) fn is_closed<N: State>(node: &N) -> bool {
+    let migration = &node.state().migration;
+    migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
+}
+
+/// Serves or refuses a call while [`is_closed`].
+pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call) {
+    match call.method {
+        Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
+        Method::Authenticate
+        | Method::Status
+        | Method::MemberList
+        | Method::MemberAdd
+        | Method::MemberRemove
+        | Method::MemberUpdate
+        | Method::MemberPromote
+        | Method::MoveLeader
+        | Method::MigrationStatus
+        | Method::MigrationFinish
+        | Method::MigrationAbort => {}
+        _ => return call.reply.fail(Unavailable::Incomplete.into()),
+    }
+    let working = Rc::clone(node);
+    node.spawn(async move {
+        let Some(_waiting) = working.state().migration.begin_waiting(call.message.len()) else {
+            return call.reply.fail(Unavailable::TooManyRequests.into());
+        };
+        if call.method == Method::Authenticate {
+            let response = ask(&*working, call.method, None, call.message).await;
+            let response = response.unwrap_or_else(|problem| Err(undecided(call.method, &problem)));
+            return call.reply.respond(response.map(|response| Encoded::new(&Raw(response))));
+        }
+        match check_root(&*working, call.credentials.token.clone()).await {
+            Ok(Ok(())) => serve(&working, call),
+            Ok(Err(refusal)) => call.reply.fail(refusal),
+            // Everybody may learn why nobody is admitted.
+            Err(problem) if call.method == Method::MigrationStatus => {
+                call.reply.unary(Encoded::new(&status::without_etcd(&*working, problem)));
+            }
+            Err(problem) => call.reply.fail(undecided(call.method, &problem)),
+        }
+    });
+}
+
+/// etcd's response or refusal, or why there is neither.
+type Verdict<T> = Result<Result<T, Status>, String>;
+
+async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict<()> {
+    // Without a token that can be sent, etcd would take the user from this member's certificate.
+    let is_sendable = |token: &Bytes| {
+        token.iter().any(u8::is_ascii_graphic)
+            && token.iter().all(|byte| (b' '..=b'~').contains(byte))
+    };
+    if let Some(token) = token.map(|Secret(token)| token).filter(is_sendable) {
+        // Only root may list the users.
+        return Ok(ask(node, Method::AuthUserList, Some(token), Bytes::new()).await?.map(drop));
+    }
+    let nobody = AuthenticateRequest::default().encode_to_vec().into();
+    let is_open = ask(node, Method::Authenticate, None, nobody).await? == Err(AUTH_NOT_ENABLED);
+    Ok(if is_open { Ok(()) } else { Err(Rejected::UserNameEmpty.into()) })
+}
+
+/// Sends a request to etcd with `token`, instead of the token of `--migrate-from-user`.
+async fn ask<N: Tasks>(
+    node: &N,
+    method: Method,
+    token: Option<Bytes>,
+    message: Bytes,
+) -> Verdict<Bytes> {
+    let client = node.state().migration.client().ok_or(NO_CLIENT)?;
+    let asking = async {
+        client.reach(ASK_TIMEOUT).await.map_err(|status| Status::from(&status))?;
+        let metadata = Metadata { token, needs_leader: false };
+        match client.pass(method.path(), metadata, message).await.map_err(|it| Status::from(&it)) {
+            Err(status) if status.code == Code::Unavailable => Err(status),
+            verdict => Ok(verdict),
+        }
+    };
+    within(node, asking).await.map_err(|status| status.message.into_owned())
+}
+
+/// The error of a call about which etcd cannot be asked.
+fn undecided(method: Method, problem: &str) -> Status {
+    let advice = match method {
+        Method::MigrationAbort => "; to give up without etcd, stop the members of this cluster",
+        _ => "",
+    };
+    let text = format!(
+        "urd: this cluster has not copied etcd's users, so etcd has to check the caller: {problem}{advice}"
+    );
+    Status::new(Code::Unavailable, text)
+}

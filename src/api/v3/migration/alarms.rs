@@ -1,0 +1,118 @@
+//! The alarms with which a switch stops writes at etcd.
+//!
+//! `CORRUPT` makes etcd reject all writes. Reads, watches, renewals of leases, `HashKV` and snapshots continue there.
+//!
+//! etcd 3.4 and 3.5 obey only the last change of the alarms: when the first `NOSPACE` is raised or the last one is disarmed, they
+//! forget `CORRUPT`. So a switch raises `NOSPACE` first. Then no other `NOSPACE` is the first or the last one.
+//!
+//! Each attempt has separate alarms, so that undoing an attempt does not affect a later one. Their member id has [`MARK`] in its
+//! upper half and the time in its lower half.
+
+use std::time::Duration;
+
+use urd_proto::etcdserverpb::alarm_request::AlarmAction;
+use urd_proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, LeaseRevokeRequest, LeaseRevokeResponse,
+};
+
+use super::ASK_TIMEOUT;
+use crate::api::method::Method;
+use crate::api::node::Tasks;
+use crate::api::status::Status;
+use crate::client::{CALL_TIMEOUT, Client};
+use crate::error::Rejected;
+
+/// The upper half of the member ids in this cluster's alarms at etcd: "urd" and a zero byte.
+const MARK: u64 = 0x7572_6400_0000_0000;
+const MARK_MASK: u64 = 0xffff_ffff_0000_0000;
+
+/// The member id for the alarms of a new attempt.
+pub(super) fn new_id<N: Tasks>(node: &N) -> u64 {
+    MARK | milliseconds(node)
+}
+
+/// The time since the alarms with this id were raised.
+pub(super) fn age<N: Tasks>(node: &N, id: u64) -> Duration {
+    let age = milliseconds(node).wrapping_sub(id) & !MARK_MASK;
+    // The clock of the other member may be ahead.
+    Duration::from_millis(if age > !MARK_MASK / 2 { 0 } else { age })
+}
+
+/// The lower half of an alarm's member id.
+fn milliseconds<N: Tasks>(node: &N) -> u64 {
+    (node.unix_nanoseconds() / 1_000_000) as u64 & !MARK_MASK
+}
+
+/// All alarms of etcd.
+pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
+    Ok(call(client, ASK_TIMEOUT, AlarmRequest::default()).await?.alarms)
+}
+
+/// The alarms that a switch has raised.
+pub(super) async fn own(client: &Client) -> Result<Vec<AlarmMember>, Status> {
+    let mut alarms = all(client).await?;
+    alarms.retain(|alarm| alarm.member_id & MARK_MASK == MARK);
+    Ok(alarms)
+}
+
+/// The member ids of [`own`] alarms, each once.
+pub(super) async fn own_ids(client: &Client) -> Result<Vec<u64>, Status> {
+    let mut ids: Vec<u64> = own(client).await?.iter().map(|alarm| alarm.member_id).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    Ok(ids)
+}
+
+/// Stops writes at etcd. `with_nospace` needs `Feature::MigrationHold`: an older program would not disarm that alarm.
+pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Result<(), Status> {
+    if with_nospace {
+        change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
+    }
+    change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
+}
+
+/// Stops writes at an etcd that has one of the two alarms, and does not obey it.
+pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> {
+    change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
+    change(client, AlarmAction::Deactivate, AlarmType::Corrupt, id).await?;
+    change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
+}
+
+/// Disarms the alarms with these ids. It is no error if one is not raised.
+pub(super) async fn disarm(client: &Client, ids: &[u64]) -> Result<(), Status> {
+    for id in ids {
+        change(client, AlarmAction::Deactivate, AlarmType::Nospace, *id).await?;
+        change(client, AlarmAction::Deactivate, AlarmType::Corrupt, *id).await?;
+    }
+    Ok(())
+}
+
+/// Whether etcd accepts writes. The test changes nothing: it revokes lease 0, which never exists.
+pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
+    let (path, request) = (Method::LeaseRevoke.path(), LeaseRevokeRequest { id: 0 });
+    let revoked = client.unary_within::<_, LeaseRevokeResponse>(ASK_TIMEOUT, path, request).await;
+    match revoked.map_err(|status| Status::from(&status)) {
+        Err(status) if status == Rejected::Corrupt.into() => Ok(false),
+        Err(status) if status != Rejected::LeaseNotFound.into() => Err(status),
+        _ => Ok(true),
+    }
+}
+
+async fn change(
+    client: &Client,
+    action: AlarmAction,
+    alarm: AlarmType,
+    member_id: u64,
+) -> Result<(), Status> {
+    let request = AlarmRequest { action: action.into(), member_id, alarm: alarm.into() };
+    call(client, CALL_TIMEOUT, request).await.map(drop)
+}
+
+async fn call(
+    client: &Client,
+    timeout: Duration,
+    request: AlarmRequest,
+) -> Result<AlarmResponse, Status> {
+    let called = client.unary_within(timeout, Method::Alarm.path(), request).await;
+    called.map_err(|status| Status::from(&status))
+}

@@ -1,0 +1,136 @@
+//! Requests about the leases that are [held](crate::store::mirror::Hold) after the switch, and `urdctl migrate release`.
+//!
+//! At the switch each lease gets its whole TTL here. So a lease that has more time left at etcd than here was last renewed at
+//! etcd: its holder has not moved.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::or;
+use urd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
+use urd_proto::urdpb::Remains;
+
+use super::switch::{newest, propose, refused};
+use super::{ASK_TIMEOUT, within};
+use crate::api::method::Method;
+use crate::api::node::{Leader, Log, Tasks};
+use crate::api::reply::Reply;
+use crate::api::status::Status;
+use crate::client::Client;
+use crate::error::Unavailable;
+use crate::ids::LeaseId;
+use crate::lease_request::{LeaseRequest, LeaseResponse};
+use crate::store::command::Kind;
+use crate::store::mirror::{Release, Step};
+
+/// How long a client's request about a held lease waits for etcd.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Leases that [`examine`] compares at the same time.
+const LEASES_AT_ONCE: usize = 256;
+
+/// Revokes a held lease, unless its holder renews it at etcd: that holder would never learn of it.
+pub(in crate::api::v3) fn revoke<N: Leader>(
+    node: &Rc<N>,
+    id: LeaseId,
+    message: Bytes,
+    reply: Box<dyn Reply>,
+) {
+    let working = Rc::clone(node);
+    node.spawn(async move {
+        match remaining_here(&*working, id).await {
+            Err(unavailable) => reply.fail(unavailable.into()),
+            Ok(here) if remaining(&*working, id, here).await > here => reply.fail(refused(&format!(
+                "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \
+                 cluster first, or stop etcd and run `urdctl migrate release`",
+                id.0
+            ))),
+            Ok(_) => working.propose(Kind::LeaseRevoke, &message, reply),
+        }
+    });
+}
+
+/// The seconds that a lease has left, if it has `here` left by the leader's clock. A held lease also has the time that etcd gives
+/// it, and at least one second if etcd does not respond.
+pub(in crate::api::v3) async fn remaining<N: Tasks>(
+    node: &N,
+    id: LeaseId,
+    here: Option<i64>,
+) -> Option<i64> {
+    let here = here?;
+    if !node.published().view.is_held(id) {
+        return Some(here);
+    }
+    let asking = async {
+        let times = node.state().migration.client()?.lease_times(vec![id.0]).await.ok()?;
+        times.first().map(|times| times.ttl.min(times.granted_ttl))
+    };
+    let late = async {
+        node.sleep(TIMEOUT).await;
+        None
+    };
+    Some(here.max(or(asking, late).await.unwrap_or(1)))
+}
+
+/// Sends the request at once.
+fn remaining_here<N: Leader>(node: &N, id: LeaseId) -> impl Future<Output = LeaseResponse> {
+    let response = node.request_lease(LeaseRequest::Remaining(id));
+    async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
+}
+
+/// The number of held leases.
+pub(super) async fn count<N: Tasks>(node: &N) -> i64 {
+    let view = node.published().view.clone();
+    node.compute(move || view.held_leases().len() as i64).await
+}
+
+/// Compares etcd's leases with this cluster's. `remains` has the findings so far if the future is dropped.
+pub(super) async fn examine<N: Leader>(
+    node: &N,
+    client: &Client,
+    remains: &mut Remains,
+) -> Result<(), Status> {
+    let listed = client.unary(Method::LeaseLeases.path(), LeaseLeasesRequest {}).await;
+    let LeaseLeasesResponse { leases, .. } = listed.map_err(|status| Status::from(&status))?;
+    remains.unexamined_leases = leases.len() as i64;
+    for leases in leases.chunks(LEASES_AT_ONCE) {
+        let ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
+        // This cluster is asked first, so that the time between the requests cannot look like a renewal at etcd.
+        let asked: Vec<_> = ids.iter().map(|&id| remaining_here(node, LeaseId(id))).collect();
+        let mut here = Vec::new();
+        for response in asked {
+            here.push(response.await?);
+        }
+        let there = client.lease_times(ids).await.map_err(|status| Status::from(&status))?;
+        for (here, there) in here.into_iter().zip(there) {
+            match here {
+                Some(here) if there.ttl > here => remains.renewed_leases.push(there.id),
+                None if there.ttl > 0 => remains.ended_leases.push(there.id),
+                _ => {}
+            }
+            remains.unexamined_leases -= 1;
+        }
+    }
+    Ok(())
+}
+
+/// Ends the hold, unless etcd still responds and can renew held leases. Returns the number of leases that were held.
+pub(super) async fn release<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
+    if node.published().view.hold().is_none() {
+        return Err(refused(match node.state().migration.is_on() {
+            true => "the migration is not finished: see `urdctl migrate status`",
+            false => "no migration is under way, and no leases of etcd are held",
+        }));
+    }
+    let held = count(&**node).await;
+    if let Some(client) = node.state().migration.client().filter(|_| held > 0)
+        && within(&**node, newest(client, ASK_TIMEOUT)).await.is_ok()
+    {
+        return Err(refused(&format!(
+            "etcd still responds, and can renew {held} of its leases: stop all its members first"
+        )));
+    }
+    propose(node, Step::Release(Release { leases: Vec::new(), ends_hold: true })).await?;
+    tracing::info!(leases = held, "the hold on etcd's leases has ended");
+    Ok(held)
+}

@@ -1,0 +1,70 @@
+//! `urdctl migrate status`. The response comes in time for `urdctl` even if etcd does not respond.
+
+use futures_lite::future::zip;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::urdpb::{self, Remains, StatusResponse};
+
+use super::passing::NO_CLIENT;
+use super::switch::newest;
+use super::{ASK_TIMEOUT, alarms, hold, own_header, within};
+use crate::api::method::Method;
+use crate::api::node::{Leader, State};
+use crate::api::status::Status;
+use crate::client::Client;
+use crate::migrate::watchers;
+use crate::store::mirror::Phase;
+
+pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
+    let migration = &node.state().migration;
+    let is_holding = node.published().view.hold().is_some();
+    if !is_holding && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
+        return without_etcd(node, String::new());
+    }
+    let Some(client) = migration.client() else {
+        let held_leases = hold::count(node).await;
+        let remains = is_holding.then(|| Remains { held_leases, ..Remains::default() });
+        return StatusResponse { remains, ..without_etcd(node, NO_CLIENT.to_owned()) };
+    };
+    let remains = async { if is_holding { Some(remains(node, client).await) } else { None } };
+    let (state, remains) = zip(within(node, etcd_state(client)), remains).await;
+    let response = StatusResponse { remains, ..without_etcd(node, String::new()) };
+    match state {
+        Ok((etcd_revision, etcd_version)) => {
+            let failure = migration.recent_failure().unwrap_or_default();
+            StatusResponse { etcd_revision, etcd_version, failure, ..response }
+        }
+        Err(status) => StatusResponse { problem: status.message.into_owned(), ..response },
+    }
+}
+
+/// The part of the status that this member knows itself.
+pub(super) fn without_etcd<N: State>(node: &N, problem: String) -> StatusResponse {
+    let phase = match node.state().migration.progress().phase {
+        None => urdpb::Phase::None,
+        Some(Phase::Copying) => urdpb::Phase::Copying,
+        Some(Phase::Following) => urdpb::Phase::Following,
+        Some(Phase::Switching) => urdpb::Phase::Switching,
+        Some(Phase::Aborted) => urdpb::Phase::Aborted,
+    };
+    let view = &node.published().view;
+    let revision = view.mirror().map_or(view.revision().0, |mirror| mirror.revision);
+    let (header, phase) = (Some(own_header(node)), phase.into());
+    StatusResponse { header, phase, revision, problem, ..StatusResponse::default() }
+}
+
+/// etcd's newest revision and its version.
+async fn etcd_state(client: &Client) -> Result<(i64, String), Status> {
+    let revision = newest(client, ASK_TIMEOUT).await?;
+    let response = client.unary(Method::Status.path(), pb::StatusRequest {}).await;
+    let pb::StatusResponse { version, .. } = response.map_err(|status| Status::from(&status))?;
+    Ok((revision, version))
+}
+
+async fn remains<N: Leader>(node: &N, client: &Client) -> Remains {
+    let mut remains = Remains::default();
+    // `etcd_state` reports why etcd does not respond, and `unexamined_leases` what is missing then.
+    let leases = zip(hold::count(node), within(node, hold::examine(node, client, &mut remains)));
+    let others = zip(watchers::count(client), within(node, alarms::takes_writes(client)));
+    let ((held_leases, _), (watchers, takes_writes)) = zip(leases, others).await;
+    Remains { held_leases, watchers, takes_writes: takes_writes == Ok(true), ..remains }
+}

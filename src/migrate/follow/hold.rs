@@ -1,0 +1,133 @@
+//! After the switch, releases the [held](crate::store::mirror::Hold) leases that have expired at etcd, and reports the clients
+//! that are still there.
+//!
+//! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it either. While etcd does not
+//! respond, no lease is released: its holder may still reach etcd.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_lite::future::or;
+use tokio::time::{Instant, sleep};
+
+use super::{Follower, Interruption, LOOK_INTERVAL, Member};
+use crate::migrate::watchers;
+use crate::store::mirror::{Release, Step};
+
+/// Time between two searches for leases that may have expired.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// This many leases make that time a second longer.
+const LEASES_PER_SECOND: u32 = 10_000;
+/// Longest time for which a remaining TTL is believed. A member of etcd that has just lost leadership reports centuries.
+const REMAINING_MAX: Duration = Duration::from_secs(60);
+const LEASES_PER_ENTRY: usize = 1024;
+/// Time between two counts of etcd's watchers.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+/// Shortest time between two equal warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+impl<M: Member> Follower<M> {
+    /// Runs until the hold has ended, or the member stops. Only the leader acts.
+    pub(super) async fn release_leases(&self) {
+        let is_on = || self.member.view().hold().is_some() && !self.member.is_stopping();
+        while is_on() {
+            if self.member.leads() {
+                let ended = async {
+                    while is_on() && self.member.leads() {
+                        sleep(LOOK_INTERVAL).await;
+                    }
+                };
+                or(ended, or(self.follow_expiries(), self.report_watchers())).await;
+                self.member.record_held(0);
+                self.member.record_watchers(0);
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    async fn follow_expiries(&self) {
+        // For each lease, the earliest time at which it can have expired at etcd.
+        let mut expiries = BTreeMap::new();
+        let mut next_warning = Instant::now();
+        loop {
+            let mut due = self.member.view().held_leases();
+            let (held, now) = (due.len(), Instant::now());
+            self.member.record_held(held);
+            if held == 0 {
+                // No lease is ever held again.
+                return std::future::pending().await;
+            }
+            due.retain(|id| expiries.get(id).is_none_or(|expiry| *expiry <= now));
+            for ids in due.chunks(LEASES_PER_ENTRY) {
+                let Err(reason) = self.release_expired(ids, &mut expiries).await else { continue };
+                self.member.record_failure(reason.to_string());
+                if is_due(&mut next_warning) {
+                    tracing::warn!(
+                        %reason,
+                        leases = held,
+                        "leases from etcd do not expire while etcd cannot be asked about them: if etcd is stopped for good, run \
+                         `urdctl migrate release`"
+                    );
+                }
+                break;
+            }
+            let more = Duration::from_secs(held as u64) / LEASES_PER_SECOND;
+            sleep(INTERVAL + more).await;
+        }
+    }
+
+    /// Releases those of `ids` that have expired at etcd, and records when the others may expire.
+    async fn release_expired(
+        &self,
+        ids: &[i64],
+        expiries: &mut BTreeMap<i64, Instant>,
+    ) -> Result<(), Interruption> {
+        let term = self.term_of_etcd().await?;
+        let found = self.client.lease_times(ids.to_vec()).await?;
+        let (now, mut leases) = (Instant::now(), Vec::new());
+        for (&id, times) in ids.iter().zip(found) {
+            // etcd rounds towards zero, so 0 may be a lease that lives. It reports -1 for a lease that does not exist.
+            match u64::try_from(times.ttl) {
+                Ok(seconds) => {
+                    expiries.insert(id, now + Duration::from_secs(seconds).min(REMAINING_MAX));
+                }
+                Err(_) => leases.push(id),
+            }
+        }
+        // A former leader of etcd does not know the renewals of the new one.
+        if leases.is_empty() || self.term_of_etcd().await? != term {
+            return Ok(());
+        }
+        self.propose_all([Step::Release(Release { leases, ends_hold: false })]).await
+    }
+
+    /// etcd's term after a linearizable read.
+    async fn term_of_etcd(&self) -> Result<u64, Interruption> {
+        Ok(self.range(0).await?.header.map_or(0, |header| header.raft_term))
+    }
+
+    async fn report_watchers(&self) {
+        let mut next_warning = Instant::now();
+        loop {
+            sleep(COUNT_INTERVAL).await;
+            let watchers: i64 =
+                watchers::count(&self.client).await.iter().map(|it| it.watchers).sum();
+            self.member.record_watchers(watchers);
+            if watchers > 0 && is_due(&mut next_warning) {
+                tracing::warn!(
+                    watchers,
+                    "watchers at etcd get no events since the switch: give their clients this cluster's endpoints, and stop etcd"
+                );
+            }
+        }
+    }
+}
+
+/// Whether the time of the next warning has come. Then it is set anew.
+fn is_due(next: &mut Instant) -> bool {
+    let is_due = *next <= Instant::now();
+    if is_due {
+        *next = Instant::now() + WARNING_INTERVAL;
+    }
+    is_due
+}

@@ -1,0 +1,44 @@
+//! Counts the watchers at etcd. Only the metrics of its members have that number.
+
+use urd_proto::urdpb::Watchers;
+
+use crate::client::Client;
+
+const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
+const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";
+
+/// The watchers at each endpoint of `--migrate-from`. Takes up to two seconds.
+pub async fn count(client: &Client) -> Vec<Watchers> {
+    let pages = client.get_each("/metrics").await.into_iter();
+    let counts = pages.map(|(endpoint, page)| match page.and_then(|page| parse(&page)) {
+        Ok((watchers, streams)) => Watchers { endpoint, watchers, streams, problem: String::new() },
+        Err(problem) => Watchers { endpoint, problem, ..Watchers::default() },
+    });
+    counts.collect()
+}
+
+/// The numbers of watchers and of watch streams.
+fn parse(page: &[u8]) -> Result<(i64, i64), String> {
+    let page = String::from_utf8_lossy(page);
+    let gauge = |name: &str| {
+        let text = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        // Large numbers have an exponent.
+        let number = text.and_then(|text| text.parse::<f64>().ok());
+        number
+            .map(|number| i64::from(number as u32))
+            .ok_or_else(|| format!("its metrics lack {name}"))
+    };
+    Ok((gauge(WATCHERS)?, gauge(STREAMS)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_both_gauges() {
+        let page = format!("# TYPE {WATCHERS} gauge\n{STREAMS} 3\n{WATCHERS} 1.2e+06\n");
+        assert_eq!(parse(page.as_bytes()), Ok((1_200_000, 3)));
+        assert_eq!(parse(b"other 1\n"), Err(format!("its metrics lack {WATCHERS}")));
+    }
+}
