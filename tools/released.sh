@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-target=${CARGO_TARGET_DIR:-$PWD/target}
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
 # build NAME COMMIT
 build() {
@@ -22,8 +22,12 @@ build() {
     fi
     mkdir -p "$folder/source"
     git archive "$commit" | tar -x -C "$folder/source"
+    # Cargo names its files for a workspace's crates by their paths in the workspace, and by this wrapper. Without the wrapper it
+    # would take this tree's crates for those of the release.
+    printf '#!/bin/sh\nexec "$@"\n' > "$folder/source/rustc-$commit"
+    chmod +x "$folder/source/rustc-$commit"
     # There are no examples, but --examples selects the features of this tree's tests, so the dependencies are reused.
-    CARGO_BUILD_BUILD_DIR=$target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
+    RUSTC_WORKSPACE_WRAPPER=$folder/source/rustc-$commit CARGO_BUILD_BUILD_DIR=$target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
         cargo build --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build" \
         --locked --workspace --bin urd --examples
     mv "$folder/build/debug/urd" "$folder/urd"
