@@ -157,14 +157,15 @@ async fn nodes_expire_on_all_members() {
     let cluster = Cluster::start(Program::Subject, 3, FLAGS);
     let follower = cluster.endpoint(&cluster.follower().await);
     set(&follower, "/stays", "x");
-    let dir = Asked::new("PUT", "/v2/keys/dir").form("dir=true&ttl=2");
-    assert_eq!(dir.send(&follower).status, 201);
     for nth in 0..20 {
         set(&follower, &format!("/dir/{nth}"), "x");
         let key = format!("/v2/keys/brief/{nth}");
         let begun = index(&Asked::new("PUT", key).form("value=x&ttl=1").send(&follower));
         assert!(begun > 0);
     }
+    // Only now: after its expiry, the next key would create the directory again, without a TTL.
+    let dir = Asked::new("PUT", "/v2/keys/dir").form("dir=true&ttl=2&prevExist=true");
+    assert_eq!(dir.send(&follower).status, 200);
     let (expired, body) = wait_for("all to expire on all members", ANSWER_TIMEOUT, || {
         let (index, body) = until_equal(&cluster);
         let is_over = !body.contains("\"/dir") && !body.contains("\"/brief/");
