@@ -4,7 +4,7 @@
 //! for a while: a member that is down may start again with its old program, and a member that keeps restarting may be rolled
 //! back.
 //!
-//! A member that has never started has no program to go back to, and a new cluster must not wait for it. It counts with
+//! A voter that has never started has no program to go back to, and a new cluster must not wait for it. It counts with
 //! [`PREVIOUS_RELEASE`], so that it can still join with that release. With an older one it is refused before it gets an entry.
 
 use std::time::{Duration, Instant};
@@ -41,8 +41,8 @@ impl Upgrade {
         let has_quorum =
             2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();
         let all = members.iter().map(|member| {
-            // A member publishes its client URLs before it serves.
-            let is_new = has_quorum && member.client_ur_ls.is_empty();
+            // A member publishes its client URLs before it serves. A new cluster has no learners.
+            let is_new = has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
             highest(MemberId(member.id)).or(is_new.then_some(PREVIOUS_RELEASE))
         });
         // `None` is less than any version, so one member that is down prevents an upgrade.
