@@ -31,6 +31,17 @@ pub const TXN_OPS_DEFAULT: usize = 128;
 /// Keys that the compares of a transaction with writes may read, besides each live key once. 64 bytes of a value count as a key.
 /// All writes wait meanwhile, for some seconds. Members decide by it when they apply an entry, so it is part of the cluster version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
+/// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
+pub const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
+/// Bytes that a heavy request counts in the memory budget for each item: its decoded form, that of its response, and the
+/// unused capacity of their lists.
+pub const REQUEST_ITEM_BYTES: usize = 512;
+/// Operations and compares of a transaction whose keys the gRPC proxy changes.
+pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
+/// A write without valid credentials that has more bytes is refused before the log. The store refuses smaller ones.
+pub const GUEST_WRITE_BYTES_MAX: usize = 16 * 1024;
+/// Values in a JSON request other than a transaction, and fields of a form.
+pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
 /// Maximum of `--max-concurrent-streams`.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 16 * 1024;
 

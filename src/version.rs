@@ -22,7 +22,7 @@
 //! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
-//! | 10 | a limit on the keys that the compares of a transaction read; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases |
+//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases |
 //!
 //! # How to add a feature
 //!
@@ -92,6 +92,8 @@ pub enum Feature {
     /// In a migration: changes that are larger than an entry, the mark of copied users, and the
     /// [hold](crate::store::mirror::Hold) on etcd's leases.
     MigrationHold,
+    /// Transactions in entries that nest [so deeply](urd_proto::txn::DEEP) that prost alone does not decode them.
+    DeepTransactions,
 }
 
 impl Feature {
@@ -109,6 +111,7 @@ impl Feature {
             Self::RemovalByTable => Version(9),
             Self::LimitedCompares => Version(10),
             Self::MigrationHold => Version(10),
+            Self::DeepTransactions => Version(10),
         }
     }
 }

@@ -10,6 +10,7 @@
 
 pub mod http2;
 mod secrets;
+pub mod txn;
 
 macro_rules! package {
     ($(#[$doc:meta])* $module:ident, $file:literal $(, $json:literal)?) => {

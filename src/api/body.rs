@@ -4,6 +4,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
+use crate::limits;
+
 /// The body of a plain HTTP request or response.
 pub enum Body {
     Whole(Bytes),
@@ -21,4 +23,31 @@ impl From<Bytes> for Body {
 pub trait Pieces {
     /// The next piece; `None` ends the body.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>>;
+    /// After the end of a response: whether it has ended within a message. The response must then be aborted, so that the
+    /// client does not take it for complete.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+}
+
+/// Checks that a JSON text has few enough values to be parsed. A value of two bytes takes tens of bytes after that.
+///
+/// # Errors
+/// It has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values.
+pub fn check_json_values(json: &[u8]) -> Result<(), String> {
+    let (mut values, mut is_in_string, mut is_escaped) = (0, false, false);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if is_in_string => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
+            b'{' | b'[' | b',' if !is_in_string => values += 1,
+            _ => {}
+        }
+    }
+    let max = limits::TEXT_REQUEST_ITEMS_MAX;
+    if values > max {
+        return Err(format!("the request has {values} JSON values; at most {max} are allowed"));
+    }
+    Ok(())
 }

@@ -16,6 +16,7 @@ use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnR
 
 use super::call::Call;
 use super::method::Method;
+use super::v3::cost;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// Samples of a shard in a [`PERIOD`]. With more, the interval between them is doubled.
@@ -190,6 +191,7 @@ fn key(method: Method, message: &Bytes) -> Option<Bytes> {
         }
         Method::Put => PutRequest::decode(message).ok().map(|request| request.key),
         Method::DeleteRange => DeleteRangeRequest::decode(message).ok().map(|request| request.key),
+        Method::Txn if cost::is_heavy(method, &message) => None,
         Method::Txn => TxnRequest::decode(message).ok().and_then(key_of_txn),
         _ => None,
     }

@@ -22,9 +22,7 @@ use crate::store::auth::Caller;
 /// Takes the response to one request.
 pub trait Respond {
     /// Requests of the client's connection that have no response yet.
-    fn under_way(&self) -> usize {
-        0
-    }
+    fn under_way(&self) -> usize;
     /// Sends a message with status OK.
     fn unary(self: Box<Self>, message: Encoded);
     /// Sends an error.
@@ -49,9 +47,7 @@ pub trait Respond {
 /// The way back to the client of a call.
 pub trait Reply: Respond {
     /// The number of the client's connection on this shard.
-    fn connection(&self) -> u64 {
-        0
-    }
+    fn connection(&self) -> u64;
     /// The user and the connection that pay for a large response.
     fn share(&self) -> Share {
         let user = self.caller().map(|caller| Arc::clone(&caller.user));
@@ -104,40 +100,63 @@ pub trait ReplyStream {
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
     /// Queues the next part of the message.
     fn send_part(&mut self, part: Bytes);
-    /// Ends the stream.
+    /// Ends the stream. Within a message the stream is aborted instead, and the client does not get the status.
     fn finish(self: Box<Self>, status: Status);
 }
 
-struct Callback<F> {
-    caller: Option<Caller>,
-    then: F,
-}
+/// Takes the response to a request of the member itself.
+struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
+    fn under_way(&self) -> usize {
+        // No connection waits for it.
+        0
+    }
+
     fn unary(self: Box<Self>, message: Encoded) {
-        (self.then)(Ok(message));
+        self.0(Ok(message));
     }
 
     fn fail(self: Box<Self>, status: Status) {
-        (self.then)(Err(status));
-    }
-
-    fn caller(&self) -> Option<&Caller> {
-        self.caller.as_ref()
+        self.0(Err(status));
     }
 }
 
 /// Calls a function with the response to a request that the member makes itself.
 pub fn callback(then: impl FnOnce(Result<Encoded, Status>) + 'static) -> Box<dyn Respond> {
-    Box::new(Callback { caller: None, then })
+    Box::new(Callback(then))
 }
 
-/// Calls a function with the response to a request of `caller`.
+/// Takes the response to a request that is made for a client.
+struct CallbackFor<F> {
+    reply: Box<dyn Reply>,
+    then: F,
+}
+
+impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor<F> {
+    fn under_way(&self) -> usize {
+        self.reply.under_way()
+    }
+
+    fn unary(self: Box<Self>, message: Encoded) {
+        (self.then)(self.reply, Ok(message));
+    }
+
+    fn fail(self: Box<Self>, status: Status) {
+        (self.then)(self.reply, Err(status));
+    }
+
+    fn caller(&self) -> Option<&Caller> {
+        self.reply.caller()
+    }
+}
+
+/// Calls a function with `reply` and the response to a request that has the user and the connection of `reply`.
 pub fn callback_for(
-    caller: Option<Caller>,
-    then: impl FnOnce(Result<Encoded, Status>) + 'static,
+    reply: Box<dyn Reply>,
+    then: impl FnOnce(Box<dyn Reply>, Result<Encoded, Status>) + 'static,
 ) -> Box<dyn Respond> {
-    Box::new(Callback { caller, then })
+    Box::new(CallbackFor { reply, then })
 }
 
 /// Runs `work` until the client has gone.

@@ -42,7 +42,7 @@ fn add(
                 fields.plain("deleted", deleted);
             }
         }
-        Method::Txn => return Ok(add_txn(fields, &read(message)?, response)),
+        Method::Txn => return Ok(add_txn(fields, &urd_proto::txn::decode(message)?, response)),
         Method::Compact => {
             let request: pb::CompactionRequest = read(message)?;
             fields.plain("compacted", request.revision);

@@ -8,6 +8,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,12 +20,14 @@ use http::{HeaderMap, Request, Response};
 use super::connections::Connections;
 use super::grpc;
 use super::statistics::add;
-use crate::api::gateway::{self, Settings};
+use crate::api::gateway::{self, Backlog, Connection, Settings};
 use crate::api::slow::SlowCall;
 use crate::api::{
     Body, Call, Cancelled, Client, Code, Encoded, Method, Pieces, Reply, ReplyStream, Respond,
     Scope, Service, Status,
 };
+use crate::error::Unavailable;
+use crate::fair::Held;
 use crate::metrics::{ClientVersion, Moment};
 
 /// The gateway's settings, if this request is for the gateway.
@@ -43,12 +46,20 @@ pub(super) async fn serve<S: Service>(
     service: &Rc<S>,
     settings: Settings<'_>,
     client: &Rc<Client>,
+    backlog: Rc<dyn Backlog>,
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
     add(&connections.statistics().http_requests, 1);
     let origin = settings.origins.fields(request.headers());
-    let mut response = serve_in_time(service, &settings, client, connections, request).await;
+    let options = connections.options();
+    let connection = Connection {
+        client: Rc::clone(client),
+        message_bytes_max: options.message_bytes_max,
+        memory: Arc::clone(&options.memory),
+        backlog,
+    };
+    let mut response = serve_in_time(service, &settings, &connection, connections, request).await;
     response.headers_mut().extend(origin);
     response
 }
@@ -56,7 +67,7 @@ pub(super) async fn serve<S: Service>(
 async fn serve_in_time<S: Service>(
     service: &Rc<S>,
     settings: &Settings<'_>,
-    client: &Rc<Client>,
+    connection: &Connection,
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
@@ -64,8 +75,7 @@ async fn serve_in_time<S: Service>(
         Ok(timeout) => timeout,
         Err(status) => return gateway::refuse(&status),
     };
-    let bytes_max = connections.options().message_bytes_max;
-    let response = gateway::serve(settings, client, request, bytes_max, |call| {
+    let response = gateway::serve(settings, connection, request, |call| {
         service.call(count(call, connections));
     });
     let Some(timeout) = timeout else { return response.await };
@@ -76,9 +86,16 @@ async fn serve_in_time<S: Service>(
     };
     let response = or(response, timed_out).await;
     response.map(|body| match body {
-        Body::Pieces(pieces) => Body::Pieces(Box::new(Timed { pieces: Some(pieces), timer })),
+        Body::Pieces(pieces) => {
+            Body::Pieces(Box::new(Timed { pieces: Some(pieces), timer, is_cut_off: false }))
+        }
         body => body,
     })
+}
+
+/// The response to a request over HTTP whose body is refused because memory is short.
+pub(super) fn too_many_requests() -> Response<Bytes> {
+    gateway::refusal(&Unavailable::TooManyRequests.into())
 }
 
 fn deadline_exceeded() -> Status {
@@ -100,6 +117,8 @@ struct Timed {
     /// `None` after the end.
     pieces: Option<Box<dyn Pieces>>,
     timer: Timer,
+    /// The last piece was not the end of a line, so that an error cannot follow.
+    is_cut_off: bool,
 }
 
 impl Pieces for Timed {
@@ -107,17 +126,30 @@ impl Pieces for Timed {
         let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
         if Pin::new(&mut self.timer).poll(context).is_ready() {
             self.pieces = None;
-            return Poll::Ready(Some(gateway::last_line(&deadline_exceeded())));
+            let line = gateway::last_line(&deadline_exceeded());
+            return Poll::Ready((!self.is_cut_off).then_some(line));
         }
-        pieces.poll_piece(context)
+        let piece = std::task::ready!(pieces.poll_piece(context));
+        self.is_cut_off = match &piece {
+            Some(piece) => !piece.ends_with(b"\n"),
+            None => pieces.is_cut_off(),
+        };
+        Poll::Ready(piece)
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off
     }
 }
 
-/// Counts a call in the statistics, like a gRPC call.
+/// Counts a call in the statistics and in the memory budget, like a gRPC call.
 fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
     let (method, bytes) = (call.method, call.message.len());
     let start = connections.statistics().call_started(method, ClientVersion::default(), bytes);
+    let mut held = Held::new(Arc::clone(&connections.options().memory));
+    held.set(2 * bytes);
     let tally = Tally {
+        _held: held,
         connections: Rc::clone(connections),
         client: call.credentials.client.address,
         method,
@@ -132,6 +164,8 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
 
 /// Counts a call as ended when it is dropped.
 struct Tally {
+    /// The request, and its copy in a batch.
+    _held: Held,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,

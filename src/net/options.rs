@@ -122,6 +122,11 @@ impl Allowance {
             Level::Scarce => reduced(64 * 1024),
         }
     }
+
+    /// Whether memory is too short for a request of this size.
+    pub(super) const fn refuses_body(&self, bytes: usize) -> bool {
+        self.is_reduced && bytes > self.bodies
+    }
 }
 
 /// While memory is short, a connection is closed if its client reads nothing of the waiting responses for this long.

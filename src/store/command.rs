@@ -39,6 +39,7 @@ use urd_proto::etcdserverpb::{
     LeaseRevokeRequest, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     PutRequest, TxnRequest,
 };
+use urd_proto::txn;
 
 use super::auth::request::{Envelope, Request as AuthRequest};
 use super::auth::state::Caller;
@@ -290,9 +291,9 @@ impl Command {
         Ok(Some(match kind {
             Kind::Put => Self::Put(PutRequest::decode(message)?),
             Kind::DeleteRange => Self::DeleteRange(DeleteRangeRequest::decode(message)?),
-            Kind::Txn => Self::Txn(TxnRequest::decode(message)?),
+            Kind::Txn => Self::Txn(txn::decode(&message)?),
             Kind::CompressedPut => Self::CompressedPut(PutRequest::decode(message)?),
-            Kind::CompressedTxn => Self::CompressedTxn(TxnRequest::decode(message)?),
+            Kind::CompressedTxn => Self::CompressedTxn(txn::decode(&message)?),
             Kind::Compaction => Self::Compaction(CompactionRequest::decode(message)?),
             Kind::LeaseGrant => Self::LeaseGrant(LeaseGrantRequest::decode(message)?),
             Kind::LeaseRevoke => Self::LeaseRevoke(LeaseRevokeRequest::decode(message)?),

@@ -28,7 +28,7 @@ pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
             let request: pb::DeleteRangeRequest = read(message)?;
             ("delete_range", bounds(&request.key, &request.range_end))
         }
-        Method::Txn => ("txn", txn(&read(message)?)),
+        Method::Txn => ("txn", txn(&urd_proto::txn::decode(message).ok()?)),
         Method::Compact => {
             let request: pb::CompactionRequest = read(message)?;
             let attributes = vec![

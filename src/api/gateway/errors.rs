@@ -38,6 +38,12 @@ struct StreamError<'a> {
 /// The response of a call that failed.
 #[must_use]
 pub fn refuse(status: &Status) -> Response<Body> {
+    refusal(status).map(Body::Whole)
+}
+
+/// Like [`refuse`], with the bytes of the body.
+#[must_use]
+pub fn refusal(status: &Status) -> Response<Bytes> {
     let error =
         Refusal { error: &status.message, message: &status.message, code: status.code as u32 };
     with_challenge(status, write(&error))
@@ -45,7 +51,7 @@ pub fn refuse(status: &Status) -> Response<Body> {
 
 /// The response of a stream that failed before its first message.
 pub(super) fn refuse_stream(status: &Status) -> Response<Body> {
-    with_challenge(status, last_line(status))
+    with_challenge(status, last_line(status)).map(Body::Whole)
 }
 
 /// The line that ends a stream with an error.
@@ -68,8 +74,8 @@ fn write(error: &impl Serialize) -> Bytes {
     serde_json::to_vec(error).expect("invariant: numbers and texts can be written").into()
 }
 
-fn with_challenge(status: &Status, body: Bytes) -> Response<Body> {
-    let mut response = response(http_status(status.code), Body::Whole(body));
+fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
+    let mut response = response(http_status(status.code), body);
     if status.code == Code::Unauthenticated
         && let Ok(challenge) = HeaderValue::from_str(&status.message)
     {

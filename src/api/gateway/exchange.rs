@@ -2,48 +2,84 @@
 //!
 //! A service waits for a slow client: [`ReplyStream::poll_ready`] is not ready while [`WAITING_BYTES_MAX`] bytes are
 //! queued. When the client goes, [`ClientEnd`] is dropped, which cancels the call.
+//!
+//! A small message is converted at once, and is one piece of the response. A large one stays protobuf in the queue, and is
+//! converted as the client reads. So it is never in memory as JSON, and the calls that share its bytes keep sharing them.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
 
-use super::large::RangeWriter;
+use super::large::Writer;
 use super::requests::Requests;
 use super::routes::Route;
-use super::{errors, response};
+use super::{Connection, errors, json, response};
 use crate::api::body::{Body, Pieces};
 use crate::api::encoded::Encoded;
-use crate::api::method::{Method, Streaming};
+use crate::api::method::Streaming;
 use crate::api::reply::{Cancelled, Reply, ReplyStream, Respond};
 use crate::api::status::{Code, Status};
+use crate::fair::{Held, Level, Memory, counted};
 
-/// Bytes of JSON that may be queued for a client before the service has to wait.
+/// Bytes that may be queued for a client before the service has to wait. Also the most that one piece converts.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
-/// Capacity of the buffer for a message that comes in parts, at first.
-const PARTS_BYTES_MIN: usize = 1 << 20;
-/// The largest range that is converted as a whole, with etcd's order of fields.
-const WHOLE_RANGE_BYTES_MAX: usize = 1 << 20;
-/// The largest other message.
-const WHOLE_BYTES_MAX: usize = 128 << 20;
+/// The largest response that is converted as a whole, with etcd's order of fields, while memory is plenty.
+const WHOLE_BYTES_MAX: usize = 1 << 20;
+/// The same for a message of a stream. Some clients take each chunk of the body for a line.
+const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
+/// A message that is converted as a whole may take one in so many bytes of the memory budget.
+const WHOLE_PART_OF_BUDGET: usize = 32;
+
+/// The requests and responses that wait on a connection.
+pub trait Backlog {
+    /// See [`Respond::under_way`].
+    fn under_way(&self) -> usize;
+    /// See [`Reply::congested`].
+    fn congested(&self) -> bool;
+}
+
+/// The backlog of HTTP/1.1, which reads a request after it has sent the last response.
+pub struct OneAtATime;
+
+impl Backlog for OneAtATime {
+    fn under_way(&self) -> usize {
+        1
+    }
+
+    fn congested(&self) -> bool {
+        false
+    }
+}
 
 /// See the module's page.
 pub(super) struct Exchange {
     route: &'static Route,
+    memory: Arc<Memory>,
     state: RefCell<State>,
+}
+
+/// A part of the response that the client has not read.
+enum Waiting {
+    /// A whole message.
+    Json(Bytes),
+    /// A large message of so many bytes begins.
+    Begin(usize),
+    /// Protobuf bytes of that message.
+    Part(Bytes),
 }
 
 #[derive(Default)]
 struct State {
-    /// JSON that the client has not read: a piece for each message.
-    waiting: VecDeque<Bytes>,
+    waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    /// The pieces are parts of one JSON text.
-    is_in_parts: bool,
+    /// Converts the large message that the client is reading.
+    writer: Option<Writer>,
     end: Option<Status>,
     has_left: bool,
     /// Wakes the task of the HTTP response.
@@ -57,11 +93,60 @@ impl Exchange {
     pub(super) fn begin(
         route: &'static Route,
         requests: Option<Requests>,
-        connection: u64,
+        connection: &Connection,
     ) -> (GatewayReply, ClientEnd) {
-        let exchange = Rc::new(Self { route, state: RefCell::default() });
+        let memory = Arc::clone(&connection.memory);
+        let exchange = Rc::new(Self { route, memory, state: RefCell::default() });
         let sender = Sender { exchange: Rc::clone(&exchange) };
-        (GatewayReply { sender, requests, connection }, ClientEnd { exchange })
+        let (backlog, connection) = (Rc::clone(&connection.backlog), connection.client.connection);
+        (GatewayReply { sender, requests, connection, backlog }, ClientEnd { exchange })
+    }
+
+    /// Whether a message of this size is converted as a whole.
+    fn is_small(&self, bytes: usize) -> bool {
+        let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
+        let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_PART_OF_BUDGET);
+        bytes <= WAITING_BYTES_MAX || (bytes <= bytes_max && self.memory.level() == Level::Plenty)
+    }
+
+    /// The text before and after each message.
+    fn envelope(&self) -> (&'static [u8], &'static [u8]) {
+        if self.is_stream() { (b"{\"result\":", b"}\n") } else { (b"", b"") }
+    }
+
+    /// Converts a whole message.
+    fn convert(&self, message: Bytes) -> Result<Bytes, Status> {
+        let (before, after) = self.envelope();
+        // Base64 has four bytes for three.
+        let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
+        json.extend_from_slice(before);
+        if (self.route.codec.write)(message.clone(), &mut json).is_err() {
+            // prost does not decode the response to a transaction that nests deeply.
+            json.truncate(before.len());
+            self.writer(message.len()).write(&message, &mut json)?;
+        }
+        json.extend_from_slice(after);
+        Ok(counted(&self.memory, json.into()))
+    }
+
+    fn writer(&self, message_bytes: usize) -> Writer {
+        Writer::new(json::describe(self.route.method).output(), message_bytes)
+    }
+
+    /// Converts the next part of the large message.
+    fn convert_part(&self, state: &mut State, part: &[u8]) -> Result<Bytes, Status> {
+        let Some(writer) = &mut state.writer else { return Ok(Bytes::new()) };
+        let (before, after) = self.envelope();
+        let mut json = Vec::with_capacity(256 + part.len() / 3 * 4);
+        if !writer.has_begun() {
+            json.extend_from_slice(before);
+        }
+        writer.write(part, &mut json)?;
+        if writer.has_ended() {
+            json.extend_from_slice(after);
+            state.writer = None;
+        }
+        Ok(counted(&self.memory, json.into()))
     }
 
     /// Ready once the client has gone.
@@ -86,27 +171,27 @@ struct Sender {
 
 impl Sender {
     fn send(&self, message: Bytes) {
-        let exchange = &*self.exchange;
-        // Base64 has four bytes for three.
-        let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
-        let is_stream = exchange.is_stream();
-        if is_stream {
-            json.extend_from_slice(b"{\"result\":");
+        if self.exchange.is_small(message.len()) {
+            return self.send_whole(message);
         }
-        if let Err(status) = (exchange.route.codec.write)(message, &mut json) {
-            return self.end(status);
-        }
-        if is_stream {
-            json.extend_from_slice(b"}\n");
-        }
-        self.send_json(json.into());
+        self.queue(Waiting::Begin(message.len()));
+        self.queue(Waiting::Part(counted(&self.exchange.memory, message)));
     }
 
-    fn send_json(&self, json: Bytes) {
+    fn send_whole(&self, message: Bytes) {
+        match self.exchange.convert(message) {
+            Ok(json) => self.queue(Waiting::Json(json)),
+            Err(status) => self.end(status),
+        }
+    }
+
+    fn queue(&self, waiting: Waiting) {
         let mut state = self.exchange.state.borrow_mut();
-        if state.end.is_none() && !state.has_left && !json.is_empty() {
-            state.waiting_bytes += json.len();
-            state.waiting.push_back(json);
+        if state.end.is_none() && !state.has_left {
+            if let Waiting::Json(bytes) | Waiting::Part(bytes) = &waiting {
+                state.waiting_bytes += bytes.len();
+            }
+            state.waiting.push_back(waiting);
             state.wake_client();
         }
     }
@@ -144,9 +229,14 @@ pub(super) struct GatewayReply {
     sender: Sender,
     requests: Option<Requests>,
     connection: u64,
+    backlog: Rc<dyn Backlog>,
 }
 
 impl Respond for GatewayReply {
+    fn under_way(&self) -> usize {
+        self.backlog.under_way()
+    }
+
     fn unary(self: Box<Self>, message: Encoded) {
         self.sender.send(message.into_payload());
         self.sender.end(Status::OK);
@@ -160,7 +250,7 @@ impl Respond for GatewayReply {
 impl Reply for GatewayReply {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         let Self { sender, requests, .. } = *self;
-        Box::new(GatewayStream { sender, requests, parts: None })
+        Box::new(GatewayStream { sender, requests, collected: None })
     }
 
     fn cancelled(&self) -> bool {
@@ -172,7 +262,7 @@ impl Reply for GatewayReply {
     }
 
     fn congested(&self) -> bool {
-        false
+        self.backlog.congested()
     }
 
     fn connection(&self) -> u64 {
@@ -184,26 +274,19 @@ impl Reply for GatewayReply {
 struct GatewayStream {
     sender: Sender,
     requests: Option<Requests>,
-    /// A message whose parts are arriving, and its missing bytes.
-    parts: Option<(Parts, usize)>,
+    /// A small message whose parts are arriving.
+    collected: Option<Collected>,
 }
 
-/// The parts are collected, or converted one by one.
-enum Parts {
-    Whole(BytesMut),
-    Range(RangeWriter),
+struct Collected {
+    bytes: BytesMut,
+    missing: usize,
+    _held: Held,
 }
 
 impl GatewayStream {
     fn state(&self) -> RefMut<'_, State> {
         self.sender.exchange.state.borrow_mut()
-    }
-
-    fn send_range(&self, json: Option<Bytes>) {
-        match json {
-            Some(json) => self.sender.send_json(json),
-            None => self.sender.end(Status::new(Code::Internal, "the response is malformed")),
-        }
     }
 }
 
@@ -240,21 +323,14 @@ impl ReplyStream for GatewayStream {
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let parts = match self.sender.exchange.route.method {
-            Method::Range if bytes > WHOLE_RANGE_BYTES_MAX => {
-                self.state().is_in_parts = true;
-                Parts::Range(RangeWriter::default())
-            }
-            _ if bytes > WHOLE_BYTES_MAX => {
-                let text = format!(
-                    "etcdserver: the response has {bytes} bytes, too many for JSON; ask for less, or over gRPC"
-                );
-                return self.sender.end(Status::new(Code::ResourceExhausted, text));
-            }
-            _ => Parts::Whole(BytesMut::with_capacity(bytes.min(PARTS_BYTES_MIN))),
-        };
-        self.parts = Some((parts, bytes));
+        let (exchange, missing) = (&self.sender.exchange, bytes as usize);
+        if !exchange.is_small(missing) {
+            return self.sender.queue(Waiting::Begin(missing));
+        }
+        let mut held = Held::new(Arc::clone(&exchange.memory));
+        held.set(missing);
+        self.collected =
+            Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
     }
 
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
@@ -262,19 +338,13 @@ impl ReplyStream for GatewayStream {
     }
 
     fn send_part(&mut self, part: Bytes) {
-        let Some((mut parts, missing)) = self.parts.take() else { return };
-        match &mut parts {
-            Parts::Whole(bytes) => bytes.extend_from_slice(&part),
-            Parts::Range(writer) => self.send_range(writer.write(&part)),
-        }
-        let missing = missing.saturating_sub(part.len());
-        if missing > 0 {
-            self.parts = Some((parts, missing));
-            return;
-        }
-        match parts {
-            Parts::Whole(bytes) => self.sender.send(bytes.freeze()),
-            Parts::Range(writer) => self.send_range(writer.finish()),
+        let Some(collected) = &mut self.collected else {
+            return self.sender.queue(Waiting::Part(part));
+        };
+        collected.bytes.extend_from_slice(&part);
+        collected.missing = collected.missing.saturating_sub(part.len());
+        if let Some(collected) = self.collected.take_if(|collected| collected.missing == 0) {
+            self.sender.send_whole(collected.bytes.freeze());
         }
     }
 
@@ -292,14 +362,30 @@ impl ClientEnd {
     /// The next piece of JSON. A status ends the response.
     fn poll_next(&self, context: &Context<'_>) -> Poll<Result<Bytes, Status>> {
         let mut state = self.exchange.state.borrow_mut();
-        if let Some(piece) = state.waiting.pop_front() {
-            state.waiting_bytes -= piece.len();
+        while let Some(waiting) = state.waiting.pop_front() {
+            let (bytes, piece) = match waiting {
+                Waiting::Json(json) => (json.len(), json),
+                Waiting::Begin(bytes) => {
+                    state.writer = Some(self.exchange.writer(bytes));
+                    continue;
+                }
+                Waiting::Part(mut rest) => {
+                    let part = rest.split_to(rest.len().min(WAITING_BYTES_MAX));
+                    if !rest.is_empty() {
+                        state.waiting.push_front(Waiting::Part(rest));
+                    }
+                    (part.len(), self.exchange.convert_part(&mut state, &part)?)
+                }
+            };
+            state.waiting_bytes -= bytes;
             if state.waiting_bytes < WAITING_BYTES_MAX
                 && let Some(waker) = state.service.take()
             {
                 waker.wake();
             }
-            return Poll::Ready(Ok(piece));
+            if !piece.is_empty() {
+                return Poll::Ready(Ok(piece));
+            }
         }
         if let Some(end) = &state.end {
             return Poll::Ready(Err(end.clone()));
@@ -310,14 +396,19 @@ impl ClientEnd {
         Poll::Pending
     }
 
+    /// Whether the client has read a part of a message.
+    fn is_in_message(&self) -> bool {
+        self.exchange.state.borrow().writer.as_ref().is_some_and(Writer::has_begun)
+    }
+
     /// Waits for the first message, which decides the HTTP status.
     pub(super) async fn into_response(self) -> Response<Body> {
         let first = poll_fn(|context| self.poll_next(context)).await;
         let is_stream = self.exchange.is_stream();
-        let is_in_parts = self.exchange.state.borrow().is_in_parts;
+        let is_in_parts = self.is_in_message();
         match first {
             Ok(first) if is_stream || is_in_parts => {
-                let rest = Rest { first: Some(first), client: Some(self) };
+                let rest = Rest { first: Some(first), client: Some(self), is_cut_off: false };
                 response(StatusCode::OK, Body::Pieces(Box::new(rest)))
             }
             Ok(json) => response(StatusCode::OK, Body::Whole(json)),
@@ -348,6 +439,7 @@ struct Rest {
     first: Option<Bytes>,
     /// `None` once it has ended.
     client: Option<ClientEnd>,
+    is_cut_off: bool,
 }
 
 impl Pieces for Rest {
@@ -359,11 +451,17 @@ impl Pieces for Rest {
         match std::task::ready!(client.poll_next(context)) {
             Ok(piece) => Poll::Ready(Some(piece)),
             Err(status) => {
-                // An error cannot be sent inside a JSON text, so the text is cut off.
-                let has_last_line = status.code != Code::Ok && client.exchange.is_stream();
+                // An error cannot be sent inside a JSON text.
+                self.is_cut_off = client.is_in_message();
+                let has_last_line =
+                    status.code != Code::Ok && client.exchange.is_stream() && !self.is_cut_off;
                 self.client = None;
                 Poll::Ready(has_last_line.then(|| errors::last_line(&status)))
             }
         }
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off
     }
 }

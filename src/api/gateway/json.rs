@@ -10,12 +10,15 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use urd_proto::etcdserverpb::StatusResponse;
 
 use crate::api::Method;
+use crate::api::body::check_json_values;
 use crate::api::status::{Code, Status};
 
 /// Descriptions of all messages and methods.
@@ -24,10 +27,13 @@ static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("invariant: the descriptors were compiled with the messages")
 });
 
+/// Converts the JSON of one kind of message.
+type Read = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;
+
 /// The conversions of a method's messages.
 pub(super) struct Codec {
     /// Converts a request.
-    read: fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>,
+    read: Read,
     /// Converts a response, and appends the JSON.
     pub(super) write: fn(Bytes, &mut Vec<u8>) -> Result<(), Status>,
 }
@@ -52,7 +58,16 @@ impl Codec {
         if json.iter().all(u8::is_ascii_whitespace) {
             return Ok(Bytes::new());
         }
-        let message = (self.read)(json).or_else(|error| read_again(method, json, error));
+        // These are the other requests with lists.
+        if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
+            check_json_values(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
+        }
+        let message = match method {
+            Method::Txn => super::txn::read(json),
+            _ => (self.read)(json)
+                .or_else(|error| read_again(describe(method).input(), json, error))
+                .map_err(|error| error.to_string()),
+        };
         let message = message.map_err(|error| {
             let (service, method) = method.names();
             let text = format!("the request is no valid JSON for {service}/{method}: {error}");
@@ -65,10 +80,21 @@ impl Codec {
     }
 }
 
+/// Converts the JSON of a message inside a request. `name` is the full name of `M`.
+pub(super) fn read_inner<M: Message + DeserializeOwned>(
+    name: &str,
+    json: &[u8],
+) -> Result<Vec<u8>, serde_json::Error> {
+    read::<M>(json).or_else(|error| {
+        let message = DESCRIPTORS.get_message_by_name(name);
+        read_again(message.expect("invariant: all messages are described"), json, error)
+    })
+}
+
 /// Reads JSON that `pbjson` has rejected with `error`.
 #[cold]
 fn read_again(
-    method: Method,
+    message: MessageDescriptor,
     json: &[u8],
     error: serde_json::Error,
 ) -> Result<Vec<u8>, serde_json::Error> {
@@ -78,19 +104,17 @@ fn read_again(
     }
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let message =
-        DynamicMessage::deserialize_with_options(request(method), &mut deserializer, &options)?;
+    let message = DynamicMessage::deserialize_with_options(message, &mut deserializer, &options)?;
     Ok(message.encode_to_vec())
 }
 
-/// The description of a method's request.
-fn request(method: Method) -> MessageDescriptor {
+/// The description of a method and its messages.
+pub(super) fn describe(method: Method) -> MethodDescriptor {
     let (service, name) = method.names();
     let service = DESCRIPTORS.get_service_by_name(service);
     service
         .and_then(|service| service.methods().find(|method| method.name() == name))
         .expect("invariant: all methods are described")
-        .input()
 }
 
 /// The error for a request that is too large for the service, as gRPC words it.

@@ -2,9 +2,11 @@
 //!
 //! Like gRPC over HTTP/2, it is a codec: it turns an HTTP request into a [`Call`], and the response into JSON.
 //!
-//! - `routes` has the path, the method and the messages of each route, `json` converts the messages.
+//! - `routes` has the path, the method and the messages of each route, `json` converts the messages, and `txn` the
+//!   requests of transactions.
 //! - `requests` cuts the body of a stream's request into its messages.
-//! - `exchange` is between a service, which writes the response, and the HTTP response. `large` writes large ranges.
+//! - `exchange` is between a service, which writes the response, and the HTTP response. `large` converts large
+//!   responses while they are sent.
 //! - `errors` has the HTTP status and the body for each gRPC status.
 //!
 //! Paths, forms and headers are those of etcd 3.7.1. `/v3beta/` and `/v3alpha/`, which etcd's older versions serve,
@@ -17,13 +19,16 @@ mod json;
 mod large;
 mod requests;
 mod routes;
+mod txn;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
 
-pub use self::errors::{last_line, refuse};
+pub use self::errors::{last_line, refusal, refuse};
+pub use self::exchange::{Backlog, OneAtATime};
 use self::exchange::{ClientEnd, Exchange};
 use self::requests::Requests;
 use self::routes::Route;
@@ -35,6 +40,7 @@ use super::reply::Reply;
 use super::status::{Code, Status};
 use super::trace_parent::TraceParent;
 use crate::auth::Secret;
+use crate::fair::Memory;
 
 /// The beginnings of the gateway's paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
@@ -47,6 +53,24 @@ pub struct Settings<'a> {
     pub origins: &'a Origins,
     /// Whether authentication is enabled for the v3 API.
     pub is_auth_enabled: bool,
+}
+
+/// The connection on which a request has arrived.
+pub struct Connection {
+    pub client: Rc<Client>,
+    /// The size of the largest message of a request.
+    pub message_bytes_max: usize,
+    /// The budget in which responses count until the connection has taken them.
+    pub memory: Arc<Memory>,
+    pub backlog: Rc<dyn Backlog>,
+}
+
+impl Connection {
+    /// A connection with one request at a time and unlimited memory, for tests.
+    #[must_use]
+    pub fn unlimited(client: Rc<Client>, message_bytes_max: usize) -> Self {
+        Self { client, message_bytes_max, memory: Arc::default(), backlog: Rc::new(OneAtATime) }
+    }
 }
 
 /// Whether a request is for the gateway. `OPTIONS` is not: plain HTTP answers it.
@@ -78,22 +102,21 @@ fn find(path: &str) -> Option<&'static Route> {
     routes::find(relative(path)?)
 }
 
-/// Answers a request that [`is_ours`]. `message_bytes_max` limits a message, and `call` starts the call.
+/// Answers a request that [`is_ours`]. `call` starts the call.
 ///
 /// Dropping the future, or the body that it returns, cancels the call. The caller adds the fields for the request's
 /// origin.
 pub async fn serve(
     settings: &Settings<'_>,
-    client: &Rc<Client>,
+    connection: &Connection,
     request: Request<Body>,
-    message_bytes_max: usize,
     call: impl FnOnce(Call),
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    if settings.is_auth_enabled && client.common_name.is_some() {
+    if settings.is_auth_enabled && connection.client.common_name.is_some() {
         return names_are_ignored();
     }
-    match begin(&parts, body, client, message_bytes_max) {
+    match begin(&parts, body, connection) {
         Ok((made, response)) => {
             call(made);
             response.into_response().await
@@ -106,16 +129,16 @@ pub async fn serve(
 fn begin(
     parts: &http::request::Parts,
     body: Body,
-    client: &Rc<Client>,
-    message_bytes_max: usize,
+    connection: &Connection,
 ) -> Result<(Call, ClientEnd), Status> {
+    let (client, message_bytes_max) = (&connection.client, connection.message_bytes_max);
     let route = find(parts.uri.path()).ok_or(Status::new(Code::NotFound, "Not Found"))?;
     if parts.method != HttpMethod::POST {
         return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let (message, requests) = match body {
         body if route.method.streams_requests() => {
-            (Bytes::new(), Some(Requests::new(route, body, message_bytes_max)))
+            (Bytes::new(), Some(Requests::new(route, body, connection)))
         }
         Body::Whole(body) => {
             (route.codec.read_message(route.method, &body, message_bytes_max)?, None)
@@ -124,7 +147,7 @@ fn begin(
             return Err(Status::new(Code::Internal, "the request body has not been read"));
         }
     };
-    let (reply, response) = Exchange::begin(route, requests, client.connection);
+    let (reply, response) = Exchange::begin(route, requests, connection);
     let call = Call {
         method: route.method,
         needs_leader: metadata(&parts.headers, "hasleader")
@@ -173,7 +196,7 @@ fn names_are_ignored() -> Response<Body> {
 }
 
 /// A response with a JSON body.
-fn response(status: StatusCode, body: Body) -> Response<Body> {
+fn response<B>(status: StatusCode, body: B) -> Response<B> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));

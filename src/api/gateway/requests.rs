@@ -2,14 +2,20 @@
 //!
 //! Each object is read as soon as it is complete, while the rest of the body is still arriving.
 
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::routes::Route;
-use super::{body_bytes_max, json::too_large};
+use super::{Connection, body_bytes_max, json::too_large};
 use crate::api::body::Body;
 use crate::api::status::Status;
+use crate::error::Unavailable;
+use crate::fair::{Held, Level, Memory};
+
+/// Bytes of an incomplete request that a stream may hold while memory is scarce.
+const SCARCE_BYTES_MAX: usize = 256 * 1024;
 
 /// See the module's page.
 pub(super) struct Requests {
@@ -17,18 +23,23 @@ pub(super) struct Requests {
     /// `None` once it has ended.
     body: Option<Body>,
     unread: BytesMut,
+    /// Counts `unread`.
+    held: Held,
+    memory: Arc<Memory>,
     scanner: Scanner,
     message_bytes_max: usize,
 }
 
 impl Requests {
-    pub(super) fn new(route: &'static Route, body: Body, message_bytes_max: usize) -> Self {
+    pub(super) fn new(route: &'static Route, body: Body, connection: &Connection) -> Self {
         Self {
             route,
             body: Some(body),
             unread: BytesMut::new(),
             scanner: Scanner::default(),
-            message_bytes_max,
+            held: Held::new(Arc::clone(&connection.memory)),
+            memory: Arc::clone(&connection.memory),
+            message_bytes_max: connection.message_bytes_max,
         }
     }
 
@@ -39,7 +50,18 @@ impl Requests {
     ) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
+                if object.len() > self.unread.len() {
+                    // Frees the object's memory: streams are long, and mostly silent.
+                    self.unread = self.unread[..].into();
+                }
+                self.held.set(self.unread.len());
                 return Poll::Ready(Some(self.read(&object)));
+            }
+            self.held.set(self.unread.len());
+            if self.unread.len() > SCARCE_BYTES_MAX && self.memory.level() == Level::Scarce {
+                self.memory.count_refused();
+                self.end();
+                return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));
             }
             let bytes_max = body_bytes_max(self.message_bytes_max);
             if self.unread.len() > bytes_max {
@@ -78,7 +100,8 @@ impl Requests {
 
     fn end(&mut self) {
         self.body = None;
-        self.unread.clear();
+        self.unread = BytesMut::new();
+        self.held.set(0);
     }
 }
 

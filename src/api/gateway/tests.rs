@@ -36,7 +36,7 @@ fn ask_as(
     call: impl FnOnce(Call),
 ) -> Response<Body> {
     let settings = Settings { origins: &Origins::default(), is_auth_enabled };
-    block_on(serve(&settings, client, request, BYTES_MAX, call))
+    block_on(serve(&settings, &Connection::unlimited(Rc::clone(client), BYTES_MAX), request, call))
 }
 
 /// The status and the text of a response that does not come in pieces.
@@ -211,6 +211,40 @@ fn a_large_response_may_come_in_parts() {
     }
     let expected = serde_json::to_value(&range).unwrap();
     assert!(serde_json::from_str::<serde_json::Value>(&text).unwrap() == expected);
+}
+
+#[test]
+fn a_stream_that_ends_within_a_message_is_cut_off() {
+    let (mut stream, mut lines) = open("/v3/watch", Body::Whole(Bytes::new()));
+    stream.begin_message(100 << 20);
+    stream.send_part(Bytes::from_static(b"\x10\x07"));
+    stream.finish(Status::new(Code::Unavailable, "why"));
+    let begin = r#"{"result":{"watch_id":"7""#.to_owned();
+    assert_eq!(next_line(&mut *lines), Poll::Ready(Some(begin)));
+    assert_eq!(next_line(&mut *lines), Poll::Ready(None));
+    assert!(lines.is_cut_off());
+}
+
+#[test]
+fn a_reply_has_the_backlog_of_its_connection() {
+    struct Busy;
+    impl Backlog for Busy {
+        fn under_way(&self) -> usize {
+            7000
+        }
+
+        fn congested(&self) -> bool {
+            true
+        }
+    }
+    let settings = Settings { origins: &Origins::default(), is_auth_enabled: false };
+    let connection =
+        Connection { backlog: Rc::new(Busy), ..Connection::unlimited(Rc::default(), BYTES_MAX) };
+    let mut seen = None;
+    block_on(serve(&settings, &connection, request("/v3/kv/put", "{}"), |call| {
+        seen = Some((call.reply.under_way(), call.reply.congested()));
+    }));
+    assert_eq!(seen, Some((7000, true)));
 }
 
 #[test]
@@ -417,11 +451,11 @@ fn a_service_that_waits_for_a_request_is_woken_when_the_client_leaves() {
 #[test]
 fn dropping_a_response_cancels_the_call() {
     let reply = RefCell::new(None);
-    let (settings, client) =
-        (Settings { origins: &Origins::default(), is_auth_enabled: false }, Rc::default());
+    let settings = Settings { origins: &Origins::default(), is_auth_enabled: false };
+    let connection = Connection::unlimited(Rc::default(), BYTES_MAX);
     {
         let request = request("/v3/kv/range", "{}");
-        let answer = serve(&settings, &client, request, BYTES_MAX, |call| {
+        let answer = serve(&settings, &connection, request, |call| {
             assert_eq!(call.method, Method::Range);
             *reply.borrow_mut() = Some(call.reply);
         });

@@ -50,6 +50,7 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
 
 /// The level in a body, as this log names it.
 fn level(body: &[u8]) -> Option<String> {
+    crate::api::body::check_json_values(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;
     let mut fields = body.as_object()?.iter();
     let (_, level) = fields.find(|(name, _)| name.eq_ignore_ascii_case("level"))?;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Method, Request, header};
 
 use crate::go::quote;
+use crate::limits;
 
 /// See the module's page.
 #[derive(Debug, Default)]
@@ -35,6 +36,10 @@ impl Form {
 
     /// Reads all valid fields, and returns the first error.
     fn read_fields(&mut self, text: &[u8]) -> Result<(), String> {
+        if text.iter().filter(|byte| **byte == b'&').count() >= limits::TEXT_REQUEST_ITEMS_MAX {
+            let max = limits::TEXT_REQUEST_ITEMS_MAX;
+            return Err(format!("the form has more than {max} fields"));
+        }
         let mut outcome = Ok(());
         for field in text.split(|byte| *byte == b'&').filter(|field| !field.is_empty()) {
             if let Err(error) = self.read_field(field) {

@@ -187,6 +187,7 @@ fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, Refusal> {
 /// The field `peerURLs` of a body. As in Go, the case of its name does not matter.
 fn listed(body: &[u8]) -> Result<Vec<String>, String> {
     use serde_json::Value;
+    crate::api::body::check_json_values(body)?;
     let body: Value = serde_json::from_slice(body).map_err(|error| match error.is_eof() {
         true => "unexpected end of JSON input".to_owned(),
         false => format!("the body is not valid JSON: {error}"),

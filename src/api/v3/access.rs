@@ -15,7 +15,7 @@ use bytes::Bytes;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::{decode, kv, migration, serve};
+use super::{cost, decode, kv, migration, serve};
 use crate::api::call::{Call, Client, Credentials};
 use crate::api::encoded::Encoded;
 use crate::api::method::Method;
@@ -25,6 +25,7 @@ use crate::api::slow::Stages;
 use crate::api::status::{Code, Status};
 use crate::auth::{Now, Proof, Secret};
 use crate::error::Rejected;
+use crate::limits;
 use crate::store::auth::{Auth, Caller};
 
 /// Bytes of a user's name that are logged.
@@ -156,19 +157,28 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof) {
     });
     let checked = caller.and_then(|caller| match need {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),
+        Need::Anybody if caller.is_none() && is_costly(&call) => Err(Rejected::UserNameEmpty),
         Need::Root => auth.check_root(caller.as_ref()),
         _ => Ok(()),
     });
     let status = match checked {
         Ok(()) => return serve(node, call),
-        // As in etcd, an error of the request itself comes first.
-        Err(Rejected::InvalidAuthToken) => match kv::check(&**node, call.method, &call.message) {
-            Ok(()) => Rejected::InvalidAuthToken.into(),
-            Err(status) => status,
-        },
+        // As in etcd, an error of the request itself comes first, unless it is costly to find.
+        Err(rejected @ (Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
+            if !cost::is_heavy(call.method, &call.message) =>
+        {
+            kv::check(&**node, call.method, &call.message).err().unwrap_or_else(|| rejected.into())
+        }
         Err(rejected) => rejected.into(),
     };
     call.reply.fail(status);
+}
+
+/// Whether a guest's request would be costly to decode, or to write to the log, where the store would refuse it.
+fn is_costly(call: &Call) -> bool {
+    matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
+        && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX
+            || cost::is_heavy(call.method, &call.message))
 }
 
 fn prove<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials, is_newest: bool) -> Proof {

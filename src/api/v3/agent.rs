@@ -51,7 +51,7 @@ impl<N: Node> Agent<N> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
-        let (reply, mut answers) = pipe(None, None);
+        let (reply, mut answers) = pipe(None, None, &self.credentials);
         dispatch(&self.node, self.new_call(method, request, reply));
         let answer = answers.next().await.map_err(without_code)?;
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
@@ -64,7 +64,7 @@ impl<N: Node> Agent<N> {
 
     pub(super) fn watch(&self, request: WatchCreateRequest) -> Watching {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        let (reply, answers) = pipe(Some(request.encode_to_vec().into()), None);
+        let (reply, answers) = pipe(Some(request.encode_to_vec().into()), None, &self.credentials);
         dispatch(&self.node, self.new_call(Method::Watch, &(), reply));
         Watching(answers)
     }
@@ -78,7 +78,7 @@ impl<N: Node> Agent<N> {
         for _ in 0..REMOVALS_MAX {
             let revision = self.node.published().view.auth().revision();
             let user = self.user.borrow().clone().map(|user| Caller { revision, ..user });
-            let (reply, mut answers) = pipe(None, user);
+            let (reply, mut answers) = pipe(None, user, &self.credentials);
             serve(&self.node, self.new_call(method, request, reply));
             match answers.next().await {
                 // A member that stops does not retry.
@@ -172,9 +172,14 @@ impl Pipe {
     }
 }
 
-fn pipe(request: Option<Bytes>, caller: Option<Caller>) -> (Answering, Answers) {
+fn pipe(
+    request: Option<Bytes>,
+    caller: Option<Caller>,
+    credentials: &Credentials,
+) -> (Answering, Answers) {
     let pipe = Rc::new(RefCell::new(Pipe { request, ..Pipe::default() }));
-    (Answering { pipe: Rc::clone(&pipe), caller }, Answers(pipe))
+    let connection = credentials.client.connection;
+    (Answering { pipe: Rc::clone(&pipe), caller, connection }, Answers(pipe))
 }
 
 /// The agent's end.
@@ -212,6 +217,8 @@ struct Answering {
     pipe: Rc<RefCell<Pipe>>,
     /// The user, if it is already known.
     caller: Option<Caller>,
+    /// The connection of the client that the agent works for.
+    connection: u64,
 }
 
 impl Drop for Answering {
@@ -221,6 +228,11 @@ impl Drop for Answering {
 }
 
 impl Respond for Answering {
+    fn under_way(&self) -> usize {
+        // An agent makes one request at a time. A refusal could leave the key of a lock behind.
+        1
+    }
+
     fn unary(self: Box<Self>, message: Encoded) {
         self.pipe.borrow_mut().push(message.into_payload());
     }
@@ -235,6 +247,10 @@ impl Respond for Answering {
 }
 
 impl Reply for Answering {
+    fn connection(&self) -> u64 {
+        self.connection
+    }
+
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         self
     }

@@ -16,8 +16,8 @@ use urd_proto::etcdserverpb::{
     TxnRequest,
 };
 
-use super::decode;
 use super::large::{self, Origin};
+use super::{decode, decode_txn};
 use crate::api::encoded::Encoded;
 use crate::api::method::Method;
 use crate::api::node::{Log, State, Tasks, Upkeep, header};
@@ -45,7 +45,7 @@ pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Resu
         Method::RangeStream => Ok(validate::range_stream(&decode(message)?)?),
         Method::Put => Ok(validate::put(&decode(message)?)?),
         Method::DeleteRange => Ok(validate::delete_range(&decode(message)?)?),
-        Method::Txn => Ok(validate::txn(&decode(message)?, node.state().limits.txn_ops)?),
+        Method::Txn => Ok(validate::txn(&decode_txn(message)?, node.state().limits.txn_ops)?),
         _ => Ok(()),
     }
 }
@@ -93,7 +93,7 @@ pub fn delete_range<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
 
 /// `Txn`. Without writes, it is a linearizable read, unless all its ranges are serializable.
 pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<TxnRequest>(message).and_then(|request| {
+    let checked = decode_txn(message).and_then(|request| {
         validate::txn(&request, node.state().limits.txn_ops)?;
         Ok(request)
     });
@@ -139,8 +139,8 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(5);
 pub fn compact<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<CompactionRequest>(message) {
         Ok(request) if request.physical => {
-            let (working, caller) = (Rc::clone(node), reply.caller().cloned());
-            let removed = callback_for(caller, move |response| {
+            let working = Rc::clone(node);
+            let removed = callback_for(reply, move |reply, response| {
                 let waiting = Rc::clone(&working);
                 working.spawn(async move {
                     let revision = Revision(request.revision);

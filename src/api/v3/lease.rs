@@ -16,7 +16,7 @@ use super::migration::hold;
 use crate::api::encoded::Encoded;
 use crate::api::node::{Leader, State, Tasks, header, linearizable, next_turn};
 use crate::api::quota;
-use crate::api::reply::{Reply, Respond, callback_for};
+use crate::api::reply::{Reply, callback_for};
 use crate::api::status::{CANCELLED, Code, Status};
 use crate::error::{Rejected, Unavailable};
 use crate::ids::LeaseId;
@@ -55,11 +55,11 @@ pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
 }
 
 /// Grants a lease with an id that is chosen here, and another one if that is taken.
-fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<dyn Respond>) {
+fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<dyn Reply>) {
     let request = LeaseGrantRequest { id: node.choose_lease().0, ..request };
     let message = request.encode_to_vec().into();
-    let (working, caller) = (Rc::clone(node), reply.caller().cloned());
-    let granted = callback_for(caller, move |response| match response {
+    let working = Rc::clone(node);
+    let granted = callback_for(reply, move |reply, response| match response {
         Err(status) if status == Rejected::LeaseExists.into() => {
             grant_chosen(&working, request, reply);
         }

@@ -4,6 +4,7 @@ mod access;
 mod agent;
 pub(crate) mod auth;
 pub(crate) mod cluster;
+pub(crate) mod cost;
 pub(crate) mod downgrade;
 pub(crate) mod election;
 pub(crate) mod health;
@@ -23,7 +24,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use futures_lite::future::or;
-use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 
 pub(super) use self::access::{Rank, identify, is_root, rank};
 
@@ -31,6 +32,7 @@ use super::call::Call;
 use super::method::Method;
 use super::node::{Leader, Node, Tasks, Upkeep};
 use super::read::Read;
+use super::reply::Reply;
 use super::status::{Code, Status};
 use crate::error::Unavailable;
 use crate::limits;
@@ -70,6 +72,9 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::RangeStream => kv::range_stream(node, &message, reply),
         Method::Put => kv::put(node, &message, reply),
         Method::DeleteRange => kv::delete_range(node, &message, reply),
+        Method::Txn if cost::is_too_deep_for_cluster(&**node, &message) => {
+            deep_txn(node, message, reply);
+        }
         Method::Txn => kv::txn(node, &message, reply),
         Method::Compact => kv::compact(node, &message, reply),
         Method::Watch => watch::watch(node, needs_leader, credentials, reply),
@@ -128,6 +133,19 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::HealthList => health::list(&**node, &message, reply),
         Method::HealthWatch => health::watch(node, &message, reply),
     }
+}
+
+/// Serves a transaction once all members can decode it.
+#[cold]
+fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
+    let working = Rc::clone(node);
+    node.spawn(async move {
+        let what = "writes in transactions that nest 50 levels deep";
+        match await_feature(&working, Feature::DeepTransactions, what).await {
+            Ok(()) => kv::txn(&working, &message, reply),
+            Err(status) => reply.fail(status),
+        }
+    });
 }
 
 /// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads.
@@ -207,11 +225,18 @@ async fn await_feature<N: Tasks>(node: &Rc<N>, feature: Feature, what: &str) -> 
     Err(Status::new(Code::FailedPrecondition, text))
 }
 
-/// Decodes a request. The error is that of grpc-go.
+/// Decodes a request other than a transaction.
 fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
-    M::decode(message.clone()).map_err(|error| {
-        Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
-    })
+    M::decode(message.clone()).map_err(malformed)
+}
+
+fn decode_txn(message: &bytes::Bytes) -> Result<TxnRequest, Status> {
+    urd_proto::txn::decode(message).map_err(malformed)
+}
+
+/// The error of grpc-go for a request that cannot be decoded.
+pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
+    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpointRequest,
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
 
 use crate::etcd::v2::request::Request as V2Request;
@@ -50,8 +50,9 @@ struct Internal {
     put: Option<PutRequest>,
     #[prost(message, optional, tag = "5")]
     delete_range: Option<DeleteRangeRequest>,
-    #[prost(message, optional, tag = "6")]
-    txn: Option<TxnRequest>,
+    /// A `TxnRequest`, which may nest more deeply than prost decodes.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    txn: Option<Bytes>,
     #[prost(message, optional, tag = "7")]
     compaction: Option<CompactionRequest>,
     #[prost(message, optional, tag = "8")]
@@ -154,11 +155,12 @@ impl Request {
 
 impl Internal {
     fn command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
+        let txn = self.txn.as_ref().map(urd_proto::txn::decode).transpose();
         let data = self
             .put
             .map(Command::Put)
             .or(self.delete_range.map(Command::DeleteRange))
-            .or(self.txn.map(Command::Txn))
+            .or(txn.map_err(|error| error.to_string())?.map(Command::Txn))
             .or(self.compaction.map(Command::Compaction));
         let lease = self.lease_grant.map(|request| {
             let ttl = request.ttl.max(TTL_MIN);

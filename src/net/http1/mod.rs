@@ -15,13 +15,15 @@ mod websocket;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
+use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -29,11 +31,13 @@ use hyper::service::service_fn;
 use self::shared::Shared;
 use super::connections::{Connections, Control, Phase};
 use super::gateway;
+use super::options::Allowance;
 use super::statistics::add;
 use super::text::plain;
 use super::transport::{Http1Io, Transport};
+use crate::api::gateway::OneAtATime;
 use crate::api::{self, Body, Client, Pieces, Scope, Service, hosts};
-use crate::fair::counted;
+use crate::fair::{Held, Memory, counted};
 
 /// Largest head of a request, as in Go's servers.
 const HEAD_BYTES_MAX: usize = 1 << 20;
@@ -124,14 +128,15 @@ impl<S: Service> Shared<S> {
     }
 
     async fn serve_plain(&self, request: Request<Incoming>) -> Response<Body> {
-        let request = whole(request, self.connections.options().message_bytes_max).await;
+        let options = self.connections.options();
+        let request = whole(request, options.message_bytes_max, &options.memory).await;
         self.control.enter(Phase::Http1Busy, self.connections.tick());
         match request {
             Ok(request) => {
                 add(&self.connections.statistics().http_requests, 1);
                 self.service.http(self.scope, &self.client, request).await
             }
-            Err((status, text)) => plain(status, text).map(Body::Whole),
+            Err(refusal) => refusal.map(Body::Whole),
         }
     }
 
@@ -147,17 +152,19 @@ impl<S: Service> Shared<S> {
         let request = if api::gateway::streams_requests(request.uri().path()) {
             Ok(request.map(|body| Body::Pieces(Box::new(IncomingPieces(body)))))
         } else {
-            let bytes_max = self.connections.options().message_bytes_max;
-            let request = whole(request, api::gateway::body_bytes_max(bytes_max)).await;
+            let options = self.connections.options();
+            let bytes_max = api::gateway::body_bytes_max(options.message_bytes_max);
+            let request = whole(request, bytes_max, &options.memory).await;
             request.map(|request| request.map(Body::Whole))
         };
         self.control.enter(Phase::Http1Busy, self.connections.tick());
         match request {
             Ok(request) => {
                 let (service, client) = (&self.service, &self.client);
-                gateway::serve(service, settings, client, &self.connections, request).await
+                let backlog = Rc::new(OneAtATime);
+                gateway::serve(service, settings, client, backlog, &self.connections, request).await
             }
-            Err((status, text)) => plain(status, text).map(Body::Whole),
+            Err(refusal) => refusal.map(Body::Whole),
         }
     }
 }
@@ -178,18 +185,32 @@ impl Pieces for IncomingPieces {
     }
 }
 
+/// Receives a body of at most `bytes_max`, which counts in the memory budget until it is dropped. The error is the response.
 async fn whole(
     request: Request<Incoming>,
     bytes_max: usize,
-) -> Result<Request<Bytes>, (StatusCode, &'static str)> {
-    let (parts, body) = request.into_parts();
-    match Limited::new(body, bytes_max).collect().await {
-        Ok(body) => Ok(Request::from_parts(parts, body.to_bytes())),
-        Err(error) if error.is::<LengthLimitError>() => {
-            Err((StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n"))
+    memory: &Arc<Memory>,
+) -> Result<Request<Bytes>, Response<Bytes>> {
+    let (parts, mut body) = request.into_parts();
+    // `None` after a refusal. The rest is read all the same: a client that still sends would miss the response.
+    let mut kept = Some(BytesMut::new());
+    let (mut held, mut bytes) = (Held::new(Arc::clone(memory)), 0);
+    while let Some(frame) = body.frame().await {
+        let unreadable = |_| plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n");
+        let Ok(data) = frame.map_err(unreadable)?.into_data() else { continue };
+        bytes += data.len();
+        if bytes > bytes_max {
+            return Err(plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n"));
         }
-        Err(_) => Err((StatusCode::BAD_REQUEST, "the request body cannot be read\n")),
+        kept = kept.filter(|_| !Allowance::at(memory.level()).refuses_body(bytes));
+        kept.iter_mut().for_each(|kept| kept.extend_from_slice(&data));
+        held.set(kept.as_ref().map_or(0, BytesMut::capacity));
     }
+    let Some(body) = kept else {
+        memory.count_refused();
+        return Err(gateway::too_many_requests());
+    };
+    Ok(Request::from_parts(parts, counted(memory, body.freeze())))
 }
 
 /// The connection is busy until this is dropped.
@@ -212,16 +233,22 @@ struct Sending {
 
 impl hyper::body::Body for Sending {
     type Data = Bytes;
-    type Error = Infallible;
+    /// An error closes the connection without the last chunk.
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let piece = match &mut self.body {
             Body::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Body::Whole(bytes) => Poll::Ready(Some(std::mem::take(bytes))),
-            Body::Pieces(pieces) => pieces.poll_piece(context),
+            Body::Pieces(pieces) => match pieces.poll_piece(context) {
+                Poll::Ready(None) if pieces.is_cut_off() => {
+                    return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into())));
+                }
+                piece => piece,
+            },
         };
         piece.map(|piece| piece.map(|bytes| Ok(Frame::data(bytes))))
     }

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use hyper::rt::ReadBufCursor;
@@ -13,7 +14,6 @@ use hyper::service::service_fn;
 
 use super::{Sending, builder, whole};
 use crate::api::{Body, Scope, Service};
-use crate::net::text::plain;
 
 /// The client's end of a connection. [`serve`] has the server's end.
 #[derive(Clone, Default)]
@@ -67,9 +67,9 @@ pub fn serve<S: Service>(
         let handler = service_fn(|request| {
             let service = Rc::clone(&service);
             async move {
-                let response = match whole(request, message_bytes_max).await {
+                let response = match whole(request, message_bytes_max, &Arc::default()).await {
                     Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,
-                    Err((status, text)) => plain(status, text).map(Body::Whole),
+                    Err(refusal) => refusal.map(Body::Whole),
                 };
                 Ok::<_, Infallible>(response.map(|body| Sending { body, _busy: None }))
             }

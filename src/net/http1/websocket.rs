@@ -11,28 +11,37 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::rt::{Read as _, ReadBuf, Write as _};
 use sha1::{Digest, Sha1};
+use tungstenite::protocol::frame::Frame;
+use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
-use tungstenite::{Error, Message, Utf8Bytes};
+use tungstenite::{Error, Message};
 
 use super::shared::Shared;
-use crate::api::gateway::{body_bytes_max, streams_requests};
+use crate::api::gateway::{OneAtATime, body_bytes_max, streams_requests};
 use crate::api::{Body, Pieces, Service};
+use crate::fair::{Held, Memory};
 use crate::net::connections::Control;
 use crate::net::gateway;
+use crate::net::options::Allowance;
 use crate::net::transport::{Http1Io, Transport};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Requests that may wait for the service before the server reads no more of them.
 const WAITING_REQUESTS_MAX: usize = 16;
+/// Bytes of these requests.
+const WAITING_BYTES_MAX: usize = 64 * 1024;
+/// The head of a client's ping or pong, with its mask.
+const CONTROL_HEAD_BYTES: usize = 6;
 /// Buffer of each direction.
 const BUFFER_BYTES: usize = 4096;
 
@@ -103,12 +112,16 @@ pub(super) async fn serve<S: Service>(
         .write_buffer_size(BUFFER_BYTES)
         .max_message_size(Some(message_bytes_max))
         .max_frame_size(Some(message_bytes_max));
+    let memory = &shared.connections.options().memory;
     let mut socket = Socket {
         transport: Rc::clone(transport),
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),
         response: Reading::Awaited(Box::pin(respond(shared, request, requests))),
-        begun: BytesMut::new(),
+        is_in_message: false,
+        incomplete: 0,
+        held: Held::new(Arc::clone(memory)),
+        memory,
         is_blocked: false,
     };
     poll_fn(|context| {
@@ -143,7 +156,8 @@ async fn respond<S: Service>(
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
     let request = request.map(|()| body);
-    gateway::serve(&shared.service, settings, &shared.client, &shared.connections, request).await
+    let Shared { service, client, connections, .. } = shared;
+    gateway::serve(service, settings, client, Rc::new(OneAtATime), connections, request).await
 }
 
 /// The client's messages as a request body. Clones share the queue.
@@ -165,7 +179,9 @@ impl Requests {
     }
 
     fn has_room(&self) -> bool {
-        self.shared.borrow().messages.len() < WAITING_REQUESTS_MAX
+        let messages = &self.shared.borrow().messages;
+        messages.len() < WAITING_REQUESTS_MAX
+            && messages.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX
     }
 
     fn push(&self, message: Bytes) {
@@ -179,8 +195,8 @@ impl Requests {
 
 impl Pieces for Requests {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let was_full = !self.has_room();
         let mut waiting = self.shared.borrow_mut();
-        let was_full = waiting.messages.len() >= WAITING_REQUESTS_MAX;
         if let Some(message) = waiting.messages.pop_front() {
             if was_full {
                 self.control.wake();
@@ -202,7 +218,12 @@ struct Socket<'a> {
     protocol: WebSocketContext,
     requests: Requests,
     response: Reading<'a>,
-    begun: BytesMut,
+    /// Frames of a message were sent, and its last one was not.
+    is_in_message: bool,
+    /// Bytes that were received since the client's last message.
+    incomplete: usize,
+    held: Held,
+    memory: &'a Memory,
     /// The socket's send buffer is full.
     is_blocked: bool,
 }
@@ -215,7 +236,7 @@ impl Socket<'_> {
         loop {
             let has_ended = self.send(context)?;
             let was_blocked = self.is_blocked;
-            let stream = &mut Stream { io: Http1Io(Rc::clone(&self.transport)), context };
+            let stream = &mut Stream::new(&self.transport, context);
             let flushed = match has_ended {
                 true => self.protocol.close(stream, None),
                 false => self.protocol.flush(stream),
@@ -232,9 +253,21 @@ impl Socket<'_> {
     }
 
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
-        let stream = &mut Stream { io: Http1Io(Rc::clone(&self.transport)), context };
+        let stream = &mut Stream::new(&self.transport, context);
         while self.requests.has_room() {
-            match self.protocol.read(stream) {
+            let message = self.protocol.read(stream);
+            let received = std::mem::take(&mut stream.received);
+            // Pings may come between the frames of a message.
+            let is_whole = matches!(message, Ok(Message::Text(_) | Message::Binary(_)));
+            let skipped = message.as_ref().map_or(0, |message| message.len() + CONTROL_HEAD_BYTES);
+            self.incomplete =
+                if is_whole { 0 } else { (self.incomplete + received).saturating_sub(skipped) };
+            self.held.set(self.incomplete);
+            if Allowance::at(self.memory.level()).refuses_body(self.incomplete) {
+                self.memory.count_refused();
+                return Err(Ended);
+            }
+            match message {
                 Ok(Message::Text(text)) => self.requests.push(text.into()),
                 Ok(Message::Binary(bytes)) => self.requests.push(bytes),
                 Ok(_) => {}
@@ -244,10 +277,10 @@ impl Socket<'_> {
         Ok(())
     }
 
-    /// Sends the lines that are ready, unless the socket blocks. Returns true after the last one.
+    /// Sends the pieces that are ready, a frame for each, unless the socket blocks. Returns true after the last one.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, Ended> {
         while !self.is_blocked {
-            let mut line = match &mut self.response {
+            let (mut piece, is_last) = match &mut self.response {
                 Reading::Awaited(response) => match response.as_mut().poll(context) {
                     Poll::Ready(response) => {
                         self.response = Reading::Begun(response.into_body());
@@ -256,31 +289,23 @@ impl Socket<'_> {
                     Poll::Pending => return Ok(false),
                 },
                 Reading::Begun(Body::Whole(bytes)) if bytes.is_empty() => return Ok(true),
-                Reading::Begun(Body::Whole(bytes)) => std::mem::take(bytes),
+                Reading::Begun(Body::Whole(bytes)) => (std::mem::take(bytes), true),
                 Reading::Begun(Body::Pieces(pieces)) => match pieces.poll_piece(context) {
-                    Poll::Ready(Some(line)) if self.begun.is_empty() && line.ends_with(b"\n") => {
-                        line
-                    }
-                    Poll::Ready(Some(part)) => {
-                        self.begun.extend_from_slice(&part);
-                        if !part.ends_with(b"\n") {
-                            continue;
-                        }
-                        self.begun.split().freeze()
-                    }
-                    Poll::Ready(None) => {
-                        self.response = Reading::Begun(Body::Whole(self.begun.split().freeze()));
-                        continue;
-                    }
+                    Poll::Ready(Some(piece)) => (piece, false),
+                    Poll::Ready(None) if pieces.is_cut_off() => return Err(Ended),
+                    Poll::Ready(None) if self.is_in_message => (Bytes::new(), true),
+                    Poll::Ready(None) => return Ok(true),
                     Poll::Pending => return Ok(false),
                 },
             };
-            if line.ends_with(b"\n") {
-                line.truncate(line.len() - 1);
-            }
-            let text = Utf8Bytes::try_from(line).map_err(|_| Ended)?;
-            let stream = &mut Stream { io: Http1Io(Rc::clone(&self.transport)), context };
-            self.is_blocked = !is_done(self.protocol.write(stream, Message::Text(text)))?;
+            let ends_line = piece.ends_with(b"\n");
+            piece.truncate(piece.len() - usize::from(ends_line));
+            let is_final = is_last || ends_line;
+            let continues = std::mem::replace(&mut self.is_in_message, !is_final);
+            let kind = OpCode::Data(if continues { Data::Continue } else { Data::Text });
+            let frame = Message::Frame(Frame::message(piece, kind, is_final));
+            let stream = &mut Stream::new(&self.transport, context);
+            self.is_blocked = !is_done(self.protocol.write(stream, frame))?;
         }
         Ok(false)
     }
@@ -299,6 +324,14 @@ fn is_done(result: Result<(), Error>) -> Result<bool, Ended> {
 struct Stream<'a, 'b> {
     io: Http1Io,
     context: &'a mut Context<'b>,
+    /// Bytes that were read.
+    received: usize,
+}
+
+impl<'a, 'b> Stream<'a, 'b> {
+    fn new(transport: &Rc<Transport>, context: &'a mut Context<'b>) -> Self {
+        Self { io: Http1Io(Rc::clone(transport)), context, received: 0 }
+    }
 }
 
 fn now<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
@@ -312,6 +345,7 @@ impl io::Read for Stream<'_, '_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
         now(Pin::new(&mut self.io).poll_read(self.context, buffer.unfilled()))?;
+        self.received += buffer.filled().len();
         Ok(buffer.filled().len())
     }
 }

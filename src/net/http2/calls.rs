@@ -16,9 +16,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use urd_proto::http2::frame::ErrorCode;
 
 use super::head::Metadata;
 use super::session::Session;
+use crate::api::gateway::Backlog;
 use crate::api::slow::SlowCall;
 use crate::api::{
     Call, Cancelled, Client, Code, Credentials, Encoded, Frames, Method, Pieces, Reply,
@@ -170,10 +172,12 @@ impl Calls {
         self.release(key, status.code);
     }
 
-    /// The service gets a plain request. [`Calls::respond_http`] must follow.
-    pub(super) fn start_http(&self, key: usize) {
+    /// The service gets a plain request with a body of `bytes`. [`Calls::respond_http`] must follow.
+    pub(super) fn start_http(&self, key: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
             stream.call.handed = true;
+            stream.call.held = bytes;
+            self.held.set(self.held.get() + bytes);
         }
         self.handed.set(self.handed.get() + 1);
     }
@@ -201,6 +205,9 @@ impl Calls {
         {
             self.session().send_part(key, piece);
             self.wake();
+        }
+        if pieces.is_cut_off() {
+            self.session().abort(key, ErrorCode::INTERNAL_ERROR);
         }
         self.session().end_http(key);
         self.release(key, Code::Ok);
@@ -318,6 +325,17 @@ impl Calls {
     }
 }
 
+impl Backlog for Calls {
+    fn under_way(&self) -> usize {
+        self.handed.get()
+    }
+
+    fn congested(&self) -> bool {
+        let queued = self.session.borrow().queued;
+        queued > 0 && queued > Allowance::at(self.connections.options().memory.level()).queued
+    }
+}
+
 impl Expire for Calls {
     fn expire(&self, key: usize) {
         Calls::expire(self, key);
@@ -364,7 +382,7 @@ impl Respond for GrpcReply {
     }
 
     fn under_way(&self) -> usize {
-        self.slot.calls.handed.get()
+        self.slot.calls.under_way()
     }
 }
 
@@ -385,9 +403,7 @@ impl Reply for GrpcReply {
     }
 
     fn congested(&self) -> bool {
-        let Slot { calls, .. } = &self.slot;
-        let queued = calls.session.borrow().queued;
-        queued > 0 && queued > Allowance::at(calls.connections.options().memory.level()).queued
+        self.slot.calls.congested()
     }
 
     fn connection(&self) -> u64 {

@@ -44,6 +44,7 @@ use self::head::{Metadata, Target};
 use self::session::{Event, Session, Shutdown};
 use super::connections::{Connections, Control, Phase};
 use super::gateway;
+use super::gateway::too_many_requests;
 use super::linger::{LINGER, Linger};
 use super::options::{
     Allowance, IDLE_FRAMES_PER_SECOND, POLL_REQUEST_BYTES, POLL_REQUESTS, RESETS_PER_SECOND,
@@ -52,6 +53,7 @@ use super::statistics::add;
 use super::text::plain;
 use super::transport::Transport;
 use crate::api::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
+use crate::error::Unavailable;
 use urd_proto::http2::frame::PREFACE;
 
 pub(super) async fn serve<S: Service>(
@@ -376,7 +378,12 @@ impl<S: Service> Connection<S> {
         }
         // The decompressed size counts: a compressed body may be a few bytes long.
         self.requests += body.as_ref().map_or(0, Bytes::len) / POLL_REQUEST_BYTES;
+        let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
+            (Target::Call(..), Ok(message)) if allowance.refuses_body(message.len()) => {
+                self.connections.options().memory.count_refused();
+                self.calls.refuse(key, StatusCode::OK, &Unavailable::TooManyRequests.into());
+            }
             (Target::Call(method, metadata), Ok(message)) => {
                 self.start_call(key, method, metadata, message);
             }
@@ -393,7 +400,8 @@ impl<S: Service> Connection<S> {
 
     /// Each plain request gets a task, which ends if the client resets the stream.
     fn start_http(&self, key: usize, parts: Parts, body: Body) {
-        self.calls.start_http(key);
+        let bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
+        self.calls.start_http(key, bytes);
         if !self.transport.is_encrypted()
             && let Some(refused) =
                 hosts::refuse(&*self.service, self.scope, &parts.uri, &parts.headers)
@@ -406,9 +414,8 @@ impl<S: Service> Connection<S> {
         let (service, connections) = (Rc::clone(&self.service), Rc::clone(&self.connections));
         let scope = self.scope;
         glommio::spawn_local(async move {
-            let response = async {
-                Some(serve_http(&service, scope, calls.client(), &connections, request).await)
-            };
+            let response =
+                async { Some(serve_http(&service, scope, &calls, &connections, request).await) };
             let cancelled = async {
                 poll_fn(|context| calls.session().poll_cancelled(key, context)).await;
                 None
@@ -439,7 +446,9 @@ impl<S: Service> Connection<S> {
 
     /// Refuses a request because of its body.
     fn refuse_as(&self, key: usize, target: &Target, status: &Status) {
-        if matches!(target, Target::Http(_)) {
+        if matches!(target, Target::Http(_)) && *status == Unavailable::TooManyRequests.into() {
+            self.calls.respond_http(key, too_many_requests());
+        } else if matches!(target, Target::Http(_)) {
             let text = "the request body is too large\n";
             self.calls.respond_http(key, plain(StatusCode::PAYLOAD_TOO_LARGE, text));
         } else {
@@ -489,13 +498,15 @@ impl<S: Service> Connection<S> {
 async fn serve_http<S: Service>(
     service: &Rc<S>,
     scope: Scope,
-    client: &Rc<Client>,
+    calls: &Rc<Calls>,
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
+    let client = calls.client();
     let (method, path) = (request.method(), request.uri().path());
     if let Some(settings) = gateway::find(&**service, scope, method, path) {
-        return gateway::serve(service, settings, client, connections, request).await;
+        let backlog = Rc::clone(calls);
+        return gateway::serve(service, settings, client, backlog, connections, request).await;
     }
     add(&connections.statistics().http_requests, 1);
     // Only paths of the gateway have bodies in pieces. Without a gateway the service does not know these paths.

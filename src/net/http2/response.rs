@@ -2,6 +2,8 @@
 //!
 //! A response for a closed stream is dropped. Data that exceeds a flow-control window stays with its stream until
 //! [`Session::pump`] can write it. Streams with pending data take turns.
+//!
+//! A status never follows half a message, since clients would report a malformed response. The stream is reset instead.
 
 #![cfg_attr(not(test), deny(clippy::indexing_slicing))]
 
@@ -105,15 +107,12 @@ impl Session {
     pub(super) fn send(&mut self, key: usize, mut message: Encoded) -> Option<usize> {
         let bytes = message.payload_len();
         let stream = self.responding(key)?;
-        let id = stream.id;
         if stream.response.encoding == Encoding::Gzip {
             message = gzip::compress(message);
         }
         if message.frame().is_none() {
             // The message is too large for a gRPC frame. To skip it would hide the loss, so the stream ends.
-            self.sender.reset(id, ErrorCode::INTERNAL_ERROR);
-            self.streams.get_mut(key)?.reset = true;
-            self.close_if_done(key);
+            self.abort(key, ErrorCode::INTERNAL_ERROR);
             return None;
         }
         self.queue(key, message.into_bytes());
@@ -127,14 +126,16 @@ impl Session {
 
     /// Begins a message of `bytes` bytes, which follows in parts.
     pub(super) fn begin_message(&mut self, key: usize, bytes: u32) {
-        if self.responding(key).is_some() {
+        if let Some(stream) = self.responding(key) {
+            stream.response.missing = bytes as usize;
             self.queue(key, Bytes::copy_from_slice(&Encoded::head(bytes)));
         }
     }
 
     /// Sends the next part of a message or body.
     pub(super) fn send_part(&mut self, key: usize, part: Bytes) {
-        if self.responding(key).is_some() {
+        if let Some(stream) = self.responding(key) {
+            stream.response.missing = stream.response.missing.saturating_sub(part.len());
             self.queue(key, part);
         }
     }
@@ -176,10 +177,20 @@ impl Session {
         if !stream.response.begun {
             return self.respond_status(key, StatusCode::OK, status);
         }
-        self.queued -= stream.pending_bytes();
-        let Some(stream) = self.streams.get_mut(key) else { return };
-        stream.response.pending.clear();
-        self.end(key, End::Status(status.clone()));
+        if stream.response.pending.is_empty() && stream.response.missing == 0 {
+            return self.end(key, End::Status(status.clone()));
+        }
+        // grpc-go's server resets with this code, and its client then reports the deadline.
+        self.abort(key, ErrorCode::CANCEL);
+    }
+
+    /// Resets a stream whose response cannot be completed.
+    pub(super) fn abort(&mut self, key: usize, code: ErrorCode) {
+        let Some(stream) = self.responding(key) else { return };
+        stream.reset = true;
+        let id = stream.id;
+        self.sender.reset(id, code);
+        self.close_if_done(key);
     }
 
     /// The service has dropped the call. The slot is free when the stream is closed, too.
@@ -279,6 +290,10 @@ impl Session {
 
     fn end(&mut self, key: usize, end: End) {
         let Some(stream) = self.streams.get_mut(key) else { return };
+        if stream.response.missing > 0 {
+            // Clients of etcd resume a watch after this code.
+            return self.abort(key, ErrorCode::INTERNAL_ERROR);
+        }
         stream.response.end = Some(end);
         self.write_pending(key);
     }

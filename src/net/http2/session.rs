@@ -387,6 +387,7 @@ impl Session {
                 begun: false,
                 encoding,
                 pending: VecDeque::new(),
+                missing: 0,
                 end: None,
                 listed: false,
                 ended: false,

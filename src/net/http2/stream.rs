@@ -86,6 +86,8 @@ pub(super) struct Response {
     pub(super) encoding: Encoding,
     /// Data that waits for a window or for room in the send buffer.
     pub(super) pending: VecDeque<Bytes>,
+    /// Bytes of a message in parts that the service has not passed yet.
+    pub(super) missing: usize,
     /// Follows the pending data.
     pub(super) end: Option<End>,
     /// The stream is in [`Session::ready`](super::session::Session::ready).

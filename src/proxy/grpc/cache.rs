@@ -14,6 +14,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use crate::api::Method;
+use crate::api::v3::cost;
 
 /// Largest number of responses, as in etcd's proxy.
 const RESPONSES_MAX: usize = 2048;
@@ -154,13 +155,14 @@ fn written(method: Method, message: &Bytes) -> Vec<Span> {
         Method::DeleteRange => {
             spans.extend(DeleteRangeRequest::decode(message.clone()).map(of_delete));
         }
-        Method::Txn => {
-            if let Ok(txn) = TxnRequest::decode(message.clone()) {
+        Method::Txn if !cost::is_heavy(method, message) => {
+            if let Ok(txn) = urd_proto::txn::decode(message) {
                 of_txn(txn, &mut spans);
             }
         }
         // The keys are unknown: the request may write any.
-        Method::LeaseRevoke
+        Method::Txn
+        | Method::LeaseRevoke
         | Method::Lock
         | Method::Unlock
         | Method::Campaign

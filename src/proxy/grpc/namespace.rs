@@ -11,7 +11,9 @@ use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use urd_proto::mvccpb::KeyValue;
+use urd_proto::txn;
 
+use crate::api::v3::cost;
 use crate::api::{Code, Method, Status};
 use crate::error::Rejected;
 
@@ -78,7 +80,11 @@ impl Namespace {
             Method::DeleteRange => {
                 edit(message, |DeleteRangeRequest { key, range_end, .. }| self.add(key, range_end))
             }
-            Method::Txn => edit(message, |txn| self.add_to_txn(txn)),
+            Method::Txn => {
+                let mut txn = cost::decode_proxied_txn(&message)?;
+                self.add_to_txn(&mut txn)?;
+                Ok(txn.encode_to_vec().into())
+            }
             _ => Ok(message),
         }
     }
@@ -137,10 +143,11 @@ impl Namespace {
                 self.strip(&mut response.prev_kvs);
                 Ok(())
             }),
-            Method::Txn => edit(message, |response| {
-                self.strip_txn(response);
-                Ok(())
-            }),
+            Method::Txn => {
+                let mut response = txn::decode(&message).map_err(malformed)?;
+                self.strip_txn(&mut response);
+                Ok(response.encode_to_vec().into())
+            }
             Method::LeaseTimeToLive => edit(message, |response: &mut LeaseTimeToLiveResponse| {
                 response.keys.retain(|key| key.starts_with(&self.0));
                 response.keys.iter_mut().for_each(|key| *key = key.slice(self.len()..));
@@ -179,11 +186,13 @@ fn edit<M: Message + Default>(
     message: Bytes,
     change: impl FnOnce(&mut M) -> Result<(), Status>,
 ) -> Result<Bytes, Status> {
-    let mut message = M::decode(message).map_err(|error| {
-        Status::new(Code::Internal, format!("grpc: error unmarshalling message: {error}"))
-    })?;
+    let mut message = M::decode(message).map_err(malformed)?;
     change(&mut message)?;
     Ok(message.encode_to_vec().into())
+}
+
+fn malformed(error: prost::DecodeError) -> Status {
+    Status::new(Code::Internal, format!("grpc: error unmarshalling message: {error}"))
 }
 
 #[cfg(test)]

@@ -311,7 +311,8 @@ impl Shard {
 
 fn state(shard: usize, shared: &Shared) -> ShardState {
     let AuthSettings { tokens, bcrypt_cost } = &shared.auth;
-    let hub = Hub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
+    let mut hub = Hub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
+    hub.count_in(Arc::clone(shared.metrics.memory()));
     ShardState {
         identity: shared.identity,
         limits: shared.limits,
@@ -343,6 +344,7 @@ fn api_stages(stages: &member::stages::Stages) -> Stages {
 
 impl Service for Shard {
     fn call(self: &Rc<Self>, call: Call) {
+        let Some(call) = v3::cost::admit(&**self, call) else { return };
         let call = match &self.shared.observers {
             Some(observers) => observers.follow(call),
             None => call,

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
 use urd_proto::etcdserverpb::{
-    LeaseTimeToLiveRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
+    LeaseTimeToLiveRequest, RangeRequest, RangeResponse, ResponseHeader,
 };
 
-use super::super::{decode, lease, serve};
+use super::super::{decode, decode_txn, lease, serve};
 use super::alarms;
 use crate::api::call::Call;
 use crate::api::encoded::Encoded;
@@ -42,9 +42,7 @@ const STOPPED_PAUSES_MAX: u32 = 100;
 /// Whether a request goes to etcd while this cluster follows it.
 pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     match method {
-        Method::Txn => {
-            decode::<TxnRequest>(message).is_ok_and(|request| !store::is_read_only(&request))
-        }
+        Method::Txn => decode_txn(message).is_ok_and(|request| !store::is_read_only(&request)),
         Method::Put
         | Method::DeleteRange
         | Method::Compact
@@ -112,7 +110,7 @@ fn permit(view: &View, call: &Call) -> Result<(), Status> {
     let command = match call.method {
         Method::Put => Command::Put(decode(message)?),
         Method::DeleteRange => Command::DeleteRange(decode(message)?),
-        Method::Txn => Command::Txn(decode(message)?),
+        Method::Txn => Command::Txn(decode_txn(message)?),
         Method::LeaseRevoke => Command::LeaseRevoke(decode(message)?),
         Method::LeaseTimeToLive => {
             let request: LeaseTimeToLiveRequest = decode(message)?;

@@ -1,23 +1,57 @@
 //! How watchers that are behind get their events: each reads on from the tree.
 
-use prost::Message;
+use std::ops::ControlFlow;
+
 use urd_proto::etcdserverpb::WatchResponse;
 
-use super::deliver::READ_BYTES;
+use super::deliver::STEP_BYTES;
 use super::events::Events;
 use super::groups::Member;
-use super::hub::Hub;
+use super::hub::{Hub, Sizes};
+use super::large::Large;
 use super::range::{Options, Range};
 use super::stream::Progress;
 use crate::ids::Revision;
 use crate::store::View;
-use crate::store::watch::{event, for_each_change};
+use crate::store::watch::{CHANGE_COST_BYTES, Position, walk_changes};
 
 /// Work of one step for a stream with many watchers that are behind, in watchers with few events. The shard does other
 /// work between two steps.
 const STEP_WORK: usize = 256;
 /// Work for a watcher that has more to read than one step may.
 const LONG_READ_WORK: usize = 32;
+
+/// Reads the events of whole revisions for one watcher. Returns them and the next revision, which is the first of `revisions` if
+/// that one is too large.
+fn read(
+    view: &View,
+    revisions: std::ops::Range<Revision>,
+    (range, options): (&Range, Options),
+    sizes: Sizes,
+) -> (Events, Revision) {
+    let (mut events, mut work) = (Events::default(), 0);
+    // The revision that is being read, and the number of events before it.
+    let (mut last, mut before) = (revisions.start, 0);
+    let stop = walk_changes(view, Position::first_of(last), revisions.end, |change| {
+        if change.revision() != last {
+            (last, before) = (change.revision(), events.ends.len());
+            if work >= sizes.read {
+                return ControlFlow::Break(());
+            }
+        }
+        let is_wanted = options.wants(change) && range.contains(change.key);
+        let bytes = if is_wanted { events.push(view, change, options, sizes.own) } else { Some(0) };
+        match bytes {
+            Some(bytes) if work < STEP_BYTES => work += bytes + CHANGE_COST_BYTES,
+            _ => return ControlFlow::Break(()),
+        }
+        ControlFlow::Continue(())
+    });
+    if stop.is_some() {
+        events.truncate(before);
+    }
+    (events, stop.map_or(view.revision().next().min(revisions.end), Position::revision))
+}
 
 impl Hub {
     /// Prefetches the events that the next [`Hub::catch_up`] of the stream reads. `None` if it reads none.
@@ -26,7 +60,7 @@ impl Hub {
         if watching.behind.is_empty() || self.is_full(stream) {
             return None;
         }
-        let (begin, end) = (watching.read_next, self.next);
+        let (begin, end, sizes) = (watching.read_next, self.next, self.sizes());
         let ids = watching.behind.range(begin..).chain(watching.behind.range(..begin));
         let wanted = |id: &i64| {
             let watcher = watching.watchers.get(id)?;
@@ -39,13 +73,7 @@ impl Hub {
             for (next, options, range) in
                 wanted.iter().filter(|(next, ..)| *next >= view.compacted())
             {
-                for_each_change(view, *next..end, READ_BYTES, |change| {
-                    if options.wants(change) && range.contains(change.key) {
-                        std::hint::black_box(event(view, change, options.prev_kv)).encoded_len()
-                    } else {
-                        0
-                    }
-                });
+                std::hint::black_box(read(view, *next..end, (range, *options), sizes));
             }
         })
     }
@@ -69,8 +97,8 @@ impl Hub {
 
     /// Reads some events for one watcher, up to those that the hub has read. True if none are left.
     fn read_on(&mut self, member: Member, view: &View) -> bool {
-        let Member { stream, id } = member;
-        let Some(watcher) = self.streams[stream].watchers.get_mut(&id) else { return true };
+        let (Member { stream, id }, sizes) = (member, self.sizes());
+        let Some(watcher) = self.streams[stream].watchers.get(&id) else { return true };
         let (next, fragment) = (watcher.next, watcher.fragment);
         if next < view.compacted() {
             let response = WatchResponse {
@@ -85,19 +113,27 @@ impl Hub {
             return true;
         }
         let Some(group) = self.groups.get(watcher.group) else { return true };
-        let mut events = Events::default();
-        let read = for_each_change(view, next..self.next, READ_BYTES, |change| {
-            if group.options.wants(change) && group.range.contains(change.key) {
-                events.push(view, change, group.options)
-            } else {
-                0
+        let (events, mut read) = read(view, next..self.next, (&group.range, group.options), sizes);
+        if read == next && next < self.next.min(view.revision().next()) {
+            // It holds a view, so it must not wait for other responses.
+            if !self.streams[stream].outbox.is_empty() {
+                return false;
             }
-        });
+            let head = WatchResponse { watch_id: id, ..self.response(next) };
+            let fragment_bytes = fragment.then_some(self.fragment_bytes);
+            let watched = (group.range.clone(), group.options);
+            let large = Large::new(view, next, watched, head, fragment_bytes);
+            self.streams[stream].outbox.push_large(large);
+            self.streams[stream].wake();
+            read = next.next();
+        }
         if !events.ends.is_empty() {
-            if watcher.progress == Progress::Quiet {
+            if let Some(watcher) = self.streams[stream].watchers.get_mut(&id)
+                && watcher.progress == Progress::Quiet
+            {
                 watcher.progress = Progress::Busy;
             }
-            let events = events.encoded();
+            let events = events.encoded(&self.memory);
             let parts = match fragment {
                 true => events.parts(self.fragment_bytes),
                 false => vec![events.whole()],

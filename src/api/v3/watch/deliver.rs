@@ -3,20 +3,25 @@
 //! The hub reads some revisions, encodes their events once for each group, and queues them for the group's watchers. There
 //! may be a million of these, so it stops after some, and the shard does other work before the next step. Watchers that
 //! become synced meanwhile begin after these events.
+//!
+//! A revision with many changes is read in several steps, too. If the events are too large to be held, the watchers of the
+//! groups concerned fall behind, and read the revision at their clients' pace.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 
-use super::events::EncodedEvents;
-use super::groups::Member;
-use super::hub::Hub;
+use super::events::{EncodedEvents, Events};
+use super::groups::{Groups, Member};
+use super::hub::{Hub, Sizes};
 use super::stream::Progress;
 use crate::ids::Revision;
-use crate::store::View;
-use crate::store::watch::for_each_change;
+use crate::store::watch::{CHANGE_COST_BYTES, Change, Position, walk_changes};
+use crate::store::{RestingView, View};
 
-/// Bytes of events that are read at once; a change without a watcher counts 1/1024 of them. It also limits a response,
-/// unless a single revision is larger.
-pub(super) const READ_BYTES: usize = 256 * 1024;
+/// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides.
+pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;
+/// Bytes of events that a group gets whatever the others have. Many watchers of single keys would each read a large revision.
+const GROUP_BYTES_MIN: usize = 1024;
 /// Watchers for which one step queues events.
 const STEP_WATCHERS: usize = 1024;
 
@@ -25,10 +30,51 @@ const STEP_WATCHERS: usize = 1024;
 pub(super) struct Delivery {
     /// The first revision that was read.
     begin: Revision,
-    /// Groups with events, and the events.
-    groups: VecDeque<(u32, EncodedEvents)>,
+    /// The last revision is not read to its end yet: where to go on, and in which view.
+    unread: Option<(Reading, Position, RestingView)>,
+    /// Groups with events, and the events unless they are too large.
+    groups: VecDeque<(u32, Option<EncodedEvents>)>,
     /// The last watcher of the first group that has them.
     last: Option<Member>,
+}
+
+/// Collects events in their groups.
+#[derive(Debug, Default)]
+struct Reading {
+    /// Groups with events.
+    changed: Vec<u32>,
+    /// Bytes that may still be encoded.
+    room: usize,
+    /// The groups of a change (reused).
+    found: Vec<u32>,
+}
+
+impl Reading {
+    /// Adds the events of a change to their groups. Returns the work in bytes.
+    fn add(&mut self, groups: &mut Groups, view: &View, change: Change<'_>) -> usize {
+        let mut work = CHANGE_COST_BYTES;
+        groups.find_all(change.key, &mut self.found);
+        for key in self.found.drain(..) {
+            let Some(group) = groups.get_mut(key) else { continue };
+            if group.synced.is_empty() || !group.options.wants(change) {
+                continue;
+            }
+            let events = group.events.get_or_insert_with(|| {
+                self.changed.push(key);
+                Box::default()
+            });
+            if events.has_overflowed {
+                work += 1;
+                continue;
+            }
+            let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.room);
+            match events.push(view, change, group.options, bytes_max) {
+                Some(bytes) => (work, self.room) = (work + bytes, self.room.saturating_sub(bytes)),
+                None => **events = Events { has_overflowed: true, ..Events::default() },
+            }
+        }
+        work
+    }
 }
 
 impl Delivery {
@@ -71,29 +117,54 @@ impl Hub {
         if self.next > view.revision() {
             return;
         }
-        let begin = self.next;
-        let (mut changed, mut found) = (Vec::new(), Vec::new());
-        let groups = &mut self.groups;
-        self.next = for_each_change(view, begin..view.revision().next(), READ_BYTES, |change| {
-            let mut bytes = 0;
-            groups.find_all(change.key, &mut found);
-            for key in found.drain(..) {
-                let Some(group) = groups.get_mut(key) else { continue };
-                if group.synced.is_empty() || !group.options.wants(change) {
-                    continue;
-                }
-                let events = group.events.get_or_insert_with(|| {
-                    changed.push(key);
-                    Box::default()
-                });
-                bytes += events.push(view, change, group.options);
+        let (begin, sizes) = (self.next, self.sizes());
+        let mut reading = Reading { room: sizes.shared, ..Reading::default() };
+        let (mut work, mut last) = (0, begin);
+        let end = view.revision().next();
+        let stop = walk_changes(view, Position::first_of(begin), end, |change| {
+            if work >= if change.revision() == last { STEP_BYTES } else { sizes.read } {
+                return ControlFlow::Break(());
             }
-            bytes
+            last = change.revision();
+            work += reading.add(&mut self.groups, view, change);
+            ControlFlow::Continue(())
         });
-        let events = |key: u32| Some((key, groups.get_mut(key)?.events.take()?.encoded()));
-        let groups: VecDeque<_> = changed.into_iter().filter_map(events).collect();
-        self.delivery = (!groups.is_empty()).then_some(Delivery { begin, groups, last: None });
+        let mut delivery = Delivery { begin, unread: None, groups: VecDeque::new(), last: None };
+        if let Some(position) = stop.filter(|stop| stop.revision() == last) {
+            self.next = last.next();
+            // A compaction may remove the revision from later views.
+            delivery.unread = Some((reading, position, view.clone().rest()));
+        } else {
+            self.next = stop.map_or(end, Position::revision);
+            delivery.groups = self.take_events(reading);
+        }
+        self.delivery = Some(delivery);
         self.end_waits();
+    }
+
+    /// Reads on within the last revision of a delivery.
+    fn read_rest(&mut self, delivery: &mut Delivery) {
+        let Some((mut reading, position, resting)) = delivery.unread.take() else { return };
+        let (view, mut work) = (resting.wake(), 0);
+        let stop = walk_changes(&view, position, self.next, |change| {
+            if work >= STEP_BYTES {
+                return ControlFlow::Break(());
+            }
+            work += reading.add(&mut self.groups, &view, change);
+            ControlFlow::Continue(())
+        });
+        match stop {
+            Some(position) => delivery.unread = Some((reading, position, resting)),
+            None => delivery.groups = self.take_events(reading),
+        }
+    }
+
+    fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
+        let events = |key: u32| {
+            let events = self.groups.get_mut(key)?.events.take()?;
+            Some((key, (!events.has_overflowed).then(|| events.encoded(&self.memory))))
+        };
+        reading.changed.into_iter().filter_map(events).collect()
     }
 
     /// Has the watchers begin whose revision is reached.
@@ -110,6 +181,11 @@ impl Hub {
     /// Queues the events for the next watchers. True if all have them.
     fn deliver(&mut self) -> bool {
         let Some(mut delivery) = self.delivery.take() else { return true };
+        self.read_rest(&mut delivery);
+        if delivery.unread.is_some() {
+            self.delivery = Some(delivery);
+            return false;
+        }
         let (mut members, mut work) = (Vec::new(), 0);
         while let Some((group, events)) = delivery.groups.front() {
             if work >= STEP_WATCHERS {
@@ -121,7 +197,7 @@ impl Hub {
                 group.synced.next(delivery.last, room, &mut members);
             }
             for of_stream in members.chunk_by(|one, next| one.stream == next.stream) {
-                self.queue(of_stream, events, delivery.begin);
+                self.queue(of_stream, events.as_ref(), delivery.begin);
             }
             work += members.len().max(1);
             delivery.last = members.last().copied();
@@ -134,12 +210,13 @@ impl Hub {
         true
     }
 
-    /// Queues events for synced watchers of one stream. If its outbox is full, they go on at `begin` later.
-    fn queue(&mut self, members: &[Member], events: &EncodedEvents, begin: Revision) {
+    /// Queues events for synced watchers of one stream. Without events, or if its outbox is full, they go on at `begin` later.
+    fn queue(&mut self, members: &[Member], events: Option<&EncodedEvents>, begin: Revision) {
         let Some(first) = members.first() else { return };
-        let (is_full, revision) = (self.is_full(first.stream), Revision(self.next.0 - 1));
+        let events = events.filter(|_| !self.is_full(first.stream));
+        let revision = Revision(self.next.0 - 1);
         let stream = &mut self.streams[first.stream];
-        let is_long = events.len_bytes() >= self.fragment_bytes;
+        let is_long = events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);
         let (mut whole, mut in_parts) = (Vec::with_capacity(members.len()), Vec::new());
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
@@ -147,18 +224,18 @@ impl Hub {
                 // It has become synced after these events.
                 continue;
             }
-            if watcher.progress == Progress::Quiet && !is_full {
+            if watcher.progress == Progress::Quiet && events.is_some() {
                 watcher.progress = Progress::Busy;
             }
             let ids = if is_long && watcher.fragment { &mut in_parts } else { &mut whole };
             ids.push(member.id);
         }
-        if is_full {
+        let Some(events) = events else {
             for id in whole.into_iter().chain(in_parts) {
                 self.go_on_at(Member { id, ..*first }, begin);
             }
             return self.streams[first.stream].wake();
-        }
+        };
         if !whole.is_empty() {
             stream.outbox.push_events(events.whole(), revision, whole);
         }

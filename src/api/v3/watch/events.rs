@@ -1,41 +1,60 @@
 //! Encoded events, and the responses with them.
 
+use std::sync::Arc;
+
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_proto::etcdserverpb::WatchResponse;
 
 use super::range::Options;
 use crate::api::encoded::Encoded;
+use crate::fair::{Memory, counted};
 use crate::store::View;
-use crate::store::watch::{Change, event};
+use crate::store::watch::{Change, EventField};
 
 /// Responses share events of at least this size. Fewer bytes are copied into each response, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
-/// `WatchResponse.events`.
-const EVENTS_FIELD: u32 = 11;
 
 /// Encoded events, as fields of a `WatchResponse`.
 #[derive(Debug, Default)]
 pub(super) struct Events {
     pub(super) bytes: BytesMut,
     pub(super) ends: Vec<usize>,
+    /// The events were too large, and are dropped.
+    pub(super) has_overflowed: bool,
 }
 
 impl Events {
-    /// Appends an event, and returns its size in bytes.
-    pub(super) fn push(&mut self, view: &View, change: Change<'_>, options: Options) -> usize {
-        let before = self.bytes.len();
-        let event = event(view, change, options.prev_kv);
-        encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut self.bytes);
-        encode_varint(event.encoded_len() as u64, &mut self.bytes);
-        event.encode_raw(&mut self.bytes);
-        self.ends.push(self.bytes.len());
-        self.bytes.len() - before
+    /// Appends an event, and returns its size in bytes. `None` if the events would have more than `bytes_max` with it.
+    pub(super) fn push(
+        &mut self,
+        view: &View,
+        change: Change<'_>,
+        options: Options,
+        bytes_max: usize,
+    ) -> Option<usize> {
+        EventField::with(view, change, options.prev_kv, |event| {
+            let bytes = event.bytes();
+            (self.bytes.len() + bytes <= bytes_max).then(|| {
+                event.encode(&mut self.bytes);
+                self.ends.push(self.bytes.len());
+                bytes
+            })
+        })
     }
 
-    pub(super) fn encoded(self) -> EncodedEvents {
-        EncodedEvents { bytes: self.bytes.freeze(), ends: self.ends }
+    /// Keeps the first `count` events.
+    pub(super) fn truncate(&mut self, count: usize) {
+        if count < self.ends.len() {
+            self.ends.truncate(count);
+            // A copy frees the rest.
+            self.bytes = self.bytes[..self.ends.last().copied().unwrap_or(0)].into();
+        }
+    }
+
+    /// The events count in `memory` until their last response is sent.
+    pub(super) fn encoded(self, memory: &Arc<Memory>) -> EncodedEvents {
+        EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.ends }
     }
 }
 

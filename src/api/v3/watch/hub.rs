@@ -9,7 +9,7 @@
 //! watchers whose user may no longer read their range, before it reads new events.
 //!
 //! The hub does no I/O and reads no clock. `deliver` has the part that reads new events, and `catch_up` that for
-//! watchers that are behind.
+//! watchers that are behind. Neither encodes more than [`Sizes`] allows: `large` sends a larger revision in parts.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -27,6 +27,7 @@ use super::range::{Options, Range};
 pub use super::stream::Owner;
 use super::stream::{Progress, State, Stream, Watcher};
 use crate::error::Rejected;
+use crate::fair::{Level, Memory};
 use crate::ids::Revision;
 use crate::store::View;
 use crate::store::auth::Caller;
@@ -35,6 +36,24 @@ use crate::store::auth::Caller;
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
 /// Watchers whose progress intervals end at once. The shard does other work before the next ones.
 const INTERVAL_WATCHERS: usize = 4096;
+
+/// Bytes of events that a hub handles at once. A change counts a fixed amount besides its events.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizes {
+    /// No further revision is read after so many. This limits a response, unless a single revision is larger.
+    pub(super) read: usize,
+    /// The most that are encoded for all synced watchers.
+    pub(super) shared: usize,
+    /// The most that are encoded for one watcher that is behind.
+    pub(super) own: usize,
+    outbox: usize,
+}
+
+impl Sizes {
+    pub(super) const PLENTY: Self =
+        Self { read: 256 << 10, shared: 4 << 20, own: 512 << 10, outbox: OUTBOX_BYTES_MAX };
+    const SHORT: Self = Self { read: 32 << 10, shared: 64 << 10, own: 64 << 10, outbox: 64 << 10 };
+}
 
 /// Metrics of a hub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,9 +87,11 @@ pub struct Hub {
     /// Responses of this size are sent in fragments to watchers that accept them.
     pub(super) fragment_bytes: usize,
     /// [`OUTBOX_BYTES_MAX`], except in tests.
-    pub(super) outbox_bytes_max: usize,
+    outbox_bytes_max: usize,
+    /// The budget in which encoded events count.
+    pub(super) memory: Arc<Memory>,
     /// The header of responses, without its revision.
-    header: ResponseHeader,
+    pub(super) header: ResponseHeader,
     events_sent: u64,
     /// Whether authentication is enabled, and the auth revision, when the watchers' users were last checked.
     auth: (bool, u64),
@@ -90,6 +111,7 @@ impl Hub {
             progress_wanted: Vec::new(),
             fragment_bytes,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
+            memory: Arc::default(),
             header: ResponseHeader::default(),
             events_sent: 0,
             auth: (false, 0),
@@ -99,6 +121,15 @@ impl Hub {
     /// Limits the bytes in each outbox.
     pub fn bound_outboxes(&mut self, bytes_max: usize) {
         self.outbox_bytes_max = bytes_max;
+    }
+
+    /// Counts encoded events in `memory`, and encodes fewer at once while that is short.
+    pub fn count_in(&mut self, memory: Arc<Memory>) {
+        self.memory = memory;
+    }
+
+    pub(super) fn sizes(&self) -> Sizes {
+        if self.memory.level() == Level::Plenty { Sizes::PLENTY } else { Sizes::SHORT }
     }
 
     pub fn len(&self) -> usize {
@@ -161,7 +192,31 @@ impl Hub {
 
     /// Whether the outbox is so full that the stream must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
-        self.streams[stream].outbox.bytes() > self.outbox_bytes_max
+        self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox)
+    }
+
+    /// Whether some watchers of the stream are behind.
+    pub(super) fn is_behind(&self, stream: usize) -> bool {
+        !self.streams[stream].behind.is_empty()
+    }
+
+    /// Counts events of a large revision as sent.
+    pub(super) fn count_sent(&mut self, events: usize) {
+        self.events_sent += events as u64;
+    }
+
+    /// Ends a watcher, and drops the events that it was not sent yet.
+    pub(super) fn end(&mut self, member: Member, reason: &str, revision: Revision) {
+        self.remove(member);
+        let response = WatchResponse {
+            watch_id: member.id,
+            canceled: true,
+            cancel_reason: reason.to_owned(),
+            ..self.response(revision)
+        };
+        let stream = &mut self.streams[member.stream];
+        stream.outbox.drop_events(member.id);
+        stream.push(&response);
     }
 
     /// Creates a watcher for a user, or reports why the user may not watch.
@@ -339,16 +394,7 @@ impl Hub {
             }
         }
         for (member, rejected) in forbidden {
-            self.remove(member);
-            let response = WatchResponse {
-                watch_id: member.id,
-                canceled: true,
-                cancel_reason: why_forbidden(rejected).to_owned(),
-                ..self.response(view.revision())
-            };
-            let stream = &mut self.streams[member.stream];
-            stream.outbox.drop_events(member.id);
-            stream.push(&response);
+            self.end(member, why_forbidden(rejected), view.revision());
         }
     }
 

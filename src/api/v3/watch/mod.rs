@@ -9,6 +9,7 @@ mod events;
 mod few;
 mod groups;
 pub(crate) mod hub;
+mod large;
 mod outbox;
 mod range;
 mod stream;
@@ -27,6 +28,7 @@ use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 pub use self::events::Outgoing;
 pub use self::hub::{Hub, Owner, Watched, watched_keys};
+use self::large::Large;
 use self::outbox::Output;
 use super::{access, decode, end_without_leader};
 use crate::api::call::Credentials;
@@ -41,6 +43,8 @@ use crate::store::auth::Caller;
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
+/// A large request counts as one more for each multiple of this size.
+const REQUEST_BYTES: usize = 16 * 1024;
 
 /// `Watch`.
 pub fn watch<N: Leader + Watching>(
@@ -57,9 +61,21 @@ pub fn watch<N: Leader + Watching>(
     let mut prefetch = Prefetch::default();
     let mut requests = Requests { credentials, has_ended: false };
     node.spawn(async move {
-        let passes = poll_fn(|context| {
-            pass(&watching, key, &mut *stream, &mut requests, (&mut prefetch, &mut turn), context)
-        });
+        let passes = async {
+            loop {
+                let next = poll_fn(|context| {
+                    let catching_up = (&mut prefetch, &mut turn);
+                    pass(&watching, key, &mut *stream, &mut requests, catching_up, context)
+                });
+                let sent = match next.await {
+                    Ok(it) => large::send(&*watching, key, it, &mut *stream, &turn.share).await,
+                    Err(end) => Err(end),
+                };
+                if let Err(end) = sent {
+                    return end;
+                }
+            }
+        };
         let end = or(leaderless, passes).await;
         let is_empty = {
             let mut hub = watching.state().watchers.borrow_mut();
@@ -74,6 +90,9 @@ pub fn watch<N: Leader + Watching>(
         }
     });
 }
+
+/// The end of a stream: its status, or `None` if the client has gone.
+type End = Option<Status>;
 
 /// The requests of a stream.
 struct Requests {
@@ -149,8 +168,8 @@ pub fn follow<N: Watching>(node: &N) -> bool {
     more
 }
 
-/// One pass of a stream. Ready when the stream ends: with its status, or with `None` if the client has gone. After the
-/// client has closed its sending side, its watchers continue until it cancels the call.
+/// One pass of a stream. Ready when a large revision is to be sent, or when the stream ends. After the client has closed its
+/// sending side, its watchers continue until it cancels the call.
 fn pass<N: Tasks + Watching>(
     node: &Rc<N>,
     key: usize,
@@ -158,9 +177,9 @@ fn pass<N: Tasks + Watching>(
     requests: &mut Requests,
     (prefetch, turn): (&mut Prefetch, &mut Turn),
     context: &mut Context<'_>,
-) -> Poll<Option<Status>> {
+) -> Poll<Result<Box<Large>, End>> {
     if node.is_draining() {
-        return Poll::Ready(Some(Unavailable::Stopped.into()));
+        return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
     }
     let mut taken = 0;
     let mut unfinished = false;
@@ -173,30 +192,33 @@ fn pass<N: Tasks + Watching>(
         taken += 1;
         match stream.poll_request(context) {
             Poll::Ready(Some(Ok(message))) => {
+                taken += message.len() / REQUEST_BYTES;
                 if let Err(status) = take(node, key, &requests.credentials, &message) {
-                    return Poll::Ready(Some(status));
+                    return Poll::Ready(Err(Some(status)));
                 }
             }
-            Poll::Ready(Some(Err(status))) => return Poll::Ready(Some(status)),
+            Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Some(status))),
             Poll::Ready(None) => requests.has_ended = true,
             Poll::Pending => break,
         }
     }
     if requests.has_ended && stream.poll_cancelled(context).is_ready() {
-        return Poll::Ready(None);
+        return Poll::Ready(Err(None));
     }
     let more = {
         let published = node.published();
         let mut hub = node.state().watchers.borrow_mut();
         hub.register(key, context.waker());
-        turn.has_come(context)
+        // Events are read for a client that can take them.
+        (!hub.is_behind(key) || stream.poll_ready(context).is_ready())
+            && turn.has_come(context)
             && prefetch.is_done(node, &hub, key, &published.view, context)
             && hub.catch_up(key, &published.view)
     };
     while node.state().watchers.borrow().has_output(key) {
         match stream.poll_ready(context) {
             Poll::Ready(Ok(())) => {}
-            Poll::Ready(Err(_)) => return Poll::Ready(None),
+            Poll::Ready(Err(_)) => return Poll::Ready(Err(None)),
             Poll::Pending => return Poll::Pending,
         }
         let output = node.state().watchers.borrow_mut().pop(key);
@@ -204,9 +226,10 @@ fn pass<N: Tasks + Watching>(
             Some(Output::Short(messages)) => stream.send_all(messages),
             Some(Output::Long(message)) => {
                 if let Err(status) = send(stream, message) {
-                    return Poll::Ready(Some(status));
+                    return Poll::Ready(Err(Some(status)));
                 }
             }
+            Some(Output::Large(large)) => return Poll::Ready(Ok(large)),
             None => {}
         }
     }

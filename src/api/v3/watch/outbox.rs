@@ -11,6 +11,7 @@ use prost::encoding::int64;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 
 use super::events::{Outgoing, Part, SHARED_BYTES_MIN};
+use super::large::Large;
 use crate::api::encoded::{Encoded, Frames};
 use crate::ids::Revision;
 
@@ -22,12 +23,16 @@ const FRAMES_BYTES: usize = 32 * 1024;
 const WATCH_ID_FIELD: u32 = 2;
 /// About the bytes of a response without its events.
 const HEAD_BYTES: usize = 48;
+/// A large revision fills any outbox.
+const LARGE_COST_BYTES: usize = 1 << 30;
 
 /// The next messages of a stream.
 #[derive(Debug)]
 pub enum Output {
     Short(Frames),
     Long(Outgoing),
+    /// The events of a large revision, which are read while they are sent.
+    Large(Box<Large>),
 }
 
 impl Output {
@@ -39,6 +44,7 @@ impl Output {
                 let mut payload = message.into_payload();
                 vec![payload.copy_to_bytes(payload.remaining())]
             }
+            Self::Large(large) => large.into_messages(),
         }
     }
 }
@@ -52,6 +58,7 @@ enum Queued {
         is_progress: bool,
     },
     Events(Batch),
+    Large(Box<Large>),
 }
 
 /// Events for several watchers.
@@ -73,6 +80,7 @@ impl Queued {
             Self::Events(Batch { part, watch_ids, .. }) => {
                 size_of::<Self>() + part.events.len() + size_of_val(&watch_ids[..])
             }
+            Self::Large(_) => LARGE_COST_BYTES,
         }
     }
 }
@@ -114,7 +122,7 @@ impl Outbox {
     /// Events that wait, counted once for each watcher.
     pub(super) fn events(&self) -> usize {
         let events = |queued: &Queued| match queued {
-            Queued::Response { .. } => 0,
+            Queued::Response { .. } | Queued::Large(_) => 0,
             Queued::Events(batch) => batch.left() * batch.part.count,
         };
         self.queue.iter().map(events).sum()
@@ -127,6 +135,10 @@ impl Outbox {
 
     pub(super) fn push_events(&mut self, part: Part, revision: Revision, watch_ids: Vec<i64>) {
         self.add(Queued::Events(Batch { part, revision, watch_ids, taken: 0 }));
+    }
+
+    pub(super) fn push_large(&mut self, large: Large) {
+        self.add(Queued::Large(Box::new(large)));
     }
 
     fn add(&mut self, queued: Queued) {
@@ -146,6 +158,7 @@ impl Outbox {
                 batch.watch_ids.retain(|watch_id| *watch_id != id);
                 !batch.watch_ids.is_empty()
             }
+            Queued::Large(large) => large.watch_id() != id,
         });
         self.bytes = self.queue.iter().map(Queued::cost).sum();
     }
@@ -170,6 +183,12 @@ impl Outbox {
                         return Some((Output::Long(message), count));
                     }
                     events += batch.write(header, &mut frames);
+                }
+                Queued::Large(_) if !frames.is_empty() => break,
+                Queued::Large(_) => {
+                    let Some(Queued::Large(large)) = self.queue.pop_front() else { break };
+                    self.bytes -= LARGE_COST_BYTES;
+                    return Some((Output::Large(large), 0));
                 }
             }
             self.drop_taken();

@@ -1,5 +1,7 @@
 //! The hub without streams: the responses, their order, and slow clients.
 
+use std::sync::Arc;
+
 use prost::Message;
 use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
@@ -8,14 +10,17 @@ use urd_proto::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     CompactionRequest, DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
 };
+use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 
 use super::hub::{Hub, Owner};
 use super::outbox::Output;
 use crate::error::Rejected;
-use crate::ids::{Index, Term};
+use crate::fair::Memory;
+use crate::ids::{Index, Revision, Term};
 use crate::store::auth::{self, Caller};
 use crate::store::command::{Batch, BatchBuilder, Command};
+use crate::store::watch::{event, for_each_change};
 use crate::store::{Store, View};
 
 struct World {
@@ -341,6 +346,78 @@ fn large_responses_are_fragmented_on_request() {
         received.iter().filter(|response| response.watch_id == 1).cloned().collect();
     assert_eq!((whole.len(), whole[0].fragment), (1, false));
     assert_eq!(short(&in_fragments), short(&whole));
+}
+
+/// The events of a range from a revision on, as the store has them.
+fn stored_events(view: &View, start: i64, prefix: &str) -> Vec<Event> {
+    let mut events = Vec::new();
+    for_each_change(view, Revision(start)..view.revision().next(), usize::MAX, |change| {
+        events.extend(change.key.starts_with(prefix.as_bytes()).then(|| event(view, change, true)));
+        0
+    });
+    events
+}
+
+#[test]
+fn a_large_deletion_is_not_encoded_at_once() {
+    // With plenty of memory, and with none.
+    for limit in [1 << 40, 0] {
+        let (mut world, memory) = (World::new(), Arc::new(Memory::new(limit)));
+        world.hub = Hub::new(500_000);
+        world.hub.count_in(Arc::clone(&memory));
+        (0..30).for_each(|nth| world.put(&format!("k{nth}"), &format!("{nth:3}").repeat(70_000)));
+        world.put("kz", "small");
+        let start = world.store.view().revision().0 + 1;
+        let all = WatchCreateRequest { prev_kv: true, ..on("k", "l") };
+        let (live, late, small) = (world.hub.open(), world.hub.open(), world.hub.open());
+        world.watch(live, all.clone());
+        world.watch(live, WatchCreateRequest { fragment: true, ..all.clone() });
+        world.watch(small, WatchCreateRequest { prev_kv: true, ..on("kz", "") });
+        world.put("k", "before");
+        world.delete("k", "l");
+        world.put("k", "after");
+        world.watch(late, WatchCreateRequest { start_revision: start, ..all });
+        assert_eq!((memory.used(), world.hub.watched().behind), (0, 3));
+
+        let view = world.store.view();
+        let expected = stored_events(&view, start, "k");
+        let of_live = world.receive(live);
+        let of = |id| of_live.iter().filter(move |it| it.watch_id == id && !it.created).cloned();
+        for (responses, sizes) in [
+            (of(0).collect(), vec![1, 32, 1]),
+            (of(1).collect(), [vec![1, 3], vec![2; 13], vec![3, 1]].concat()),
+            (world.receive(late).split_off(1), vec![1, 32, 1]),
+        ] {
+            let events = responses.iter().flat_map(|response| &response.events);
+            assert!(events.eq(&expected));
+            assert_eq!(responses.iter().map(|it| it.events.len()).collect::<Vec<_>>(), sizes);
+            assert_eq!(responses.iter().filter(|it| !it.fragment).count(), 3);
+        }
+        assert_eq!(short(&world.receive(small)), [format!("-kz@{}<small", start + 1)]);
+    }
+}
+
+#[test]
+fn a_revision_with_many_changes_is_read_in_steps() {
+    let mut world = World::new();
+    let put =
+        |nth| Command::Put(PutRequest { key: format!("k{nth}").into(), ..Default::default() });
+    world.apply(&(0..10_000).map(put).collect::<Vec<_>>());
+    let (early, between) = (world.hub.open(), world.hub.open());
+    let request = WatchCreateRequest { prev_kv: true, ..on("k1", "k2") };
+    world.watch(early, request.clone());
+    world.delete("k", "l");
+    let view = world.store.view();
+    assert!(!world.hub.step(&view));
+    // This watcher joins the group after some of the revision was read.
+    let start_revision = view.revision().0;
+    world.hub.create(between, &WatchCreateRequest { start_revision, ..request }, &view, Ok(None));
+    let expected = stored_events(&view, start_revision, "k1");
+    assert_eq!(expected.len(), 1111);
+    for stream in [early, between] {
+        let received = world.receive(stream);
+        assert!(received.len() == 2 && received[1].events == expected);
+    }
 }
 
 #[test]

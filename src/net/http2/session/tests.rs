@@ -302,6 +302,39 @@ fn responses_respect_the_windows() {
 }
 
 #[test]
+fn a_status_never_follows_half_a_message() {
+    let status = Status::new(Code::Unavailable, "why");
+    type End = fn(&mut Session, usize, Status);
+    let ends: [(End, ErrorCode); 3] = [
+        (|session, key, status| session.expire(key, &status), ErrorCode::CANCEL),
+        (Session::end_stream, ErrorCode::INTERNAL_ERROR),
+        (|session, key, _| session.release(key), ErrorCode::INTERNAL_ERROR),
+    ];
+    for (end, code) in ends {
+        for (announced, is_whole) in [(100, true), (101, false), (200_000, false)] {
+            let mut session = session_with_settings();
+            let events = feed(&mut session, &call(1, b"")).unwrap();
+            let Some(&Event::Whole(key)) = events.last() else { panic!("{events:?}") };
+            session.begin_stream(key);
+            session.begin_message(key, announced);
+            session.send_part(key, vec![7; 100.max(announced as usize / 2)].into());
+            end(&mut session, key, status.clone());
+            let frames = sent(&mut session);
+            let reset = (kind::RST_STREAM, 0, 1, code.0.to_be_bytes().to_vec());
+            assert_eq!((data_on(&frames, 1).1, frames.contains(&reset)), (is_whole, !is_whole));
+            assert_eq!(session.queued, 0);
+        }
+    }
+    // The service has passed all of the message, and the window has taken a part.
+    let mut session = session_with_settings();
+    feed(&mut session, &call(1, b"")).unwrap();
+    session.begin_stream(0);
+    session.send(0, encoded(100_000));
+    session.expire(0, &status);
+    assert_eq!(sent(&mut session).last().unwrap().0, kind::RST_STREAM);
+}
+
+#[test]
 fn the_last_window_size_of_a_frame_counts() {
     let mut session = session_with_settings();
     feed(&mut session, &call(1, b"x")).unwrap();

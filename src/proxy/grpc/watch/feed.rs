@@ -17,6 +17,8 @@ use crate::proxy::grpc::users::Identity;
 pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
 /// Bytes of all feeds. Above it, a feed keeps only events that its watchers have not read yet.
 pub(super) const ALL_BYTES_MAX: usize = 256 << 20;
+/// Bytes of the events of one response of the cluster, with all its fragments. A larger one ends the feed.
+pub(super) const BATCH_BYTES_MAX: usize = 256 << 20;
 /// `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
@@ -48,6 +50,8 @@ impl Topic {
                 .map(|(_, it)| (*it).into())
                 .collect(),
             prev_kv: self.prev_kv,
+            // The proxy then has one copy of a large revision, and can give up on one that is too large.
+            fragment: true,
             ..WatchCreateRequest::default()
         }
     }
@@ -60,21 +64,35 @@ pub(super) struct Batch {
     ends: Vec<(i64, usize)>,
 }
 
-impl Batch {
+/// The events of a response whose fragments are arriving.
+#[derive(Default)]
+pub(super) struct Arriving {
+    bytes: BytesMut,
+    ends: Vec<(i64, usize)>,
+}
+
+impl Arriving {
     /// Encodes events of the cluster for clients.
-    pub(super) fn new(events: Vec<Event>, namespace: &Namespace) -> Batch {
-        let mut bytes = BytesMut::new();
-        let mut ends = Vec::with_capacity(events.len());
+    pub(super) fn add(&mut self, events: Vec<Event>, namespace: &Namespace) {
         for mut event in events {
             namespace.strip(event.kv.iter_mut().chain(&mut event.prev_kv));
-            encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut bytes);
-            encode_varint(event.encoded_len() as u64, &mut bytes);
-            event.encode_raw(&mut bytes);
-            ends.push((event.kv.map_or(0, |pair| pair.mod_revision), bytes.len()));
+            encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut self.bytes);
+            encode_varint(event.encoded_len() as u64, &mut self.bytes);
+            event.encode_raw(&mut self.bytes);
+            self.ends.push((event.kv.map_or(0, |pair| pair.mod_revision), self.bytes.len()));
         }
-        Batch { bytes: bytes.freeze(), ends }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn finish(self) -> Batch {
+        Batch { bytes: self.bytes.freeze(), ends: self.ends }
+    }
+}
+
+impl Batch {
     /// The first revision after it.
     pub(super) fn next(&self) -> i64 {
         self.ends.last().map_or(0, |(revision, _)| revision + 1)
@@ -84,11 +102,19 @@ impl Batch {
         self.bytes.len()
     }
 
-    /// The events from revision `start` on.
-    pub(super) fn since(&self, start: i64) -> Bytes {
+    /// The events from revision `start` on, in parts of less than `bytes_max`, unless a single event is larger.
+    pub(super) fn since(&self, start: i64, bytes_max: usize) -> Vec<Bytes> {
         let before = self.ends.partition_point(|(revision, _)| *revision < start);
         let begin = before.checked_sub(1).and_then(|last| self.ends.get(last));
-        self.bytes.slice(begin.map_or(0, |(_, end)| *end)..)
+        let (mut parts, mut begin) = (Vec::new(), begin.map_or(0, |(_, end)| *end));
+        let mut ends = &self.ends[before..];
+        while !ends.is_empty() {
+            let count = ends.partition_point(|(_, end)| end - begin < bytes_max).max(1);
+            let (_, end) = ends[count - 1];
+            parts.push(self.bytes.slice(begin..end));
+            (begin, ends) = (end, &ends[count..]);
+        }
+        parts
     }
 }
 
@@ -117,6 +143,7 @@ pub(super) struct Feed {
     /// confirmed or paused, or the feed's first one if that is later.
     pub(super) caught_up_after: i64,
     pub(super) watchers: BTreeSet<usize>,
+    pub(super) arriving: Arriving,
     window: VecDeque<Rc<Batch>>,
     /// Number of the window's first batch.
     first: u64,
@@ -134,6 +161,7 @@ impl Feed {
             is_confirmed: false,
             caught_up_after: i64::MAX,
             watchers: BTreeSet::new(),
+            arriving: Arriving::default(),
             window: VecDeque::new(),
             first: 0,
             bytes: 0,

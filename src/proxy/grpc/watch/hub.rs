@@ -4,7 +4,7 @@
 //! anywhere in a feed's window, or move to another feed and skip events that it has already read. A watcher gets a new feed only
 //! if no window has the events that it needs. Feeds are merged as soon as one has all events that the other's watchers need.
 //!
-//! A stream reads events when its client can take them. Only short responses are queued.
+//! A stream reads events when its client can take them. Only short responses are queued, and the fragments of one batch.
 //!
 //! The watches of one user share a stream to the cluster, an [`Upstream`]. If it breaks, each feed begins again at its next
 //! revision, maybe at another member.
@@ -22,7 +22,7 @@ use urd_proto::etcdserverpb::{
     WatchResponse,
 };
 
-use super::feed::{Feed, Lagging, State, Topic};
+use super::feed::{Arriving, Feed, Lagging, State, Topic};
 use crate::api::v3::watch::{Outgoing, watched_keys};
 use crate::api::{Encoded, Status};
 use crate::proxy::grpc::namespace::Namespace;
@@ -33,6 +33,8 @@ pub(super) const NO_WATCH_ID: i64 = -1;
 
 /// See [`Hub::is_full`].
 const RESPONSES_MAX: usize = 1024;
+/// Responses of this size are sent in fragments to watchers that accept them, as a member does by default.
+const FRAGMENT_BYTES: usize = 2 << 20;
 
 pub(super) struct Watcher {
     pub(super) stream: usize,
@@ -44,6 +46,8 @@ pub(super) struct Watcher {
     pub(super) batch: u64,
     /// Whether it has requested progress notifications.
     pub(super) progress: bool,
+    /// It takes large responses in fragments.
+    fragment: bool,
     /// The client has got the response that the watcher is created.
     pub(super) is_created: bool,
     /// It is in its stream's list of watchers with events.
@@ -54,7 +58,7 @@ pub(super) struct Stream {
     pub(super) upstream: usize,
     pub(super) watchers: BTreeMap<i64, usize>,
     pub(super) id_next: i64,
-    pub(super) responses: VecDeque<Encoded>,
+    pub(super) responses: VecDeque<Outgoing>,
     /// Watchers with events to read.
     pub(super) ready: VecDeque<usize>,
     pub(super) wants_progress: bool,
@@ -228,6 +232,7 @@ impl Hub {
             next: request.start_revision,
             batch: 0,
             progress: request.progress_notify,
+            fragment: request.fragment,
             is_created: false,
             is_ready: false,
         });
@@ -271,7 +276,7 @@ impl Hub {
 
     pub(super) fn respond(&mut self, stream: usize, response: &WatchResponse) {
         let stream = &mut self.streams[stream];
-        stream.responses.push_back(Encoded::new(response));
+        stream.responses.push_back(Encoded::new(response).into());
         stream.wake();
     }
 
@@ -296,8 +301,8 @@ impl Hub {
 
     /// Requests a feed's next events from the cluster.
     pub(super) fn reopen(&mut self, feed: usize) {
-        let Feed { topic, next, state, .. } = &mut self.feeds[feed];
-        *state = State::Opening;
+        let Feed { topic, next, state, arriving, .. } = &mut self.feeds[feed];
+        (*state, *arriving) = (State::Opening, Arriving::default());
         let upstream = self.by_identity.get(&topic.identity);
         let upstream = upstream.and_then(|upstream| self.upstreams.get_mut(*upstream));
         let upstream = upstream.expect("invariant: a watcher's stream keeps its upstream");
@@ -341,7 +346,7 @@ impl Hub {
     /// The next response for a client. `None` if no watcher has new events.
     pub fn pop(&mut self, stream: usize) -> Option<Outgoing> {
         if let Some(response) = self.streams[stream].responses.pop_front() {
-            return Some(response.into());
+            return Some(response);
         }
         while let Some(key) = self.streams[stream].ready.pop_front() {
             self.watchers[key].is_ready = false;
@@ -372,8 +377,9 @@ impl Hub {
                 }
             };
             self.watchers[key].batch = number + 1;
-            let events = batch.since(next);
-            if events.is_empty() {
+            let bytes_max = if self.watchers[key].fragment { FRAGMENT_BYTES } else { usize::MAX };
+            let parts = batch.since(next, bytes_max);
+            if parts.is_empty() {
                 continue;
             }
             self.watchers[key].next = batch.next();
@@ -382,7 +388,11 @@ impl Hub {
             self.streams[stream].ready.push_back(key);
             let header = ResponseHeader { revision: batch.next() - 1, ..self.header };
             let head = WatchResponse { watch_id: id, header: Some(header), ..Default::default() };
-            return Some(Outgoing::new(&head, events));
+            let (count, responses) = (parts.len(), &mut self.streams[stream].responses);
+            responses.extend(parts.into_iter().enumerate().map(|(nth, events)| {
+                Outgoing::new(&WatchResponse { fragment: nth + 1 < count, ..head.clone() }, events)
+            }));
+            return responses.pop_front();
         }
     }
 

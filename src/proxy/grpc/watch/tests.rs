@@ -133,6 +133,33 @@ fn seen(hub: &mut Hub, stream: usize) -> Vec<i64> {
 }
 
 #[test]
+fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
+    let (mut hub, mut cluster) = (Hub::default(), Cluster { revision: 7, ..Cluster::default() });
+    let [whole, divided] = [false, true].map(|fragment| {
+        let stream = hub.open(Identity::Guest, false).0;
+        hub.create(stream, &WatchCreateRequest { fragment, ..request(0) });
+        stream
+    });
+    cluster.settle(&mut hub);
+    let fragment = |cluster: &Cluster, fragment| {
+        let (watch_id, events) = (cluster.id_next, vec![event(8); 30]);
+        WatchResponse { watch_id, fragment, events, ..WatchResponse::default() }
+    };
+    // The first attempt breaks off.
+    hub.take(UPSTREAM, fragment(&cluster, true));
+    cluster.lose_connection(&mut hub);
+    cluster.settle(&mut hub);
+    hub.take(UPSTREAM, fragment(&cluster, true));
+    assert_eq!((seen(&mut hub, whole), seen(&mut hub, divided)), (vec![], vec![]));
+    hub.take(UPSTREAM, fragment(&cluster, false));
+    let mut shape = |stream| {
+        let responses = std::iter::from_fn(|| next(&mut hub, stream));
+        responses.map(|it| (it.events.len(), it.fragment)).collect::<Vec<_>>()
+    };
+    assert_eq!((shape(whole), shape(divided)), (vec![(60, false)], vec![(41, true), (19, false)]));
+}
+
+#[test]
 fn watchers_of_the_same_keys_share_a_watch() {
     let (mut hub, mut cluster) = (Hub::default(), Cluster { revision: 7, ..Cluster::default() });
     let streams: Vec<usize> = (0..100).map(|_| hub.open(Identity::Guest, false).0).collect();

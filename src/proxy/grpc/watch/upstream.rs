@@ -6,7 +6,7 @@ use std::task::Waker;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
 
-use super::feed::{ALL_BYTES_MAX, Batch, State, WINDOW_BYTES_MAX};
+use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, State, WINDOW_BYTES_MAX};
 use super::hub::{Hub, NO_WATCH_ID, Watcher, make_ready};
 use crate::api::Status;
 
@@ -84,8 +84,18 @@ impl Hub {
             self.advance(feed, header.revision);
             self.merge(feed);
         } else {
-            self.publish(feed, response);
-            self.merge(feed);
+            let arriving = &mut self.feeds[feed].arriving;
+            arriving.add(response.events, &self.namespace);
+            if arriving.len() > BATCH_BYTES_MAX {
+                let cancel_reason = format!(
+                    "grpcproxy: the events of one revision have more than {BATCH_BYTES_MAX} bytes; watch at a member"
+                );
+                self.stop(feed);
+                self.fail(feed, &WatchResponse { cancel_reason, ..WatchResponse::default() });
+            } else if !response.fragment {
+                self.publish(feed);
+                self.merge(feed);
+            }
         }
     }
 
@@ -156,9 +166,9 @@ impl Hub {
         }
     }
 
-    /// Adds events to a feed, and lets its watchers read them.
-    fn publish(&mut self, place: usize, response: WatchResponse) {
-        let batch = Rc::new(Batch::new(response.events, &self.namespace));
+    /// Adds the events that have arrived to their feed, and lets its watchers read them.
+    fn publish(&mut self, place: usize) {
+        let batch = Rc::new(std::mem::take(&mut self.feeds[place].arriving).finish());
         let Hub { feeds, watchers, streams, .. } = self;
         let feed = &mut feeds[place];
         let before = feed.bytes();

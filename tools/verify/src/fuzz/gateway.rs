@@ -105,7 +105,8 @@ fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
     let (origins, client) = (Origins::default(), Rc::<Client>::default());
     let settings = Settings { origins: &origins, is_auth_enabled: false };
     let call = |call| v3::dispatch(member, call);
-    let mut response = pin!(gateway::serve(&settings, &client, request, MESSAGE_BYTES_MAX, call));
+    let connection = gateway::Connection::unlimited(client, MESSAGE_BYTES_MAX);
+    let mut response = pin!(gateway::serve(&settings, &connection, request, call));
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..2 {
         if let Poll::Ready(response) = response.as_mut().poll(&mut context) {

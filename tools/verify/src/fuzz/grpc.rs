@@ -215,6 +215,10 @@ struct Caller {
 }
 
 impl Respond for Caller {
+    fn under_way(&self) -> usize {
+        1
+    }
+
     fn unary(self: Box<Self>, mut message: Encoded) {
         assert!(message.frame().is_some(), "a response must fit in a frame");
         let mut received = self.received.borrow_mut();
@@ -228,6 +232,10 @@ impl Respond for Caller {
 }
 
 impl Reply for Caller {
+    fn connection(&self) -> u64 {
+        1
+    }
+
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         self
     }

@@ -1,0 +1,195 @@
+//! Transactions on the wire: counts their operations without decoding them, and decodes those that nest deeply.
+//!
+//! An operation takes as few as two bytes on the wire, and more than a hundred once it is decoded. So a server takes the
+//! [`Census`] of a request first. prost decodes 100 levels of messages, and each level of transactions takes two. etcd accepts
+//! 128 levels by default, so [`decode`] must be used instead of [`Message::decode`].
+
+use bytes::Bytes;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::{DecodeError, Message};
+
+use crate::etcdserverpb::request_op::Request;
+use crate::etcdserverpb::response_op::Response;
+use crate::etcdserverpb::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
+
+/// Levels of transactions inside a transaction. Code that works on a decoded one is recursive, so this bounds its stack.
+pub const DEPTH_MAX: usize = 512;
+/// The least depth for which [`decode`] accepts messages that [`Message::decode`] rejects.
+pub const DEEP: usize = 50;
+
+/// `RequestOp.request_txn` and `ResponseOp.response_txn`.
+const NESTED_FIELD: u32 = 4;
+
+/// A transaction or its response.
+pub trait Nesting: Message + Default {
+    type Op: Message + Default;
+    /// The numbers of the fields that are lists of operations.
+    const OPS_FIELDS: &[u32];
+    /// The list with one of these numbers.
+    fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;
+    /// Takes the transaction out of an operation. An empty one if the operation has none.
+    fn take(op: &mut Self::Op) -> Self;
+    fn into_op(self) -> Self::Op;
+}
+
+impl Nesting for TxnRequest {
+    type Op = RequestOp;
+    const OPS_FIELDS: &[u32] = &[2, 3];
+
+    fn ops(&mut self, field: u32) -> &mut Vec<RequestOp> {
+        if field == 2 { &mut self.success } else { &mut self.failure }
+    }
+
+    fn take(op: &mut RequestOp) -> Self {
+        match op.request.take() {
+            Some(Request::RequestTxn(txn)) => txn,
+            _ => Self::default(),
+        }
+    }
+
+    fn into_op(self) -> RequestOp {
+        RequestOp { request: Some(Request::RequestTxn(self)) }
+    }
+}
+
+impl Nesting for TxnResponse {
+    type Op = ResponseOp;
+    const OPS_FIELDS: &[u32] = &[3];
+
+    fn ops(&mut self, _: u32) -> &mut Vec<ResponseOp> {
+        &mut self.responses
+    }
+
+    fn take(op: &mut ResponseOp) -> Self {
+        match op.response.take() {
+            Some(Response::ResponseTxn(txn)) => txn,
+            _ => Self::default(),
+        }
+    }
+
+    fn into_op(self) -> ResponseOp {
+        ResponseOp { response: Some(Response::ResponseTxn(self)) }
+    }
+}
+
+/// The fields of a message that have bytes or a message, with their numbers. The last item is `None` if it is malformed.
+pub fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32, &[u8])>> {
+    std::iter::from_fn(move || {
+        while !message.is_empty() {
+            match next_field(&mut message) {
+                Some((field, Some(content))) => return Some(Some((field, content))),
+                Some((_, None)) => {}
+                None => {
+                    message = &[];
+                    return Some(None);
+                }
+            }
+        }
+        None
+    })
+}
+
+/// Takes the first field: its number, and its content if that has a length.
+fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
+    let (field, wire_type) = decode_key(message).ok()?;
+    if wire_type != WireType::LengthDelimited {
+        skip_field(wire_type, field, message, DecodeContext::default()).ok()?;
+        return Some((field, None));
+    }
+    let length = usize::try_from(decode_varint(message).ok()?).ok()?;
+    Some((field, Some(message.split_off(..length)?)))
+}
+
+/// The size of an encoded transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Census {
+    /// Compares and operations on all levels.
+    pub items: usize,
+    /// Levels of transactions inside it. Those after level [`DEPTH_MAX`] + 1 are not read.
+    pub depth: usize,
+    /// The least `--max-txn-ops` that allows it: the longest lists of a transaction and of those around it, added up.
+    pub ops: usize,
+}
+
+impl Census {
+    /// `None` if the request is malformed. prost may decode any number of operations before it finds that out.
+    pub fn of_request(message: &[u8]) -> Option<Self> {
+        Self::of::<TxnRequest>(message, 0)
+    }
+
+    fn of<M: Nesting>(message: &[u8], depth: usize) -> Option<Self> {
+        let mut census = Self { depth, ..Self::default() };
+        if depth > DEPTH_MAX {
+            return Some(census);
+        }
+        let mut lengths = [0; 4];
+        for field in delimited_fields(message) {
+            let (field, op) = field?;
+            let Some(length) = lengths.get_mut(field as usize) else { continue };
+            *length += 1;
+            if !M::OPS_FIELDS.contains(&field) {
+                continue;
+            }
+            for field in delimited_fields(op) {
+                let (NESTED_FIELD, nested) = field? else { continue };
+                let nested = Self::of::<M>(nested, depth + 1)?;
+                census.items += nested.items;
+                census.depth = census.depth.max(nested.depth);
+                census.ops = census.ops.max(nested.ops);
+            }
+        }
+        census.items += lengths.iter().sum::<usize>();
+        census.ops += lengths.into_iter().max().unwrap_or_default();
+        Some(census)
+    }
+}
+
+/// Decodes a transaction or its response with up to [`DEPTH_MAX`] levels inside.
+///
+/// # Errors
+/// The message is malformed, or deeper.
+pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
+    M::decode(message.clone()).or_else(|error| {
+        let mut txn = M::default();
+        let census = Census::of::<M>(message, 0);
+        let is_deep = census.is_some_and(|census| (DEEP..=DEPTH_MAX).contains(&census.depth));
+        let decoded = is_deep && merge(&mut txn, message.clone()).is_some();
+        if decoded { Ok(txn) } else { Err(error) }
+    })
+}
+
+/// Merges as prost does, but counts the levels of messages anew in each operation.
+fn merge<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
+    while !message.is_empty() {
+        let (field, wire_type) = decode_key(&mut message).ok()?;
+        if M::OPS_FIELDS.contains(&field) {
+            let op = decode_op::<M>(split_content(wire_type, &mut message)?)?;
+            txn.ops(field).push(op);
+        } else {
+            txn.merge_field(field, wire_type, &mut message, DecodeContext::default()).ok()?;
+        }
+    }
+    Some(())
+}
+
+fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
+    let mut op = M::Op::default();
+    while !message.is_empty() {
+        let (field, wire_type) = decode_key(&mut message).ok()?;
+        if field == NESTED_FIELD {
+            let mut nested = M::take(&mut op);
+            merge(&mut nested, split_content(wire_type, &mut message)?)?;
+            op = nested.into_op();
+        } else {
+            op.merge_field(field, wire_type, &mut message, DecodeContext::default()).ok()?;
+        }
+    }
+    Some(op)
+}
+
+/// Takes the content of a field whose key was read.
+fn split_content(wire_type: WireType, message: &mut Bytes) -> Option<Bytes> {
+    let length = usize::try_from(decode_varint(message).ok()?).ok()?;
+    let is_whole = wire_type == WireType::LengthDelimited && length <= message.len();
+    is_whole.then(|| message.split_to(length))
+}

@@ -1,0 +1,220 @@
+//! Counts the items of a request before anything decodes it.
+//!
+//! Most requests share their bytes with their decoded form. Only transactions and lists of URLs can take many times their
+//! size. Such a *heavy* request is refused if it is certain to be invalid, or if the memory budget has no room for it.
+//! Otherwise it counts in the budget until its call ends, as do lighter transactions with more than a few items.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use urd_proto::etcdserverpb::TxnRequest;
+use urd_proto::txn::{self, Census};
+
+use super::{decode_txn, malformed};
+use crate::api::call::Call;
+use crate::api::method::Method;
+use crate::api::node::State;
+use crate::api::observed::{End, Observed, Observer};
+use crate::api::status::{Code, Status};
+use crate::error::{Rejected, Unavailable};
+use crate::fair::{Held, Memory};
+use crate::limits::{LIGHT_REQUEST_ITEMS_MAX, PROXIED_TXN_ITEMS_MAX, REQUEST_ITEM_BYTES};
+use crate::store;
+use crate::version::Feature;
+
+/// A transaction with no more items does not count in the memory budget.
+const UNCOUNTED_ITEMS_MAX: usize = 16;
+/// An item takes two bytes or more, so a message of this size is not heavy.
+const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
+
+// A transaction that is too deep is heavy.
+const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
+
+/// Passes a call on, or fails it because of the items in its request.
+pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
+    let state = node.state();
+    let items = match call.method {
+        Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
+            match Census::of_request(&call.message).map(|census| census.items) {
+                Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
+                // Validation finds its errors, in etcd's order.
+                Some(items @ ..=LIGHT_REQUEST_ITEMS_MAX) => Ok(items),
+                None if call.message.len() <= LIGHT_BYTES_MAX => return Some(call),
+                _ => count_txn(&call.message, state.limits.txn_ops),
+            }
+        }
+        method if is_heavy(method, &call.message) => Err(Rejected::MemberBadUrls.into()),
+        _ => return Some(call),
+    };
+    match items.and_then(|items| reserve(state.turns.memory(), items)) {
+        Ok(held) => {
+            call.reply = Observed::reply(held, call.reply);
+            Some(call)
+        }
+        Err(status) => {
+            call.reply.fail(status);
+            None
+        }
+    }
+}
+
+/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] items, or may have because it is malformed.
+pub fn is_heavy(method: Method, message: &[u8]) -> bool {
+    match method {
+        _ if message.len() <= LIGHT_BYTES_MAX => false,
+        Method::Txn => {
+            Census::of_request(message).is_none_or(|census| census.items > LIGHT_REQUEST_ITEMS_MAX)
+        }
+        Method::MemberAdd | Method::MemberUpdate => {
+            txn::delimited_fields(message).nth(LIGHT_REQUEST_ITEMS_MAX).is_some()
+        }
+        _ => false,
+    }
+}
+
+/// The operations and compares of a transaction, unless it has a list that is too long, or is too deep.
+fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
+    let census = Census::of_request(message);
+    let census = census.ok_or_else(|| malformed("a field of the transaction is malformed"))?;
+    if census.ops > ops_max {
+        return Err(Rejected::TooManyOps.into());
+    }
+    if census.depth > txn::DEPTH_MAX {
+        let max = txn::DEPTH_MAX;
+        let text = format!("etcdserver: transactions may nest at most {max} levels deep");
+        return Err(Status::new(Code::InvalidArgument, text));
+    }
+    Ok(census.items)
+}
+
+fn reserve(memory: &Arc<Memory>, items: usize) -> Result<Held, Status> {
+    let items_max = memory.budget() / REQUEST_ITEM_BYTES;
+    if items > items_max {
+        return Err(too_many_items(items, items_max, "the member's --memory-limit"));
+    }
+    let bytes = items * REQUEST_ITEM_BYTES;
+    // Large reads may use up the budget, and must not keep ordinary transactions out.
+    let budgets = if items > LIGHT_REQUEST_ITEMS_MAX { 1 } else { 2 };
+    if memory.used().saturating_add(bytes) > memory.budget().saturating_mul(budgets) {
+        memory.count_refused();
+        return Err(Unavailable::TooManyRequests.into());
+    }
+    let mut held = Held::new(Arc::clone(memory));
+    held.set(bytes);
+    Ok(held)
+}
+
+fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
+    let text = format!(
+        "etcdserver: the transaction has {items} operations and compares in all, and {bound} allows {items_max}"
+    );
+    Status::new(Code::ResourceExhausted, text)
+}
+
+/// The memory is given back when the call ends.
+impl Observer for Held {
+    fn ended(self, _: End<'_>) {}
+}
+
+/// Decodes a transaction in the gRPC proxy, which does not know the cluster's `--max-txn-ops`.
+pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
+    let items = count_txn(message, usize::MAX)?;
+    if items > PROXIED_TXN_ITEMS_MAX {
+        return Err(too_many_items(items, PROXIED_TXN_ITEMS_MAX, "a proxy with --namespace"));
+    }
+    decode_txn(message)
+}
+
+/// Whether a valid transaction would become an entry that some member cannot decode.
+pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bool {
+    // Each level takes four bytes or more.
+    message.len() >= 4 * txn::DEEP
+        && !node.published().view.members().version().has(Feature::DeepTransactions)
+        && Census::of_request(message).is_some_and(|census| census.depth >= txn::DEEP)
+        && decode_txn(message).is_ok_and(|request| {
+            store::validate::txn(&request, node.state().limits.txn_ops).is_ok()
+                && !store::is_read_only(&request)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use urd_proto::etcdserverpb::request_op::Request;
+    use urd_proto::etcdserverpb::{Compare, PutRequest, RequestOp};
+    use urd_proto::txn::Nesting;
+
+    use super::*;
+
+    fn put(key: usize) -> RequestOp {
+        let put = PutRequest { key: key.to_string().into(), ..PutRequest::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    }
+
+    /// A put inside `depth` transactions inside a transaction, in both branches by turns.
+    fn nested(depth: usize) -> TxnRequest {
+        let innermost = TxnRequest { success: vec![put(0)], ..TxnRequest::default() };
+        (0..depth).fold(innermost, |inner, level| {
+            let mut outer = TxnRequest::default();
+            outer.ops(2 + level as u32 % 2).push(inner.into_op());
+            outer
+        })
+    }
+
+    fn random(rng: &mut fastrand::Rng, depth: usize, keys: &mut usize) -> TxnRequest {
+        let compare = Compare { key: "k".into(), ..Compare::default() };
+        let mut txn = TxnRequest { compare: vec![compare; rng.usize(..4)], ..Default::default() };
+        for _ in 0..rng.usize(..6) {
+            *keys += 1;
+            let is_nested = depth > 0 && rng.bool();
+            let op = if is_nested { random(rng, depth - 1, keys).into_op() } else { put(*keys) };
+            txn.ops(rng.u32(2..4)).push(op);
+        }
+        txn
+    }
+
+    #[test]
+    fn the_census_knows_the_least_limit_that_validation_accepts() {
+        let mut rng = fastrand::Rng::with_seed(5);
+        for _ in 0..200 {
+            let txn = random(&mut rng, 4, &mut 0);
+            let ops = Census::of_request(&txn.encode_to_vec()).unwrap().ops;
+            assert_ne!(store::validate::txn(&txn, ops), Err(Rejected::TooManyOps));
+            if let Some(less) = ops.checked_sub(1) {
+                assert_eq!(store::validate::txn(&txn, less), Err(Rejected::TooManyOps));
+            }
+        }
+    }
+
+    #[test]
+    fn only_deep_transactions_need_more_than_prost() {
+        for depth in [0, txn::DEEP - 1, txn::DEEP, 127, txn::DEPTH_MAX] {
+            let message = Bytes::from(nested(depth).encode_to_vec());
+            assert!(decode_txn(&message).unwrap() == nested(depth), "{depth}");
+            assert_eq!(TxnRequest::decode(message).is_ok(), depth < txn::DEEP, "{depth}");
+        }
+        let message = Bytes::from(nested(txn::DEPTH_MAX + 1).encode_to_vec());
+        assert!(decode_txn(&message).is_err() && is_heavy(Method::Txn, &message));
+        assert_eq!(count_txn(&message, 128), Err(Rejected::TooManyOps.into()));
+        assert!(count_txn(&message, 9999).unwrap_err().message.ends_with("512 levels deep"));
+    }
+
+    #[test]
+    fn operations_that_a_wrong_length_hides_are_not_decoded() {
+        // The nested transaction reaches beyond the end of its operation.
+        let message = [&b"\x12\x02\x22\xd0\x0f"[..], &b"\x12\0".repeat(1000)].concat();
+        assert!(is_heavy(Method::Txn, &message));
+        assert_eq!(count_txn(&message, usize::MAX).unwrap_err().code, Code::Internal);
+    }
+
+    #[test]
+    fn heavy_requests_share_the_budget() {
+        let memory = Arc::new(Memory::new(4 * 1000 * REQUEST_ITEM_BYTES as u64));
+        let held = reserve(&memory, 600).unwrap();
+        assert_eq!(reserve(&memory, 600).unwrap_err(), Unavailable::TooManyRequests.into());
+        assert!(reserve(&memory, LIGHT_REQUEST_ITEMS_MAX).is_ok());
+        drop(held);
+        assert!(reserve(&memory, 600).is_ok());
+        assert!(reserve(&memory, 1001).unwrap_err().message.ends_with("allows 1000"));
+    }
+}
