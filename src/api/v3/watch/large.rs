@@ -166,7 +166,7 @@ impl Large {
             })
         });
         self.next = (stop.unwrap_or(Position::first_of(self.revision.next())), sent);
-        part.freeze()
+        counted(memory, part.freeze())
     }
 
     /// All responses at once, for tests.
