@@ -133,7 +133,6 @@ pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bo
         && Census::of_request(message).is_some_and(|census| census.depth >= txn::DEEP)
         && decode_txn(message).is_ok_and(|request| {
             store::validate::txn(&request, node.state().limits.txn_ops).is_ok()
-                && !store::is_read_only(&request)
         })
 }
 

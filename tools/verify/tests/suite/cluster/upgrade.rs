@@ -186,6 +186,16 @@ fn values(response: &pb::TxnResponse) -> Vec<String> {
     found.collect()
 }
 
+/// A put inside so many transactions inside a transaction.
+fn nested(depth: usize) -> pb::TxnRequest {
+    let around = |request| {
+        let success = vec![pb::RequestOp { request: Some(request) }];
+        pb::TxnRequest { success, ..Default::default() }
+    };
+    let innermost = around(Request::RequestPut(put_request("nested", b"")));
+    (0..depth).fold(innermost, |inner, _| around(Request::RequestTxn(inner)))
+}
+
 /// Sends leases and a nested transaction through each member. Whichever release responds, the results are the same, and all
 /// members have the same data.
 async fn write_through_all(cluster: &Cluster, round: &str) {
@@ -231,6 +241,11 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     send_snapshot(&mut cluster, &one, &two, SMALL).await;
     write_through_all(&cluster, "newer leader").await;
     put_text(&cluster, &one, "text/later").await;
+    // The last release cannot decode an entry with a deeper transaction.
+    let mut client = cluster.client(&one).await;
+    client.txn(nested(urd_proto::txn::DEEP - 2)).await.expect("a transaction");
+    let refusal = client.txn(nested(urd_proto::txn::DEEP)).await.expect_err("too deep");
+    assert!(refusal.message().contains("need cluster version 10"), "{refusal}");
 
     // While one member has the last release, the others can go back to it.
     exchange(&mut cluster, &load, &two, Program::Subject).await;
