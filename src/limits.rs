@@ -33,7 +33,7 @@ pub const TXN_OPS_DEFAULT: usize = 128;
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
 pub const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
-/// Bytes that a heavy request counts in the memory budget for each item: its decoded form, that of its response, and the
+/// Bytes that a transaction reserves for each item: its decoded form, that of its response, and the
 /// unused capacity of their lists.
 pub const REQUEST_ITEM_BYTES: usize = 512;
 /// Operations and compares of a transaction whose keys the gRPC proxy changes.

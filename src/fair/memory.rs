@@ -18,6 +18,8 @@ pub struct Memory {
     limit: AtomicU64,
     budget: AtomicUsize,
     used: AtomicUsize,
+    /// Bytes of all [`Decoded`].
+    decoded: AtomicUsize,
     /// Slices of large reads that wait for their turn, or for memory.
     waiting: AtomicUsize,
     refused: AtomicU64,
@@ -50,6 +52,7 @@ impl Memory {
             limit: AtomicU64::new(0),
             budget: AtomicUsize::new(0),
             used: AtomicUsize::new(0),
+            decoded: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
         };
@@ -153,6 +156,33 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         self.memory.used.fetch_sub(self.counted, Relaxed);
+    }
+}
+
+/// Memory for the decoded form of a request. Dropping it gives the memory back.
+///
+/// It is counted apart from what connections hold: the request may wait for a turn, and turns wait for that memory.
+#[derive(Debug)]
+pub struct Decoded {
+    memory: Arc<Memory>,
+    bytes: usize,
+}
+
+impl Decoded {
+    /// `None`, and a refusal is counted, if all decoded requests would have more than `sum_max` bytes with this one.
+    pub fn reserve(memory: &Arc<Memory>, bytes: usize, sum_max: usize) -> Option<Self> {
+        let sum = memory.decoded.fetch_add(bytes, Relaxed) + bytes;
+        let decoded = Self { memory: Arc::clone(memory), bytes };
+        if sum > sum_max {
+            memory.count_refused();
+        }
+        (sum <= sum_max).then_some(decoded)
+    }
+}
+
+impl Drop for Decoded {
+    fn drop(&mut self) {
+        self.memory.decoded.fetch_sub(self.bytes, Relaxed);
     }
 }
 

@@ -12,6 +12,6 @@ mod memory;
 mod rounds;
 mod turns;
 
-pub use self::memory::{Held, Level, Memory, counted};
+pub use self::memory::{Decoded, Held, Level, Memory, counted};
 pub use self::rounds::{Rounds, Share, Waiting};
 pub use self::turns::{Credit, Turns};

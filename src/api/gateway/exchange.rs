@@ -328,7 +328,8 @@ impl ReplyStream for GatewayStream {
             return self.sender.queue(Waiting::Begin(missing));
         }
         let mut held = Held::new(Arc::clone(&exchange.memory));
-        held.set(missing);
+        // The parts wait for turns, and those for memory. Larger messages are collected only while it is plenty.
+        held.set(if missing > WAITING_BYTES_MAX { missing } else { 0 });
         self.collected =
             Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
     }

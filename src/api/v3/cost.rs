@@ -1,8 +1,8 @@
 //! Counts the items of a request before anything decodes it.
 //!
 //! Most requests share their bytes with their decoded form. Only transactions and lists of URLs can take many times their
-//! size. Such a *heavy* request is refused if it is certain to be invalid, or if the memory budget has no room for it.
-//! Otherwise it counts in the budget until its call ends, as do lighter transactions with more than a few items.
+//! size. Such a *heavy* request is refused if it is certain to be invalid. Otherwise it reserves memory until its call ends, as
+//! do lighter transactions with more than a few items. Heavy ones together may reserve as much as the memory budget has.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use crate::api::node::State;
 use crate::api::observed::{End, Observed, Observer};
 use crate::api::status::{Code, Status};
 use crate::error::{Rejected, Unavailable};
-use crate::fair::{Held, Memory};
+use crate::fair::{Decoded, Memory};
 use crate::limits::{LIGHT_REQUEST_ITEMS_MAX, PROXIED_TXN_ITEMS_MAX, REQUEST_ITEM_BYTES};
 use crate::store;
 use crate::version::Feature;
 
-/// A transaction with no more items does not count in the memory budget.
+/// A transaction with no more items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 /// An item takes two bytes or more, so a message of this size is not heavy.
 const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
@@ -47,8 +47,8 @@ pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
         _ => return Some(call),
     };
     match items.and_then(|items| reserve(state.turns.memory(), items)) {
-        Ok(held) => {
-            call.reply = Observed::reply(held, call.reply);
+        Ok(decoded) => {
+            call.reply = Observed::reply(decoded, call.reply);
             Some(call)
         }
         Err(status) => {
@@ -87,21 +87,15 @@ fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     Ok(census.items)
 }
 
-fn reserve(memory: &Arc<Memory>, items: usize) -> Result<Held, Status> {
+fn reserve(memory: &Arc<Memory>, items: usize) -> Result<Decoded, Status> {
     let items_max = memory.budget() / REQUEST_ITEM_BYTES;
     if items > items_max {
         return Err(too_many_items(items, items_max, "the member's --memory-limit"));
     }
-    let bytes = items * REQUEST_ITEM_BYTES;
-    // Large reads may use up the budget, and must not keep ordinary transactions out.
-    let budgets = if items > LIGHT_REQUEST_ITEMS_MAX { 1 } else { 2 };
-    if memory.used().saturating_add(bytes) > memory.budget().saturating_mul(budgets) {
-        memory.count_refused();
-        return Err(Unavailable::TooManyRequests.into());
-    }
-    let mut held = Held::new(Arc::clone(memory));
-    held.set(bytes);
-    Ok(held)
+    // Heavy transactions must not keep ordinary ones out.
+    let spare = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
+    Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, memory.budget().saturating_add(spare))
+        .ok_or_else(|| Unavailable::TooManyRequests.into())
 }
 
 fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
@@ -112,7 +106,7 @@ fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
 }
 
 /// The memory is given back when the call ends.
-impl Observer for Held {
+impl Observer for Decoded {
     fn ended(self, _: End<'_>) {}
 }
 
@@ -133,6 +127,7 @@ pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bo
         && Census::of_request(message).is_some_and(|census| census.depth >= txn::DEEP)
         && decode_txn(message).is_ok_and(|request| {
             store::validate::txn(&request, node.state().limits.txn_ops).is_ok()
+                && store::has_writes(&request)
         })
 }
 
@@ -212,6 +207,7 @@ mod tests {
         let held = reserve(&memory, 600).unwrap();
         assert_eq!(reserve(&memory, 600).unwrap_err(), Unavailable::TooManyRequests.into());
         assert!(reserve(&memory, LIGHT_REQUEST_ITEMS_MAX).is_ok());
+        assert_eq!(memory.used(), 0, "large reads wait for this to fall");
         drop(held);
         assert!(reserve(&memory, 600).is_ok());
         assert!(reserve(&memory, 1001).unwrap_err().message.ends_with("allows 1000"));

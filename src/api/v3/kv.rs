@@ -13,7 +13,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
-    TxnRequest,
 };
 
 use super::large::{self, Origin};

@@ -140,7 +140,7 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
 fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     node.spawn(async move {
-        let what = "transactions that nest 50 levels deep";
+        let what = "writes in transactions that nest 50 levels deep";
         match await_feature(&working, Feature::DeepTransactions, what).await {
             Ok(()) => kv::txn(&working, &message, reply),
             Err(status) => reply.fail(status),
