@@ -20,6 +20,8 @@ pub struct Memory {
     used: AtomicUsize,
     /// Bytes of all [`Decoded`].
     decoded: AtomicUsize,
+    /// The part of `used` that calls hold until they end: see [`Held::until_the_end`].
+    in_calls: AtomicUsize,
     /// Slices of large reads that wait for their turn, or for memory.
     waiting: AtomicUsize,
     refused: AtomicU64,
@@ -53,6 +55,7 @@ impl Memory {
             budget: AtomicUsize::new(0),
             used: AtomicUsize::new(0),
             decoded: AtomicUsize::new(0),
+            in_calls: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
         };
@@ -86,9 +89,11 @@ impl Memory {
         }
     }
 
-    /// Whether the budget is used up.
+    /// Whether large reads have to wait until clients take responses. Calls may need turns to end, so their memory always leaves
+    /// a quarter of the budget to responses.
     pub fn is_exhausted(&self) -> bool {
-        self.used() >= self.budget()
+        let (used, budget) = (self.used(), self.budget());
+        used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4
     }
 
     /// Slices of large reads that wait.
@@ -119,28 +124,36 @@ impl Memory {
 pub struct Held {
     memory: Arc<Memory>,
     counted: usize,
+    is_in_call: bool,
 }
 
 impl Held {
     pub fn new(memory: Arc<Memory>) -> Self {
-        Self { memory, counted: 0 }
+        Self { memory, counted: 0, is_in_call: false }
+    }
+
+    /// For memory that a call gives back only when it ends, which may take turns of a large read.
+    pub fn until_the_end(memory: Arc<Memory>) -> Self {
+        Self { memory, counted: 0, is_in_call: true }
     }
 
     /// The connection now holds `bytes` in all.
     pub fn set(&mut self, bytes: usize) {
-        if bytes.abs_diff(self.counted) < CHANGE_BYTES_MIN {
-            return;
+        if bytes.abs_diff(self.counted) >= CHANGE_BYTES_MIN {
+            self.count(bytes);
         }
-        if bytes > self.counted {
-            self.memory.used.fetch_add(bytes - self.counted, Relaxed);
-        } else {
-            self.memory.used.fetch_sub(self.counted - bytes, Relaxed);
-        }
-        self.counted = bytes;
     }
 
-    /// Like [`Held::set`], for memory that only further turns of a large read free. Returns false, and counts a refusal, if it
-    /// grows while memory is scarce: turns wait for memory, so such reads must not use it up.
+    fn count(&mut self, bytes: usize) {
+        // The counters wrap, so this also subtracts.
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted, bytes));
+        self.memory.used.fetch_add(change, Relaxed);
+        if self.is_in_call {
+            self.memory.in_calls.fetch_add(change, Relaxed);
+        }
+    }
+
+    /// Like [`Held::set`]. Returns false, and counts a refusal, if the memory grows while it is scarce.
     #[must_use]
     pub fn try_set(&mut self, bytes: usize) -> bool {
         let before = self.counted;
@@ -155,7 +168,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.memory.used.fetch_sub(self.counted, Relaxed);
+        self.count(0);
     }
 }
 
@@ -216,6 +229,19 @@ mod tests {
     use crate::random::SplitMix64;
 
     const MIB: usize = 1 << 20;
+
+    #[test]
+    fn calls_that_wait_for_turns_cannot_stop_them() {
+        let memory = Arc::new(Memory::new(16 * MIB as u64));
+        let mut call = Held::until_the_end(Arc::clone(&memory));
+        assert!(call.try_set(2 * MIB) && !call.try_set(5 * MIB));
+        assert!(!memory.is_exhausted());
+        let mut responses = Held::new(Arc::clone(&memory));
+        responses.set(MIB);
+        assert!(memory.is_exhausted() && call.try_set(4 * MIB));
+        drop((call, responses));
+        assert_eq!((memory.used(), memory.in_calls.load(Relaxed)), (0, 0));
+    }
 
     #[test]
     fn levels_follow_what_connections_hold() {

@@ -326,7 +326,7 @@ fn read_on_in_turn<N: Tasks>(
     if memory.level() != Level::Plenty {
         return read_in_parts(node, &published, request, None, reply);
     }
-    let mut held = Held::new(Arc::clone(memory));
+    let mut held = Held::until_the_end(Arc::clone(memory));
     held.set(encoded.payload_len() + scan.held_bytes());
     let working = Rc::clone(node);
     node.spawn(async move {

@@ -77,7 +77,7 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.share();
     let working = Rc::clone(node);
     let begun = Instant::now();
-    let mut held = Held::new(Arc::clone(node.state().turns.memory()));
+    let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
     if !held.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, header.revision));
     }

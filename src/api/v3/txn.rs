@@ -80,7 +80,7 @@ async fn draft_in_turns<N: Tasks>(
     reply: &dyn Reply,
 ) -> Result<(TxnRead, Result<Draft, Rejected>), Status> {
     let (turns, share) = (&node.state().turns, reply.share());
-    let mut held = Held::new(Arc::clone(turns.memory()));
+    let mut held = Held::until_the_end(Arc::clone(turns.memory()));
     if turns.refuses(&share) || !held.try_set(read.held_bytes()) {
         return Err(Unavailable::TooManyRequests.into());
     }
