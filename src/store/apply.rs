@@ -21,7 +21,7 @@ use super::mvcc::{Writer, check_put};
 use super::outcome::{Outcome, Response};
 use super::store::Store;
 use super::work::{self, at_once, spend};
-use super::{txn, v2};
+use super::{mirror, txn, v2};
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId, Revision, Term};
 use crate::version::Feature;
@@ -53,6 +53,7 @@ struct Progress {
     txn: txn::Progress,
     /// Leases of an expiry that have ended.
     leases: usize,
+    copied: mirror::Unwritten,
     v2: v2::Progress,
 }
 
@@ -191,6 +192,9 @@ impl Store {
                 Response::LeaseRevoke(ready!(revoked)?)
             }
             Command::LeaseExpiry(request) => return self.expire(index, request, progress, work),
+            Command::Mirror(request) => {
+                return self.change_mirror(index, request, &mut progress.copied, work);
+            }
             Command::V2(request) => {
                 let data = (&mut self.tree, &mut self.state.v2);
                 Response::V2(ready!(progress.v2.apply(data, request, work)))
@@ -232,7 +236,6 @@ impl Store {
             | Command::ClusterVersion(_)
             | Command::Downgrade(_) => self.change_members(command),
             Command::Auth(request) => self.change_auth(request).map(Response::Auth),
-            Command::Mirror(request) => self.change_mirror(index, request),
             Command::Put(_)
             | Command::CompressedPut(_)
             | Command::Txn(_)
@@ -240,6 +243,7 @@ impl Store {
             | Command::DeleteRange(_)
             | Command::LeaseRevoke(_)
             | Command::LeaseExpiry(_)
+            | Command::Mirror(_)
             | Command::V2(_)
             | Command::V2Expiry(_) => unreachable!("invariant: the caller applies it"),
         })

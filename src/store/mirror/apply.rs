@@ -4,6 +4,7 @@
 //! step for an older state.
 
 use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use prost::Message;
@@ -24,10 +25,14 @@ use crate::store::outcome::{Outcome, Response};
 use crate::store::record::Record;
 use crate::store::store::Store;
 use crate::store::value::Form;
+use crate::store::work::{self, spend};
 use crate::tree::{Counted, Cursor, Read};
 
 /// TTL of a lease that only a key has named so far. It must not expire before etcd has reported the real one.
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
+
+/// Changes of keys that a step has accepted and not written yet.
+pub(in crate::store) type Unwritten = std::vec::IntoIter<Change>;
 
 impl Store {
     /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
@@ -35,10 +40,32 @@ impl Store {
         self.state.mirror.as_deref()
     }
 
-    pub(in crate::store) fn change_mirror(&mut self, index: Index, request: &Request) -> Outcome {
+    /// Applies a slice of a step. `unwritten` keeps the changes of keys that are left for the next slice.
+    pub(in crate::store) fn change_mirror(
+        &mut self,
+        index: Index,
+        request: &Request,
+        unwritten: &mut Unwritten,
+        work: &mut usize,
+    ) -> Poll<Outcome> {
+        if unwritten.len() == 0 {
+            spend(work, work::OPERATION);
+            self.take_step(index, request, unwritten)?;
+        }
+        ready!(self.write_changes(index, unwritten, work));
+        Poll::Ready(Ok(Response::Mirror))
+    }
+
+    /// Does all of a step but write its changes of keys.
+    fn take_step(
+        &mut self,
+        index: Index,
+        request: &Request,
+        unwritten: &mut Unwritten,
+    ) -> Result<(), Rejected> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
         if let Step::Release(request) = step {
-            return self.release(index, request).map(|()| Response::Mirror);
+            return self.release(index, request);
         }
         let mut mirror = if let Step::Begin(request) = step {
             self.begin_mirror(*request)?
@@ -49,7 +76,9 @@ impl Store {
         match step {
             Step::Begin(_) | Step::Release(_) => {}
             Step::Snapshot(request) => self.begin_snapshot(&mut mirror, *request)?,
-            Step::Changes(request) => self.copy_changes(index, &mut mirror, request)?,
+            Step::Changes(request) => {
+                *unwritten = self.take_changes(&mut mirror, request)?.into_iter();
+            }
             Step::Copied(_) => self.end_copying(&mut mirror)?,
             Step::Leases(request) => self.copy_leases(index, request)?,
             Step::Users(request) => {
@@ -69,11 +98,11 @@ impl Store {
                     self.begin_hold(index, mirror.cluster_id);
                 }
                 self.lease_changes.push(LeaseChange::Replaced);
-                return Ok(Response::Mirror);
+                return Ok(());
             }
         }
         self.write_mirror(mirror);
-        Ok(Response::Mirror)
+        Ok(())
     }
 
     /// Whether a snapshot is being copied. Compacted changes are not removed meanwhile: a deletion could go while an older
@@ -128,12 +157,12 @@ impl Store {
         Ok(())
     }
 
-    fn copy_changes(
+    /// Checks changes, and records the progress that they make. Returns them once their revision is complete.
+    fn take_changes(
         &mut self,
-        index: Index,
         mirror: &mut Mirror,
         request: &Changes,
-    ) -> Result<(), Rejected> {
+    ) -> Result<Vec<Change>, Rejected> {
         if request.after != mirror.revision || !is_valid(request.after, &request.changes) {
             return Err(Rejected::MirrorMismatch);
         }
@@ -147,23 +176,19 @@ impl Store {
             let key = keys::mirror_part(mirror.staged);
             self.tree.insert(&key, &request.encode_to_vec(), Counted::No);
             mirror.staged += 1;
-            return Ok(());
+            return Ok(Vec::new());
         }
-        let joined;
-        let changes = if mirror.staged == 0 {
-            &request.changes
-        } else {
-            joined = self.join_staged(mirror, request)?;
-            self.drop_staged(mirror);
-            &joined
+        let changes = match mirror.staged {
+            0 => request.changes.clone(),
+            _ => self.join_staged(mirror, request)?,
         };
-        self.write_changes(index, changes);
+        self.drop_staged(mirror);
         if let Some(last) = changes.last() {
             mirror.revision = last.revision;
             self.state.meta.revision = self.state.meta.revision.max(Revision(last.revision));
         }
         mirror.source_revision = request.source_revision.max(mirror.revision);
-        Ok(())
+        Ok(changes)
     }
 
     /// All changes of a revision whose first parts came with earlier entries.
@@ -193,10 +218,18 @@ impl Store {
         }
     }
 
-    fn write_changes(&mut self, index: Index, changes: &[Change]) {
+    fn write_changes(
+        &mut self,
+        index: Index,
+        changes: &mut Unwritten,
+        work: &mut usize,
+    ) -> Poll<()> {
         let mut has_compressed = false;
         let mut writer = Writer::new(&mut self.tree, &mut self.scratch, self.state.meta.revision);
-        for change in changes {
+        while *work > 0
+            && let Some(change) = changes.next()
+        {
+            spend(work, work::DELETED_KEY + change.key.len() + change.value.len());
             let at = ChangeId { main: Revision(change.revision), sub: change.sub };
             if change.version == 0 {
                 writer.copy_tombstone(at, &change.key);
@@ -207,7 +240,7 @@ impl Store {
                 let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: index };
                 lease::insert(writer.tree_mut(), id, &lease);
             }
-            let Change { create_revision, version, lease, .. } = change;
+            let Change { create_revision, version, lease, .. } = &change;
             let create_revision = Revision(*create_revision);
             let value = change.stored_value().expect("invariant: an entry's values were checked");
             has_compressed |= value.form() != Form::Plain;
@@ -218,6 +251,7 @@ impl Store {
         if has_compressed {
             self.note_compressed();
         }
+        if changes.len() == 0 { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Ends the copying of the snapshot.

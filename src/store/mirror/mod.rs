@@ -24,6 +24,7 @@ mod hold;
 use prost::Message;
 use urd_proto::authpb;
 
+pub(super) use self::apply::Unwritten;
 pub use self::hold::{Hold, Release};
 use super::compressed::for_record;
 use super::fault::Fault;

@@ -15,7 +15,7 @@ use crate::error::Rejected;
 use crate::limits::COMPARED_KEYS_MAX;
 use crate::store::command::{Batch, BatchBuilder, Command, LeaseExpiry};
 use crate::store::work::{COMPARED_KEY, DELETED_KEY, OPERATION};
-use crate::store::{LargeRead, Response, TreeHash, v2};
+use crate::store::{LargeRead, Response, TreeHash, mirror, v2};
 
 const KEYS: usize = 1000;
 const VALUE: &str = "a value that no outcome may contain";
@@ -155,6 +155,27 @@ fn a_directory_of_v2_is_removed_in_bounded_slices() {
         assert!(feed.store.statistics().records < 20, "only the history is left");
         feed.finish();
     }
+}
+
+#[test]
+fn a_large_revision_of_a_migration_is_written_in_bounded_slices() {
+    let step = |step| Command::Mirror(mirror::Request { step: Some(step) });
+    let change = |number| mirror::Change {
+        revision: 2,
+        sub: number as u32,
+        key: key(number).into(),
+        create_revision: 2,
+        version: 1,
+        ..mirror::Change::default()
+    };
+    let mut feed = Feed::upgraded();
+    ok(feed.apply(&step(mirror::Step::Begin(mirror::Begin { cluster_id: 7 }))));
+    let changes = (0..KEYS).map(change).collect();
+    let changes = mirror::Changes { changes, ..mirror::Changes::default() };
+    let (_, slices) = apply_bounded(&mut feed, &step(mirror::Step::Changes(changes)));
+    assert!(slices >= KEYS * DELETED_KEY / WORK, "{slices}");
+    assert_eq!((feed.view().live_keys(), feed.view().revision().0), (KEYS as u64, 2));
+    feed.finish();
 }
 
 #[test]
