@@ -29,7 +29,8 @@ pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Default of `--max-txn-ops`.
 pub const TXN_OPS_DEFAULT: usize = 128;
 /// Keys that the compares of a transaction with writes may read, besides each live key once. 64 bytes of a value count as a key.
-/// All writes wait meanwhile, for some seconds. Members decide by it when they apply an entry, so it is part of the cluster version.
+/// All writes wait meanwhile, for some seconds. Members decide by it when they apply an entry: changing it needs a cluster
+/// version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
 pub const LIGHT_REQUEST_ITEMS_MAX: usize = 512;

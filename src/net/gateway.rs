@@ -146,7 +146,7 @@ impl Pieces for Timed {
 fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
     let (method, bytes) = (call.method, call.message.len());
     let start = connections.statistics().call_started(method, ClientVersion::default(), bytes);
-    let mut held = Held::new(Arc::clone(&connections.options().memory));
+    let mut held = Held::until_the_end(Arc::clone(&connections.options().memory));
     held.set(2 * bytes);
     let tally = Tally {
         _held: held,

@@ -253,7 +253,7 @@ impl Walk {
 }
 
 /// Visits the newest version of each live key in `rest`, until the visitor breaks or the work that it returns has spent `work`.
-/// If it pauses, `rest` has the keys that are left. Deleted keys and old versions cost nothing: the tree skips them by its counts.
+/// If it pauses, `rest` has the keys that are left. Deleted keys and old versions cost nothing: the tree's counts skip them.
 pub(super) fn walk_newest<R: Read>(
     reader: &R,
     rest: &mut Bounds,

@@ -327,9 +327,8 @@ impl ReplyStream for GatewayStream {
         if !exchange.is_small(missing) {
             return self.sender.queue(Waiting::Begin(missing));
         }
-        let mut held = Held::new(Arc::clone(&exchange.memory));
-        // The parts wait for turns, and those for memory. Larger messages are collected only while it is plenty.
-        held.set(if missing > WAITING_BYTES_MAX { missing } else { 0 });
+        let mut held = Held::until_the_end(Arc::clone(&exchange.memory));
+        held.set(missing);
         self.collected =
             Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
     }

@@ -1,6 +1,7 @@
 //! `/v2/keys`.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use crate::api::quota;
 use crate::api::reply::response_to;
 use crate::api::status::REQUEST_TOO_LARGE;
 use crate::error::Unavailable;
-use crate::fair::Share;
+use crate::fair::{Held, Share};
 use crate::limits;
 use crate::published::Published;
 use crate::store::v2::{Action, Error, ErrorCode, Event, Listing, Path, Request as Change};
@@ -86,7 +87,8 @@ async fn read<N: Log>(
     if !admission.holds(&node.state().limits, &published.view) {
         return Err(denial(Denied::NotRoot));
     }
-    let read = list(node, &published, path, parameters.recursive, share).await;
+    let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
+    let read = list(node, &published, (path, parameters.recursive), (share, &mut held)).await;
     let tally = &node.state().v2_tally;
     let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
     count.fetch_add(1, Relaxed);
@@ -105,9 +107,8 @@ async fn read<N: Log>(
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
-    path: Path,
-    recursive: bool,
-    share: &Share,
+    (path, recursive): (Path, bool),
+    (share, held): (&Share, &mut Held),
 ) -> Result<(Event, usize), Error> {
     let (view, now) = (published.view.clone(), node.unix_nanoseconds());
     let mut listing = node.aside(move || Listing::new(view, &path, recursive, now)).await?;
@@ -125,6 +126,7 @@ async fn list<N: Tasks>(
         match found {
             // The nodes are always sorted.
             Some(event) => return Ok((event, listing.bytes())),
+            None if !held.try_set(listing.held_bytes()) => return Err(no_memory()),
             None => {
                 let turn = next_turn(&**node, share).await;
                 turn.map_err(|unavailable| internal(&unavailable.into()))?;
@@ -243,6 +245,12 @@ fn too_large() -> Error {
     let max = limits::RESPONSE_BYTES_MAX;
     let cause = format!("etcdserver: the answer is larger than {max} bytes");
     Error { code: ErrorCode::RaftInternal, cause, index: 0 }
+}
+
+fn no_memory() -> Error {
+    let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
+                 list a smaller directory";
+    Error { code: ErrorCode::RaftInternal, cause: cause.to_owned(), index: 0 }
 }
 
 /// etcd reports failures of the server as errors of raft.

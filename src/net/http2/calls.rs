@@ -37,6 +37,8 @@ pub(in crate::net) struct Calls {
     client: Rc<Client>,
     session: RefCell<Session>,
     memory: RefCell<Held>,
+    /// The memory of the requests that the service is working on.
+    handed_memory: RefCell<Held>,
     /// Requests that the service is working on, and their bytes.
     handed: Cell<usize>,
     held: Cell<usize>,
@@ -56,9 +58,10 @@ impl Calls {
         client: Rc<Client>,
         session: Session,
     ) -> Rc<Self> {
-        let memory = Held::new(Arc::clone(&connections.options().memory));
+        let memory = &connections.options().memory;
         Rc::new(Self {
-            memory: RefCell::new(memory),
+            memory: RefCell::new(Held::new(Arc::clone(memory))),
+            handed_memory: RefCell::new(Held::until_the_end(Arc::clone(memory))),
             connections,
             control,
             client,
@@ -105,7 +108,8 @@ impl Calls {
     pub(super) fn count_memory(&self) {
         let session = self.session.borrow();
         let unread = session.unread_bytes();
-        self.memory.borrow_mut().set(unread + session.bodies_bytes + 2 * self.held.get());
+        self.memory.borrow_mut().set(unread + session.bodies_bytes);
+        self.handed_memory.borrow_mut().set(2 * self.held.get());
         self.control.note_unread(unread, self.connections.tick());
     }
 

@@ -6,6 +6,7 @@ use super::keys;
 use super::meta::Counts;
 use super::path::Path;
 use super::record::{Record, is_dir};
+use crate::limits::RANGE_SLICE_BYTES;
 use crate::store::view::View;
 use crate::tree::{Cursor, Read};
 
@@ -30,6 +31,9 @@ pub(super) fn find<R: Read>(reader: &R, path: &Path, index: u64) -> Result<Recor
     Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), index))
 }
 
+/// About the memory of a node in a listing and in its JSON, without its key and value.
+const NODE_BYTES: usize = 256;
+
 /// Reads a node with its contents.
 #[derive(Debug)]
 pub struct Listing {
@@ -43,6 +47,7 @@ pub struct Listing {
     open: Vec<(Vec<u8>, Node)>,
     /// Size of the keys and values so far.
     bytes: usize,
+    nodes: usize,
 }
 
 impl Listing {
@@ -54,7 +59,7 @@ impl Listing {
         let end = keys::after(&key);
         let next = if record.dir { keys::content(&key) } else { end.clone() };
         let open = vec![(key, record.node(path.as_str(), now))];
-        Ok(Self { view, recursive, now, next, end, open, bytes: 0 })
+        Ok(Self { view, recursive, now, next, end, open, bytes: 0, nodes: 0 })
     }
 
     /// Size of the keys and values read so far.
@@ -62,13 +67,18 @@ impl Listing {
         self.bytes
     }
 
-    /// Reads up to `nodes_max` further nodes. Returns the result at the end.
+    /// About the memory that the nodes read so far take, once they are written as JSON too.
+    pub fn held_bytes(&self) -> usize {
+        2 * self.bytes + NODE_BYTES * self.nodes
+    }
+
+    /// Reads up to `nodes_max` further nodes, or fewer if their values are long. Returns the result at the end.
     pub fn step(&mut self, nodes_max: usize) -> Option<Event> {
-        let Self { view, recursive, now, next, end, open, bytes } = self;
+        let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
         let mut cursor = view.snapshot().cursor_at(next);
-        let mut seen = 0;
+        let (mut seen, bytes_max) = (0, *bytes + RANGE_SLICE_BYTES);
         while cursor.valid() && cursor.key() < end.as_slice() {
-            if seen == nodes_max {
+            if seen == nodes_max || *bytes >= bytes_max {
                 next.clear();
                 next.extend_from_slice(cursor.key());
                 return None;
@@ -81,6 +91,7 @@ impl Listing {
                 let record = Record::read(cursor.value());
                 let record = record.expect("invariant: a node's record was written here");
                 *bytes += path.as_str().len() + cursor.value().len();
+                *nodes += 1;
                 close(open, cursor.key());
                 open.push((cursor.key().to_vec(), record.node(path.as_str(), *now)));
             }
@@ -121,7 +132,11 @@ impl View {
     /// Reads a node with its contents at once; see [`Listing`].
     pub(crate) fn v2_get(&self, path: &Path, recursive: bool, now: i64) -> Result<Event, Error> {
         let mut listing = Listing::new(self.clone(), path, recursive, now)?;
-        Ok(listing.step(usize::MAX).expect("invariant: there is no bound"))
+        loop {
+            if let Some(event) = listing.step(usize::MAX) {
+                return Ok(event);
+            }
+        }
     }
 
     /// Counts of write requests. Each member counts its reads itself.

@@ -63,6 +63,9 @@ assert call("kv/range", {"key": text(b"compared")})["count"] == "1"
 deleted = call("kv/deleterange", {**under(b"small"), "prev_kv": True})
 assert deleted["deleted"] == "10000" and len(deleted["prev_kvs"]) == 10000
 END
+head -c 1000000 /dev/zero | tr '\0' x | sed 's/^/value=/' >"$T/form"
+for n in $(seq 10); do curl -sf -XPUT "http://127.0.0.1:$C/v2/keys/d/$n" -d @"$T/form" >/dev/null || wrong "a write of v2 fails"; done
+curl -s "http://127.0.0.1:$C/v2/keys/d" | grep -q 'needs more memory' || wrong "a listing of v2 exceeds the budget"
 within_memory "after the transactions"
 for _ in $(seq 600); do grep -q '"audited"' "$T/audit" && break; sleep 0.1; done
 grep '"audited"' "$T/audit" | grep '"succeeded":true' | grep -q '"revision":' || wrong "the audit log has: $(grep audited "$T/audit")"
