@@ -10,6 +10,7 @@ mod peers;
 mod profiles;
 pub(super) mod responses;
 pub mod starting;
+pub(super) mod user;
 
 use std::rc::Rc;
 

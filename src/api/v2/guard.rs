@@ -11,17 +11,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Method, Request, header};
+use http::{Method, Request};
 
-use super::auth::access::{self, basic};
-use crate::api::call::{Client, Credentials};
+use super::auth::access;
+use crate::api::call::Client;
+use crate::api::http::user::identify;
 use crate::api::limits::Limits;
 use crate::api::node::{Log, Tasks, linearizable};
 use crate::api::status::Status;
-use crate::api::v3;
-use crate::auth::Secret;
 use crate::store::View;
-use crate::store::auth::{ROOT, User};
+use crate::store::auth::ROOT;
 
 /// Time after a linearizable read in which writes need no other one, unless the user `root` exists.
 const CONFIRMED_NANOSECONDS: i64 = 1_000_000_000;
@@ -106,7 +105,7 @@ async fn check<N: Log>(
     if !is_guarded(limits, &node.published().view) {
         return Ok(Admission::default());
     }
-    let admission = Admission(identify(node, client, request).await?);
+    let admission = Admission(identify(node, client, request).await.map_err(Denied::Unavailable)?);
     let user = admission.0.as_ref().map(|(name, _)| name);
     if let Some(user) = user {
         access::report_user(request, user);
@@ -116,40 +115,6 @@ async fn check<N: Log>(
     }
     log_denial(&**node, client, user.map_or("", |user| user));
     Err(Denied::NotRoot)
-}
-
-/// The name and password hash of the user that a request proves: by a password, by a token, or else by its certificate.
-async fn identify<N: Log>(
-    node: &Rc<N>,
-    client: &Rc<Client>,
-    request: &Request<Bytes>,
-) -> Result<Option<(Arc<str>, Bytes)>, Denied> {
-    let proven = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
-    let authorization = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
-    if let Some((name, password)) = authorization.and_then(basic) {
-        let published = node.published();
-        let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
-        let Some(user) = user else { return Ok(None) };
-        let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await;
-        return Ok(is_right.map_err(Denied::Unavailable)?.then(|| proven(user)));
-    }
-    // A browser presents its certificate for the scripts and forms of any site.
-    if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
-        return Ok(None);
-    }
-    let token = authorization.map(|token| Secret(Bytes::copy_from_slice(token)));
-    let credentials = Credentials { token, client: Rc::clone(client) };
-    let find = || {
-        let published = node.published();
-        let auth = published.view.auth();
-        let caller = v3::identify(&**node, auth, &credentials).ok()??;
-        // As for v3's keys, a signed token ends with each change of users or roles.
-        auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
-    };
-    let found = find();
-    // This shard has new tokens after a read.
-    let may_be_new = found.is_none() && credentials.token.is_some();
-    Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
 }
 
 /// Logs at a limited rate.

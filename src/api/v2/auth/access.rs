@@ -3,13 +3,12 @@
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
 
 use super::model::{GUEST, ROOT, User};
 use super::records;
+use crate::api::http::user::basic;
 use crate::api::node::Tasks;
 use crate::api::v2::refusal::Refusal;
 
@@ -59,19 +58,6 @@ pub(in crate::api::v2) fn report_user(request: &Request<Bytes>, name: &str) {
     if let Some(ProvenUser(user)) = request.extensions().get() {
         user.get_or_init(|| name.into());
     }
-}
-
-/// The name and password of HTTP's Basic authentication.
-pub(in crate::api::v2) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
-    const SCHEME: &[u8] = b"Basic ";
-    let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;
-    if !scheme.eq_ignore_ascii_case(SCHEME) {
-        return None;
-    }
-    let plain = STANDARD.decode(encoded).ok()?;
-    let colon = plain.iter().position(|&byte| byte == b':')?;
-    let (name, password) = plain.split_at(colon);
-    Some((String::from_utf8(name.to_vec()).ok()?, password.get(1..)?.to_vec()))
 }
 
 /// The user with this name and password.

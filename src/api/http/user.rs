@@ -1,0 +1,63 @@
+//! Finds the user of v3 that a plain HTTP request proves.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Request, header};
+
+use crate::api::call::{Client, Credentials};
+use crate::api::node::{Log, linearizable};
+use crate::api::status::Status;
+use crate::api::v3;
+use crate::auth::Secret;
+use crate::store::auth::User;
+
+/// The name and password hash of the user that a request proves: by a password, by a token, or else by its certificate.
+pub(in crate::api) async fn identify<N: Log>(
+    node: &Rc<N>,
+    client: &Rc<Client>,
+    request: &Request<Bytes>,
+) -> Result<Option<(Arc<str>, Bytes)>, Status> {
+    let proven = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
+    let authorization = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
+    if let Some((name, password)) = authorization.and_then(basic) {
+        let published = node.published();
+        let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
+        let Some(user) = user else { return Ok(None) };
+        let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await;
+        return Ok(is_right?.then(|| proven(user)));
+    }
+    // A browser presents its certificate for the scripts and forms of any site.
+    if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
+        return Ok(None);
+    }
+    let token = authorization.map(|token| Secret(Bytes::copy_from_slice(token)));
+    let credentials = Credentials { token, client: Rc::clone(client) };
+    let find = || {
+        let published = node.published();
+        let auth = published.view.auth();
+        let caller = v3::identify(&**node, auth, &credentials).ok()??;
+        // As for v3's keys, a signed token ends with each change of users or roles.
+        auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
+    };
+    let found = find();
+    // This shard has new tokens after a read.
+    let may_be_new = found.is_none() && credentials.token.is_some();
+    Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
+}
+
+/// The name and password of HTTP's Basic authentication.
+pub(in crate::api) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
+    const SCHEME: &[u8] = b"Basic ";
+    let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;
+    if !scheme.eq_ignore_ascii_case(SCHEME) {
+        return None;
+    }
+    let plain = STANDARD.decode(encoded).ok()?;
+    let colon = plain.iter().position(|&byte| byte == b':')?;
+    let (name, password) = plain.split_at(colon);
+    Some((String::from_utf8(name.to_vec()).ok()?, password.get(1..)?.to_vec()))
+}
