@@ -133,7 +133,7 @@ fn deletions_and_leases_with_many_keys_take_bounded_slices_and_one_revision() {
 fn a_directory_of_v2_is_removed_in_bounded_slices() {
     let request = |action: v2::Action, path: &str| v2::Request {
         action: action.into(),
-        path: path.to_owned().into(),
+        path: path.to_owned(),
         history: 10,
         ..v2::Request::default()
     };

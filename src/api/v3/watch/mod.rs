@@ -181,27 +181,10 @@ fn pass<N: Tasks + Watching>(
     if node.is_draining() {
         return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
     }
-    let mut taken = 0;
-    let mut unfinished = false;
-    while !requests.has_ended {
-        // A client that does not read responses has to wait.
-        if taken >= REQUESTS_PER_PASS || node.state().watchers.borrow().is_full(key) {
-            unfinished = true;
-            break;
-        }
-        taken += 1;
-        match stream.poll_request(context) {
-            Poll::Ready(Some(Ok(message))) => {
-                taken += message.len() / REQUEST_BYTES;
-                if let Err(status) = take(node, key, &requests.credentials, &message) {
-                    return Poll::Ready(Err(Some(status)));
-                }
-            }
-            Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Some(status))),
-            Poll::Ready(None) => requests.has_ended = true,
-            Poll::Pending => break,
-        }
-    }
+    let unfinished = match take_requests(node, key, stream, requests, context) {
+        Ok(unfinished) => unfinished,
+        Err(status) => return Poll::Ready(Err(Some(status))),
+    };
     if requests.has_ended && stream.poll_cancelled(context).is_ready() {
         return Poll::Ready(Err(None));
     }
@@ -240,6 +223,33 @@ fn pass<N: Tasks + Watching>(
         context.waker().wake_by_ref();
     }
     Poll::Pending
+}
+
+/// Takes some of the requests that have arrived. Returns whether it has left others for the next pass.
+fn take_requests<N: Tasks + Watching>(
+    node: &Rc<N>,
+    key: usize,
+    stream: &mut dyn ReplyStream,
+    requests: &mut Requests,
+    context: &mut Context<'_>,
+) -> Result<bool, Status> {
+    let mut taken = 0;
+    while !requests.has_ended {
+        // A client that does not read responses has to wait.
+        if taken >= REQUESTS_PER_PASS || node.state().watchers.borrow().is_full(key) {
+            return Ok(true);
+        }
+        match stream.poll_request(context) {
+            Poll::Ready(Some(message)) => {
+                let message = message?;
+                taken += 1 + message.len() / REQUEST_BYTES;
+                take(node, key, &requests.credentials, &message)?;
+            }
+            Poll::Ready(None) => requests.has_ended = true,
+            Poll::Pending => break,
+        }
+    }
+    Ok(false)
 }
 
 /// Sends a response. An error ends the stream.

@@ -37,7 +37,6 @@ use super::versions::Program;
 use super::watchers::Watchers;
 use super::world::{Effects, PeerCall, PeerReply, Sent};
 
-#[expect(clippy::large_enum_variant, reason = "most of them are messages")]
 enum Event {
     /// A heartbeat interval of a member has passed.
     Tick {

@@ -1,8 +1,8 @@
 //! Files of the last release.
 //!
 //! `last-release.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and its `snapshot.db`, and
-//! the directory of a member that was `killed` during a compaction and under writes. They have users and roles, compressed values,
-//! long and binary keys, leases, a compacted history and v2 keys.
+//! the directory of a member that was `killed` during a compaction and under writes. They have users and roles, compressed
+//! values, long and binary keys, leases, a compacted history and v2 keys.
 //!
 //! The files in `last-release` have that release's responses. `URD_TEST_RECORD=1` writes them, with that release in `URD_BIN`.
 

@@ -8,7 +8,7 @@ use std::io::Write;
 /// Names of the tests that may be ignored with `CI=true`.
 const MAY_BE_IGNORED: &str = include_str!("../../../../../.ci/ignored");
 
-/// Reports the running test as ignored. The caller returns afterwards. Panics with `CI=true`, unless `.ci/ignored` names the test.
+/// Reports the running test as ignored. The caller returns afterwards. Panics with `CI=true`, unless `.ci/ignored` has it.
 ///
 /// Call it for what the machine lacks, before any preparation. A test whose preparation fails has failed.
 pub(crate) fn ignore(reason: &str) {
