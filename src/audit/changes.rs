@@ -177,7 +177,7 @@ fn add_put(fields: &mut Fields, request: &pb::PutRequest) {
 
 /// Adds the writes of the branch that was taken, or of both if that is not known. Returns whether there are any.
 fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bool {
-    if store::is_read_only(request) {
+    if !store::has_writes(request) {
         return false;
     }
     // Protobuf leaves out a false.
