@@ -10,13 +10,14 @@ use std::ops::ControlFlow;
 
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
+use urd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 
 use super::ahead::WrittenKeys;
 use super::command::Command;
 use super::compaction::{CompactionSlice, Order, Slice};
 use super::keys::{self, ChangeId, KvKey};
 use super::lease::{Lease, walk_attached};
+use super::scan::stops_early;
 use super::v2;
 use super::view::View;
 use super::walk::{Bounds, Live, walk_newest};
@@ -214,9 +215,17 @@ impl Prefetch<'_> {
                     self.deletion(&delete.key, &delete.range_end);
                 }
                 Some(Request::RequestTxn(nested)) => self.txn(nested),
-                // The member that answers reads ranges afterwards.
+                // Applying counts such a range. The member that answers reads the key-values afterwards.
+                Some(Request::RequestRange(range)) if stops_early(range) => self.count(range),
                 Some(Request::RequestRange(_)) | None => {}
             }
+        }
+    }
+
+    fn count(&mut self, request: &RangeRequest) {
+        if self.spend(2 * LOOKUP_COST_BYTES) {
+            let Bounds { from, to, .. } = Bounds::new(&request.key, &request.range_end);
+            std::hint::black_box(self.view.snapshot().count(&from, Some(&to)));
         }
     }
 
