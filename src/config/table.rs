@@ -154,8 +154,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Clustering, "compact-hash-check-time", Duration, "0s",
         "How often the leader compares the members' hashes of the last compaction (0: never)."),
     used(Clustering, "feature-gates", Gates, "",
-        "InitialCorruptCheck=true: compare data at the start. CompactHashCheck=true: --compact-hash-check-time=1m. \
-         AutoPromoteLearners=true: promote learners."),
+        "NAME=true for InitialCorruptCheck, CompactHashCheck (once a minute) or AutoPromoteLearners."),
     used(Discovery, "discovery-srv", Text, "",
         "Domain whose SRV records name the members. Replaces --initial-cluster."),
     used(Discovery, "discovery-srv-name", Text, "",
