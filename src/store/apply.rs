@@ -1,6 +1,6 @@
 //! Applies entries.
 //!
-//! An entry may delete millions of keys, or compare them. So it can be applied in slices of [work](super::work), between which
+//! An entry may delete millions of keys, or compare them. So it can be applied in slices of [`work`], between which
 //! the member responds to its peers. Nothing is published and no other entry is applied until its last slice, so the result does
 //! not depend on where the slices end.
 

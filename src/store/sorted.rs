@@ -16,7 +16,7 @@ use crate::tree::{Cursor, Read};
 /// Memory of a key while it is sorted, besides its own bytes and those of its value.
 const SORTING_BYTES: usize = 144;
 /// Memory of a key afterwards, besides its own bytes.
-const SORTED_BYTES: usize = 40;
+const SORTED_BYTES: usize = 48;
 /// Work of moving a key into the order or out of it, or of finding its record again.
 const KEY_WORK: usize = 128;
 
@@ -38,7 +38,7 @@ impl SortKey {
 }
 
 #[derive(Clone, Debug)]
-struct SortingKey {
+struct SortedKey {
     /// The key of its record in the tree.
     key: Box<[u8]>,
     /// Size of its key-value.
@@ -50,11 +50,11 @@ pub(super) struct Sorted {
     target: SortTarget,
     order: SortOrder,
     /// By sort key and position in the natural order.
-    sorting: BTreeMap<(SortKey, u64), SortingKey>,
+    sorting: BTreeMap<(SortKey, u64), SortedKey>,
     inserted: u64,
     /// Keys that have left `sorting`, in order.
-    sorted: VecDeque<Box<[u8]>>,
-    /// Size of the key-values of all keys that the limit has left.
+    sorted: VecDeque<SortedKey>,
+    /// Size of the key-values of all keys that are kept.
     bytes: u64,
     held_bytes: usize,
     has_dropped: bool,
@@ -84,7 +84,7 @@ impl Sorted {
             let Some(last) = self.sorting.last_entry().filter(|last| place < *last.key()) else {
                 return value_bytes;
             };
-            let ((sort_key, _), SortingKey { key, bytes }) = last.remove_entry();
+            let ((sort_key, _), SortedKey { key, bytes }) = last.remove_entry();
             self.bytes -= bytes;
             self.held_bytes -= SORTING_BYTES + key.len() + sort_key.value_bytes();
         }
@@ -93,7 +93,7 @@ impl Sorted {
         self.bytes += bytes;
         self.held_bytes += SORTING_BYTES + key.len() + value_bytes;
         let work = KEY_WORK + key.len() + value_bytes;
-        self.sorting.insert(place, SortingKey { key, bytes });
+        self.sorting.insert(place, SortedKey { key, bytes });
         work
     }
 
@@ -122,7 +122,7 @@ impl Sorted {
 
     /// After the last key: frees the sort keys, until `budget` is spent.
     pub(super) fn settle(&mut self, budget: &mut usize) -> Progress {
-        while let Some(((sort_key, _), SortingKey { key, .. })) = self.sorting.pop_first() {
+        while let Some(((sort_key, _), key)) = self.sorting.pop_first() {
             self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();
             self.sorted.push_back(key);
             spend(budget, KEY_WORK);
@@ -141,7 +141,8 @@ impl Sorted {
         mut visit: impl FnMut(&Live<'_>) -> usize,
     ) -> Progress {
         let mut cursor = reader.cursor();
-        while let Some(key) = self.sorted.pop_front() {
+        while let Some(SortedKey { key, bytes }) = self.sorted.pop_front() {
+            self.bytes -= bytes;
             self.held_bytes -= SORTED_BYTES + key.len();
             cursor.seek(&key);
             assert!(cursor.valid() && cursor.key() == &*key, "a snapshot lost {key:?}");
@@ -155,7 +156,7 @@ impl Sorted {
         Progress::Done
     }
 
-    /// Size of the key-values of all keys that the limit has left.
+    /// Size of the key-values that [`Sorted::visit`] has still to visit.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -8,7 +8,7 @@
 //! 3. The operations run in order; each sees the changes of those before it. Their key-values are not read here: see
 //!    [`draft`](super::draft).
 //!
-//! Each step runs in slices of [work](super::work).
+//! Each step runs in slices of [`work`].
 //!
 //! The response of a nested transaction has an empty header; all others have one with the revision.
 

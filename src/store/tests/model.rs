@@ -65,7 +65,7 @@ fn in_parts<M: Message + Default>(
     decoded
 }
 
-/// Reads a range that is found to be large after its first slice of `budget` bytes.
+/// Reads a range that is found to be large after some slices of `budget` bytes.
 pub(super) fn range_in_parts(
     view: &View,
     request: &RangeRequest,
@@ -74,8 +74,10 @@ pub(super) fn range_in_parts(
 ) -> Result<RangeResponse, Rejected> {
     let mut scan = RangeScan::new(view.clone(), request)?;
     let mut begun = BytesMut::new();
-    if let Step::Done(_) = scan.step(budget, &mut begun) {
-        return view.range(request);
+    for _ in 0..rng.usize(..12) {
+        if let Step::Done(_) = scan.step(budget, &mut begun) {
+            return view.range(request);
+        }
     }
     let header = ResponseHeader { revision: 7, raft_term: 9, ..ResponseHeader::default() };
     let response: RangeResponse =

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use prost::Message;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::model::range_in_slices;
+use super::model::{range_in_parts, range_in_slices};
 use super::{Feed, delete, ok, put, range};
 use crate::store::command::Command;
 use crate::store::{HashScan, RangeScan, Step, TreeHash};
@@ -47,6 +47,23 @@ fn slices_of_any_size_give_the_same_range() {
         }
     }
     feed.finish();
+}
+
+/// The slices before the measurement end in each stage of a scan: its walk, its sort and its output.
+#[test]
+fn a_range_may_go_on_in_parts_after_any_slice() {
+    let view = feed().view();
+    let rng = &mut fastrand::Rng::with_seed(1);
+    for (sort_order, sort_target) in [(0, 0), (2, 0), (1, 4), (2, 3)] {
+        for limit in [0, 150] {
+            let request = RangeRequest { sort_order, sort_target, limit, ..range("key", "\0") };
+            let expected = view.range(&request);
+            for budget in (1000..30_000).step_by(1500) {
+                let parts = range_in_parts(&view, &request, budget, rng);
+                assert_eq!(parts, expected, "budget {budget}: {request:?}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -49,6 +49,10 @@ error = call("kv/range", by_value)
 assert error["code"] == 8 and "--memory-limit" in error["message"], error
 assert len(call("kv/range", {**by_value, "limit": 2})["kvs"]) == 2
 
+# The first slices of this sort yield key-values, and the rest goes in parts.
+by_revision = call("kv/range", {**under(b"big"), "sort_target": "MOD", "sort_order": "DESCEND", "limit": 4})
+assert [kv["key"] for kv in by_revision["kvs"]] == [text(b"big/%d" % n) for n in (15, 14, 13, 12)]
+
 # The only shard responds while it applies an entry with a million compared keys.
 compares = [{**under(b"small"), "target": "VERSION", "result": "GREATER", "version": 0}] * 100
 writer = threading.Thread(target=call, args=("kv/txn", {"compare": compares, "success": [put(b"compared")]}))
