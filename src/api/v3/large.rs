@@ -85,8 +85,10 @@ pub(super) fn answer<N: Tasks>(
         let (read, measured) = measure(&*working, (read, &mut held), &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
-            reply.fail(unsent.status(origin, header.revision));
-            return discard(&*working, read, held_bytes).await;
+            // The memory is free before the client can ask for less.
+            discard(&*working, read, held_bytes).await;
+            drop(held);
+            return reply.fail(unsent.status(origin, header.revision));
         }
         // The rest of the time depends on the client.
         let took = Some(begun.elapsed());

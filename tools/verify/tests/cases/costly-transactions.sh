@@ -55,13 +55,21 @@ assert [kv["key"] for kv in by_revision["kvs"]] == [text(b"big/%d" % n) for n in
 
 # The only shard responds while it applies an entry with a million compared keys.
 compares = [{**under(b"small"), "target": "VERSION", "result": "GREATER", "version": 0}] * 100
-writer = threading.Thread(target=call, args=("kv/txn", {"compare": compares, "success": [put(b"compared")]}))
+# One entry may end before a busy machine runs this client again, so they go on until a response falls within one.
+seen = threading.Event()
+def write():
+    for _ in range(200):
+        call("kv/txn", {"compare": compares, "success": [put(b"compared")]})
+        if seen.is_set():
+            return
+writer = threading.Thread(target=write)
 writer.start()
-meanwhile = 0
-while writer.is_alive():
+while writer.is_alive() and not seen.is_set():
     status = call("maintenance/status", {})
-    meanwhile += int(status["raftIndex"]) > int(status["raftAppliedIndex"])
-assert meanwhile > 0
+    if int(status["raftIndex"]) > int(status["raftAppliedIndex"]):
+        seen.set()
+writer.join()
+assert seen.is_set()
 assert call("kv/range", {"key": text(b"compared")})["count"] == "1"
 
 deleted = call("kv/deleterange", {**under(b"small"), "prev_kv": True})
