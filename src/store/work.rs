@@ -1,7 +1,7 @@
 //! The unit in which applying entries and reading ranges are cut into slices.
 //!
 //! One unit of work takes about as long as copying a byte into a response. A function that takes `work: &mut usize` subtracts
-//! what it does, and returns [`Poll::Pending`] once nothing is left. Called again with the same request, it continues. Each call
+//! its work, and returns [`Poll::Pending`] once none is left. Called again with the same request, it continues. Each call
 //! with work left makes progress.
 
 use std::task::Poll;

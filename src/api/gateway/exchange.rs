@@ -31,7 +31,7 @@ use crate::fair::{Held, Level, Memory, counted};
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 /// The largest response that is converted as a whole, with etcd's order of fields, while memory is plenty.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The same for a message of a stream. Some clients take each chunk of the body for a line.
+/// The largest message of a stream that is converted as a whole. Some clients take each chunk of the body for a line.
 const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
 /// A message that is converted as a whole may take one in so many bytes of the memory budget.
 const WHOLE_PART_OF_BUDGET: usize = 32;

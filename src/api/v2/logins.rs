@@ -1,4 +1,4 @@
-//! What a shard has verified about the users of v2's requests.
+//! A shard's cache of checks for the users of v2's requests.
 
 use std::cell::Cell;
 

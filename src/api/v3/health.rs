@@ -83,7 +83,7 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     });
 }
 
-/// What a watch waits for.
+/// An event that wakes a health watch.
 enum Event {
     Cancelled,
     Stopped,

@@ -29,7 +29,7 @@ pub(super) struct ApplyQueue {
     has_changed_members: bool,
     /// See [`Driver::set_apply_limit`].
     limit: Index,
-    /// What is left of [`Driver::set_apply_work`].
+    /// Units of work that this pass may still spend on entries; see [`Driver::set_apply_work`].
     work: usize,
     /// Term and index of the log's last entry at the start. Tokens from before the start are not valid any more, so logins
     /// up to this entry are not reported.
