@@ -22,7 +22,7 @@
 //! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
-//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases |
+//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases |
 //!
 //! # How to add a feature
 //!
@@ -94,6 +94,8 @@ pub enum Feature {
     MigrationHold,
     /// Transactions in entries that nest [so deeply](urd_proto::txn::DEEP) that prost alone does not decode them.
     DeepTransactions,
+    /// The mark of a guest in a write of the v2 API, by which the store rejects it after v3's authentication was enabled.
+    GuestsOfV2,
 }
 
 impl Feature {
@@ -112,6 +114,7 @@ impl Feature {
             Self::LimitedCompares => Version(10),
             Self::MigrationHold => Version(10),
             Self::DeepTransactions => Version(10),
+            Self::GuestsOfV2 => Version(10),
         }
     }
 }

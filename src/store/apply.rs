@@ -156,6 +156,11 @@ impl Store {
             return Err(Rejected::Migrating);
         }
         if self.state.auth.is_enabled() {
+            if matches!(command, Command::V2(request) if request.is_guest)
+                && !self.state.v2.auth_enabled
+            {
+                return Err(Rejected::UserNameEmpty);
+            }
             auth::permit(&self.state.auth, &self.tree, caller, command)?;
         }
         Ok(())

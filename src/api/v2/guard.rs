@@ -3,9 +3,8 @@
 //! Both APIs share the log and the quota, so a guest of v2 could stop the writes of v3's users. Every request therefore needs
 //! a user of v3 with the role `root`. Only an explicit `--enable-v2=true` leaves the API open, as in etcd 3.4.
 //!
-//! Entries of v2 have no user, so the store cannot check a write. The member checks it before it proposes it, after a
-//! linearizable read: a lagging member must not accept a guest because it has not applied `auth enable` yet. To spare
-//! clusters without users that read, a view without the user `root` is trusted for [`CONFIRMED_NANOSECONDS`].
+//! A lagging member must not accept a guest because it has not applied `auth enable` yet. So the entry of a guest's write has a
+//! mark, by which the store rejects it. Before any other write the member makes a linearizable read, and checks the user again.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,9 +20,7 @@ use crate::api::node::{Log, Tasks, linearizable};
 use crate::api::status::Status;
 use crate::store::View;
 use crate::store::auth::ROOT;
-
-/// Time after a linearizable read in which writes need no other one, unless the user `root` exists.
-const CONFIRMED_NANOSECONDS: i64 = 1_000_000_000;
+use crate::version::Feature;
 
 /// Error text of a denied request.
 pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \
@@ -37,9 +34,14 @@ pub(super) enum Denied {
     Unavailable(Status),
 }
 
-/// The proof that a request was admitted. It has the user's name and password hash, if a user was needed.
+/// The proof that a request was admitted.
 #[derive(Clone, Default)]
-pub(super) struct Admission(Option<(Arc<str>, Bytes)>);
+pub(super) struct Admission {
+    /// The user's name and password hash, if a user was needed.
+    user: Option<(Arc<str>, Bytes)>,
+    /// The request has no user, and the store has to check that it needs none.
+    pub(super) is_guest: bool,
+}
 
 impl Admission {
     /// Whether the request may read this view. False after authentication was enabled, or after the user has lost the role
@@ -50,7 +52,7 @@ impl Admission {
 
     /// Whether the request has proven a user of v3 with the role `root`.
     pub(super) fn is_root(&self, view: &View) -> bool {
-        self.0.as_ref().is_some_and(|(name, hash)| {
+        self.user.as_ref().is_some_and(|(name, hash)| {
             let user = view.auth().user(name);
             user.is_some_and(|user| user.has_role(ROOT) && user.password_hash() == hash)
         })
@@ -71,12 +73,21 @@ pub fn is_open_to_guests(limits: &Limits, view: &View) -> bool {
     limits.is_v2_open && has_only_v3_users(view)
 }
 
-/// Checks the user of a request. `is_linearizable`: the request reads the newest state, although it changes nothing.
+/// The part of the API that a request is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Keys,
+    /// Its reads are linearizable.
+    Auth,
+    Other,
+}
+
+/// Checks the user of a request.
 pub(super) async fn admit<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,
     request: &Request<Bytes>,
-    is_linearizable: bool,
+    part: Part,
 ) -> Result<Admission, Denied> {
     if node.state().limits.is_v2_open {
         return Ok(Admission::default());
@@ -84,14 +95,14 @@ pub(super) async fn admit<N: Log>(
     // A guest is denied without a read.
     let admission = check(node, client, request).await?;
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
-    let (now, confirmed) = (node.unix_nanoseconds(), &node.state().v2_logins.confirmed);
-    let is_trusted = node.published().view.auth().user(ROOT).is_none()
-        && (0..CONFIRMED_NANOSECONDS).contains(&now.saturating_sub(confirmed.get()));
-    if !is_linearizable && (!is_write || is_trusted) {
+    if !is_write && part != Part::Auth {
         return Ok(admission);
     }
+    let has_marks = node.published().view.members().version().has(Feature::GuestsOfV2);
+    if part == Part::Keys && admission.user.is_none() && has_marks {
+        return Ok(Admission { user: None, is_guest: true });
+    }
     linearizable(node).await.map_err(|unavailable| Denied::Unavailable(unavailable.into()))?;
-    confirmed.set(now);
     check(node, client, request).await
 }
 
@@ -105,8 +116,9 @@ async fn check<N: Log>(
     if !is_guarded(limits, &node.published().view) {
         return Ok(Admission::default());
     }
-    let admission = Admission(identify(node, client, request).await.map_err(Denied::Unavailable)?);
-    let user = admission.0.as_ref().map(|(name, _)| name);
+    let user = identify(node, client, request).await.map_err(Denied::Unavailable)?;
+    let admission = Admission { user, is_guest: false };
+    let user = admission.user.as_ref().map(|(name, _)| name);
     if let Some(user) = user {
         access::report_user(request, user);
     }

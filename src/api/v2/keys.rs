@@ -20,7 +20,7 @@ use crate::api::node::{Log, Tasks, Watching, linearizable, next_turn};
 use crate::api::quota;
 use crate::api::reply::response_to;
 use crate::api::status::REQUEST_TOO_LARGE;
-use crate::error::Unavailable;
+use crate::error::{Rejected, Unavailable};
 use crate::fair::{Held, Share};
 use crate::limits;
 use crate::published::Published;
@@ -64,7 +64,7 @@ pub(super) async fn serve<N: Log + Watching>(
                 let share = Share { user: None, connection };
                 read(node, path, &parameters, quorum, &share, &admission).await
             }
-            method => write(node, method, &path, &parameters).await,
+            method => write(node, method, &path, &parameters, &admission).await,
         },
     };
     let mut response = outcome.unwrap_or_else(|error| refusal(&error).map(Body::Whole));
@@ -154,8 +154,9 @@ async fn write<N: Log>(
     method: &Method,
     path: &Path,
     parameters: &Parameters,
+    admission: &Admission,
 ) -> Result<Response<Body>, Error> {
-    let change = change(node, method, path, parameters);
+    let change = Change { is_guest: admission.is_guest, ..change(node, method, path, parameters) };
     if change.path.len() + change.value.len() > node.state().limits.request_bytes {
         return Err(internal(&REQUEST_TOO_LARGE));
     }
@@ -166,7 +167,10 @@ async fn write<N: Log>(
     let outcome = node.propose_v2(change).await;
     // Without a response, the change may have been applied, which is what `TimedOut` means.
     let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
-    let done = outcome.map_err(|error| internal(&error.into()))??;
+    let done = outcome.map_err(|error| match Status::from(error) {
+        status if status == Rejected::UserNameEmpty.into() => denial(Denied::NotRoot),
+        status => internal(&status),
+    })??;
     let bare = parameters.no_value_on_success && method != Method::DELETE;
     Ok(event(&node.published(), &done, bare))
 }
@@ -195,9 +199,7 @@ fn change<N: Tasks>(node: &Rc<N>, method: &Method, path: &Path, parameters: &Par
         prev_index: parameters.prev_index,
         expiration: parameters.ttl.and_then(|ttl| expiration(now, ttl)),
         now,
-        // Set when it is proposed.
-        history: 0,
-        auth: false,
+        ..Change::default()
     }
 }
 

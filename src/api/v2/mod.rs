@@ -33,6 +33,7 @@ pub use guard::is_open_to_guests;
 pub use hub::Tally;
 pub use watch::follow;
 
+use self::guard::Part;
 use self::refusal::Refusal;
 use super::body::Body;
 use super::call::Client;
@@ -64,11 +65,12 @@ pub async fn serve<N: Node>(
     let below = |root: &str| {
         path.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    let admitted = guard::admit(node, client, request, below("/v2/auth").is_some()).await;
     if let Some(key) = below("/v2/keys") {
+        let admitted = guard::admit(node, client, request, Part::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
-    let admission = match admitted {
+    let part = if below("/v2/auth").is_some() { Part::Auth } else { Part::Other };
+    let admission = match guard::admit(node, client, request, part).await {
         Ok(admission) => admission,
         Err(denied) => return Refusal::from(denied).into_response().map(Body::Whole),
     };

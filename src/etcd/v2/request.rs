@@ -84,6 +84,7 @@ impl Request {
         };
         let Some(action) = self.action() else { return Change::None };
         Change::Store(Urds {
+            is_guest: false,
             action: action.into(),
             path,
             value: self.value,

@@ -55,6 +55,7 @@ fn commands() -> Vec<Command> {
             now: i64::MAX,
             history: 7,
             auth: false,
+            is_guest: true,
         }),
         Command::V2Expiry(v2::Expiry { cutoff: -1, nodes_max: u64::MAX, history: 1 }),
         Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),

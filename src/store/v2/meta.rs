@@ -29,7 +29,7 @@ pub struct Numbers {
     pub(super) bytes: u64,
     pub(super) counts: Counts,
     /// The value of auth's own node, cached for every request.
-    pub(super) auth_enabled: bool,
+    pub(in crate::store) auth_enabled: bool,
 }
 
 impl Default for Numbers {

@@ -57,6 +57,10 @@ pub struct Request {
     /// The node is one of auth's, which clients' paths cannot name.
     #[prost(bool, tag = "12")]
     pub auth: bool,
+    /// The request has no user of v3, and is rejected while only v3 has authentication. Needs
+    /// [`Feature::GuestsOfV2`](crate::version::Feature::GuestsOfV2).
+    #[prost(bool, tag = "13")]
+    pub is_guest: bool,
 }
 
 impl Request {

@@ -202,6 +202,22 @@ fn a_members_own_requests_need_no_permission() {
     feed.finish();
 }
 
+/// The member that proposed the write may have lagged.
+#[test]
+fn a_guest_of_v2_is_rejected_after_authentication_was_enabled() {
+    let write = Command::V2(v2::Request {
+        action: v2::Action::Set.into(),
+        path: "/a".to_owned(),
+        is_guest: true,
+        ..v2::Request::default()
+    });
+    let mut feed = guarded();
+    assert_eq!(feed.apply(&write), Err(Rejected::UserNameEmpty));
+    feed.manage(&[disable()]);
+    assert!(matches!(feed.apply(&write), Ok(Response::V2(outcome)) if outcome.is_ok()));
+    feed.finish();
+}
+
 #[test]
 fn members_alarms_and_users_need_root() {
     let mut feed = guarded();

@@ -89,6 +89,7 @@ fn request(rng: &mut Rng, index: u64, now: i64, history: u64) -> Request {
         now,
         history,
         auth: false,
+        is_guest: false,
     }
 }
 

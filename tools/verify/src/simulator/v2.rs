@@ -75,6 +75,7 @@ impl Traffic {
             now: unix,
             history: self.history,
             auth: false,
+            is_guest: false,
         }
     }
 
