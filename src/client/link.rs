@@ -386,7 +386,7 @@ impl Endpoints {
         let path = "/etcdserverpb.Auth/Authenticate";
         match unary(link, path, &Metadata::default(), login.clone()).await {
             Ok(pb::AuthenticateResponse { token, .. }) => Ok(Some(token.into())),
-            Err(status) if status.message().contains("authentication is not enabled") => Ok(None),
+            Err(status) if status.message().contains(super::AUTH_NOT_ENABLED) => Ok(None),
             Err(status) if self.is_of_learner(&status) => Err(Unusable::new(LEARNER)),
             Err(status) if is_broken(&status) || status.code() == Code::Unavailable => {
                 Err(Unusable::new(reason(&status)))

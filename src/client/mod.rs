@@ -35,8 +35,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
 use urd_proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    StatusResponse,
+    AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
 };
 
 use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
@@ -48,6 +48,9 @@ use crate::url::Url;
 
 /// Part of the status text if etcd may have carried out the request.
 const OUTCOME_UNKNOWN: &str = "it is not known whether the request was carried out";
+
+/// Part of the status text of a login while authentication is disabled.
+const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
 
 /// The reason why the endpoint of a learner is not used.
 pub const LEARNER: &str = "it is a learner";
@@ -229,6 +232,16 @@ impl Client {
     pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
         let deadline = Instant::now() + timeout;
         self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
+    }
+
+    /// Whether authentication is enabled, as of a linearizable read. Every version of etcd tells that to a login without a name.
+    pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
+        let login = self.unary("/etcdserverpb.Auth/Authenticate", AuthenticateRequest::default());
+        match login.await {
+            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(false),
+            Err(status) if !status.message().contains("authentication failed") => Err(status),
+            Ok(AuthenticateResponse { .. }) | Err(_) => Ok(true),
+        }
     }
 
     /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0 if the lease does not exist.

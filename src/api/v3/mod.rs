@@ -52,7 +52,13 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
     if migration::is_closed(&**node) {
         return migration::admit(node, call);
     }
-    if node.is_auth_enabled() { access::admit(node, call) } else { serve(node, call) }
+    if node.is_auth_enabled() {
+        access::admit(node, call);
+    } else if node.state().migration.is_on() {
+        migration::admit_guest(node, call);
+    } else {
+        serve_here(node, call);
+    }
 }
 
 /// Passes a call to its service, or to the etcd that this cluster follows.

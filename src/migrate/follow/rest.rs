@@ -189,13 +189,7 @@ impl<M: Member> Follower<M> {
     /// Whether etcd and the view have the same users, roles and permissions.
     async fn has_users_of(&self, view: &View) -> Result<bool, Interruption> {
         let auth = view.auth();
-        let nobody = pb::AuthenticateRequest::default();
-        let login: Result<pb::AuthenticateResponse, Status> =
-            self.client.unary("/etcdserverpb.Auth/Authenticate", nobody).await;
-        let is_disabled = login
-            .err()
-            .is_some_and(|status| status.message().contains("authentication is not enabled"));
-        if is_disabled == auth.is_enabled() {
+        if self.client.is_auth_enabled().await? != auth.is_enabled() {
             return Ok(false);
         }
         let path = "/etcdserverpb.Auth/UserList";

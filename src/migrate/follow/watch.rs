@@ -7,7 +7,7 @@
 //! a read the follower checks that etcd can still read the revision before it. Then no later revision was compacted.
 
 use futures_lite::future::{or, poll_once};
-use tokio::time::interval;
+use tokio::time::{interval, sleep};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -73,10 +73,20 @@ impl<M: Member> Follower<M> {
             if gathering.may_lack_changes {
                 self.check_readable(gathering.proposed).await?;
             }
+            self.wait_for_users().await?;
             for entry in gathering.entries() {
                 proposals.add(Step::Changes(entry)).await?;
             }
         }
+    }
+
+    /// Waits while authentication is enabled at etcd and not yet here. Otherwise guests would read changes that etcd protects.
+    async fn wait_for_users(&self) -> Result<(), Interruption> {
+        while !self.member.view().auth().is_enabled() && self.client.is_auth_enabled().await? {
+            self.phase()?;
+            sleep(LOOK_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// The phase and the last copied revision. An error if this member does not lead, or if the phase is over.

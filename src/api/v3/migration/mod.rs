@@ -7,7 +7,7 @@
 //! | serializable read, watch | reads this member's state | the same |
 //!
 //! During a copy and after an abort, all calls that read data fail, since the data are incomplete. Until etcd's users are copied,
-//! [`admission`] decides about all calls.
+//! [`admission`] decides about all calls. Later, [`guests`] notices that etcd has enabled authentication.
 //!
 //! [`passing`] forwards calls to etcd, and [`renewal`] renews leases. [`switch`] is `urdctl migrate finish`, which stops etcd's
 //! writes by [`alarms`]. [`mod@guard`] undoes a switch if its member has stopped. [`hold`] is for etcd's leases after the switch.
@@ -15,6 +15,7 @@
 mod admission;
 mod alarms;
 mod guard;
+mod guests;
 pub(super) mod hold;
 mod passing;
 pub(super) mod renewal;
@@ -32,6 +33,7 @@ use urd_proto::urdpb;
 pub(super) use self::admission::admit;
 pub(in crate::api) use self::admission::is_closed;
 pub use self::guard::guard;
+pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
 use super::{decode, serve_here};
 use crate::api::call::Call;

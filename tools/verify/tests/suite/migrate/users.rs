@@ -7,7 +7,7 @@ use tonic::Code;
 use urd_proto::{authpb, etcdserverpb as pb, urdpb};
 
 use super::link::Link;
-use super::pair::wait_until_ready;
+use super::pair::{follower_of, wait_until_ready};
 use crate::harness::{Client, Launch, Program, Server, get_request, http, only_urd, put_request};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -16,6 +16,11 @@ pub(super) const PASSWORD: &str = "sesame";
 /// Starts an etcd with the users `root` and `writer`, who may read and write `a`.
 pub(super) async fn start_etcd() -> Server {
     let etcd = Server::start_fresh(Program::Etcd);
+    enable_authentication(&etcd).await;
+    etcd
+}
+
+async fn enable_authentication(etcd: &Server) {
     let mut client = Client::connect(&etcd.endpoint()).await;
     for name in ["root", "writer"] {
         let (name, password) = (name.to_owned(), PASSWORD.to_owned());
@@ -41,7 +46,6 @@ pub(super) async fn start_etcd() -> Server {
     let path = "/etcdserverpb.Auth/AuthEnable";
     let _: pb::AuthEnableResponse =
         client.call(path, pb::AuthEnableRequest {}).await.expect("enable authentication");
-    etcd
 }
 
 /// Logs in as soon as Urd reaches etcd.
@@ -94,4 +98,40 @@ async fn users_have_the_same_permissions_through_urd() {
         root.call("/urdpb.Migration/Finish", request).await.expect("finish the migration");
     assert!(finished.revision > 1, "{finished:?}");
     log_in(&urd, "writer").await.put(put_request("a", b"3")).await.expect("put to Urd itself");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guests_are_refused_as_soon_as_etcd_has_enabled_authentication() {
+    if only_urd("etcd takes over from nobody") {
+        return;
+    }
+    let etcd = Server::start_fresh(Program::Etcd);
+    let mut direct = Client::connect(&etcd.endpoint()).await;
+    direct.put(put_request("a", b"open")).await.expect("put");
+    let urd = follower_of(&etcd.endpoint())
+        .argument("--migrate-from-user=root")
+        .environment("ETCD_MIGRATE_FROM_PASSWORD", PASSWORD)
+        .start();
+    wait_until_ready(&urd).await;
+    let mut guest = Client::connect(&urd.endpoint()).await;
+    guest.put(put_request("b", b"open")).await.expect("a guest writes while etcd is open");
+
+    enable_authentication(&etcd).await;
+    let writing = async {
+        let refused = Client::connect(&urd.endpoint()).await.put(put_request("b", b"late")).await;
+        assert_eq!(refused.unwrap_err().message(), "etcdserver: user name is empty");
+    };
+    let reading = async {
+        let mut root = direct.log_in("root", PASSWORD).await.expect("log in");
+        root.put(put_request("a", b"protected")).await.expect("put");
+        let (begun, read) =
+            (Instant::now(), pb::RangeRequest { serializable: true, ..get_request("a") });
+        while let Ok(response) = guest.range(read.clone()).await {
+            assert_eq!(response.kvs[0].value, "open");
+            assert!(begun.elapsed() < PATIENCE, "the guest still reads");
+        }
+    };
+    tokio::join!(writing, reading);
+    let read = log_in(&urd, "root").await.range(get_request("a")).await.expect("root reads");
+    assert_eq!(read.kvs[0].value, "protected");
 }

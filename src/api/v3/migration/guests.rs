@@ -1,0 +1,97 @@
+//! Calls of guests while this cluster follows an etcd without authentication.
+//!
+//! An operator may enable it at etcd at any time, and the users take seconds to arrive here. Meanwhile etcd would accept a
+//! guest's write as that of `--migrate-from-user`. So the member asks etcd before it serves a guest. Calls that a lagging member
+//! of etcd would serve need no request: the follower copies no later change before it has copied the users.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_lite::future::or;
+use urd_proto::etcdserverpb::RangeRequest;
+
+use super::super::{access, decode, serve};
+use super::passing::is_for_etcd;
+use crate::api::call::Call;
+use crate::api::method::Method;
+use crate::api::node::Node;
+use crate::api::status::Status;
+use crate::client::Client;
+use crate::error::Unavailable;
+use crate::store::mirror::Phase;
+
+/// How long a call that works without etcd waits for etcd's response.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between two checks whether the users have arrived.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Serves a call while authentication is disabled here. If it is enabled at etcd, the call waits for the users.
+pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call) {
+    let migration = &node.state().migration;
+    let is_followed = migration.progress().phase != Some(Phase::Aborted);
+    let Some(client) = migration.client().filter(|_| is_followed && !may_lag(&call)).cloned()
+    else {
+        return serve(node, call);
+    };
+    let working = Rc::clone(node);
+    node.spawn(async move {
+        let Some(waiting) = working.state().migration.begin_waiting(call.message.len()) else {
+            return call.reply.fail(Unavailable::TooManyRequests.into());
+        };
+        let late = async {
+            working.sleep(working.state().limits.request_timeout()).await;
+            Err(Unavailable::TimedOut.into())
+        };
+        let needs_etcd = is_for_etcd(call.method, &call.message);
+        let outcome = or(wait_for_users(&*working, &client, needs_etcd), late).await;
+        drop(waiting);
+        match outcome {
+            Err(status) => call.reply.fail(status),
+            Ok(()) if working.is_auth_enabled() => access::admit(&working, call),
+            Ok(()) => serve(&working, call),
+        }
+    });
+}
+
+/// Whether etcd checks this call against the state of one member, or not at all.
+fn may_lag(call: &Call) -> bool {
+    match call.method {
+        Method::Range => decode::<RangeRequest>(&call.message).is_ok_and(|it| it.serializable),
+        Method::Watch
+        | Method::Observe
+        | Method::LeaseKeepAlive
+        | Method::Status
+        | Method::MigrationStatus
+        | Method::HealthCheck
+        | Method::HealthList
+        | Method::HealthWatch => true,
+        _ => false,
+    }
+}
+
+/// Waits while authentication is enabled at etcd and not yet here. If etcd does not respond, only a call that `needs_etcd`
+/// fails, so that operators can still manage this cluster.
+async fn wait_for_users<N: Node>(
+    node: &N,
+    client: &Client,
+    needs_etcd: bool,
+) -> Result<(), Status> {
+    let mut is_enabled = false;
+    while node.state().migration.is_on() && !node.is_auth_enabled() {
+        let asking = async { Some(client.is_auth_enabled().await) };
+        let late = async {
+            node.sleep(TIMEOUT).await;
+            None
+        };
+        let response = if needs_etcd { asking.await } else { or(asking, late).await };
+        match response {
+            Some(Ok(true)) => is_enabled = true,
+            Some(Ok(false)) => break,
+            Some(Err(status)) if needs_etcd => return Err(Status::from(&status)),
+            Some(Err(_)) | None if !is_enabled => break,
+            Some(Err(_)) | None => {}
+        }
+        node.sleep(INTERVAL).await;
+    }
+    Ok(())
+}
