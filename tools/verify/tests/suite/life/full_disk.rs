@@ -34,12 +34,14 @@ async fn a_full_disk_refuses_writes_and_loses_none() {
 /// There are enough entries for a checkpoint, and no space for it.
 #[tokio::test]
 async fn a_failed_checkpoint_frees_its_space() {
-    fill_and_restart(|data| {
-        wait_for("the log's next segment", READY_TIMEOUT, || {
-            data.join("wal/0000000000000002.segment").exists().then_some(())
-        });
-    })
-    .await;
+    fill_and_restart(wait_for_next_segment).await;
+}
+
+/// If the disk is filled before this, the server removes the unfinished segment, and its space is free again.
+fn wait_for_next_segment(data: &Path) {
+    wait_for("the log's next segment", READY_TIMEOUT, || {
+        data.join("wal/0000000000000002.segment").exists().then_some(())
+    });
 }
 
 /// Without a restart, and with too few entries for another checkpoint.
@@ -50,7 +52,9 @@ async fn a_disk_is_reported_full_only_while_it_is() {
     }
     let directory = scratch_directory();
     let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
-    let server = start(&disk.path().join("data"));
+    let data = disk.path().join("data");
+    let server = start(&data);
+    wait_for_next_segment(&data);
     let mut client = Client::connect(&server.endpoint()).await;
     for number in 0..10 {
         let put = put_request(&format!("key/{number}"), &incompressible(VALUE_BYTES));
