@@ -129,20 +129,11 @@ check_ignored() {
     return $status
 }
 
-document() {
-    # There are no examples, but --examples selects the features of the lints, so no dependency is checked again.
-    RUSTDOCFLAGS='-D warnings -A rustdoc::private_intra_doc_links' \
-        cargo doc --workspace --no-deps --document-private-items --lib --bins --examples --locked
-}
-
-# Runs beside the tests: first what some of the last tests wait for, then the checks, with the CPU time that the tests leave.
+# Runs beside the tests: some of the last tests wait for the releases.
 beside_tests() {
     # Cargo builds for one command at a time, and the tests come first.
     until grep -q '^ *Running ' "$test_output"; do sleep 1; done
     step released tools/released.sh
-    renice -n 19 $BASHPID > /dev/null
-    step lint cargo clippy --workspace --all-targets --locked -- -D warnings
-    step document document
     step dependencies check_dependencies
 }
 
@@ -158,6 +149,9 @@ else
     # It takes half a minute, in which the compiler has work.
     install_browser > "$scratch/browser" 2>&1 &
     browser=$!
+    # The build runs clippy and rustdoc, too.
+    URD_DOCS=$(realpath -m "${CARGO_TARGET_DIR:-target}/doc")
+    export RUSTC_WORKSPACE_WRAPPER=$PWD/tools/checking-rustc URD_DOCS
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked
     wait "$browser" || cat "$scratch/browser"
