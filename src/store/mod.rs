@@ -84,7 +84,7 @@ pub use hash::{HashKv, HashScan, TreeHash};
 pub use large::{LargeRead, Message};
 pub use outcome::{Outcome, Response};
 pub use prefetch::{prefetch, request_leaves};
-pub use range_scan::{RangeScan, RangeTail, Step};
+pub use range_scan::{Begun, RangeScan, RangeTail, Step};
 pub use record::Record;
 pub use store::Store;
 pub use tables::Table;

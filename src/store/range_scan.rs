@@ -30,6 +30,15 @@ pub enum Step {
     Done(RangeTail),
 }
 
+/// A range after its first step.
+#[derive(Debug)]
+pub enum Begun {
+    /// There is more to read.
+    More(Box<RangeScan>),
+    /// All key-values have been written.
+    Done(RangeTail),
+}
+
 /// The fields of a `RangeResponse` besides its key-values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeTail {
@@ -42,21 +51,27 @@ pub struct RangeTail {
 impl RangeScan {
     /// Fails for compacted and future revisions.
     pub fn new(view: View, request: &RangeRequest) -> Result<Self, Rejected> {
-        let until = ChangeId::last_of(view.meta().readable(request.revision)?);
-        let scan = Scan::new(&view, request, until, None)?;
-        Ok(Self { view, scan })
+        Ok(Self { scan: scan(&view, request)?, view })
+    }
+
+    /// Makes the first [step](Self::step) of a range. Most ranges end with it, and are spared the atomic counters of a cloned view.
+    pub fn begin(
+        view: &View,
+        request: &RangeRequest,
+        budget_bytes: usize,
+        out: &mut BytesMut,
+    ) -> Result<Begun, Rejected> {
+        let mut scan = scan(view, request)?;
+        Ok(match step(view, &mut scan, budget_bytes, out) {
+            Step::More => Begun::More(Box::new(Self { view: view.clone(), scan })),
+            Step::Done(tail) => Begun::Done(tail),
+        })
     }
 
     /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent: bytes written, and a small
     /// cost for each record passed over. One key-value may exceed the budget.
-    pub fn step(&mut self, mut budget_bytes: usize, out: &mut BytesMut) -> Step {
-        self.scan.prefetch(self.view.snapshot(), 2 * budget_bytes);
-        match self.scan.step(self.view.snapshot(), &mut budget_bytes, out) {
-            None => Step::More,
-            Some(ScanEnd { more, count }) => {
-                Step::Done(RangeTail { revision: self.view.revision(), more, count })
-            }
-        }
+    pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Step {
+        step(&self.view, &mut self.scan, budget_bytes, out)
     }
 
     /// About the memory of the keys and values that a sort keeps.
@@ -73,13 +88,27 @@ impl RangeScan {
     }
 }
 
+#[inline]
+fn scan(view: &View, request: &RangeRequest) -> Result<Scan, Rejected> {
+    let until = ChangeId::last_of(view.meta().readable(request.revision)?);
+    Scan::new(view, request, until, None)
+}
+
+fn step(view: &View, scan: &mut Scan, mut budget_bytes: usize, out: &mut BytesMut) -> Step {
+    scan.prefetch(view.snapshot(), 2 * budget_bytes);
+    match scan.step(view.snapshot(), &mut budget_bytes, out) {
+        None => Step::More,
+        Some(ScanEnd { more, count }) => {
+            Step::Done(RangeTail { revision: view.revision(), more, count })
+        }
+    }
+}
+
 impl View {
     /// Reads a whole range at once. Use [`RangeScan`] for ranges of unknown size.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Rejected> {
-        let until = ChangeId::last_of(self.meta().readable(request.revision)?);
         let (mut kvs, mut budget) = (Vec::new(), usize::MAX);
-        let end =
-            Scan::new(self, request, until, None)?.step(self.snapshot(), &mut budget, &mut kvs);
+        let end = scan(self, request)?.step(self.snapshot(), &mut budget, &mut kvs);
         let ScanEnd { more, count } = end.expect("invariant: the budget is unbounded");
         Ok(RangeResponse { header: header(self.revision()), kvs, more, count })
     }

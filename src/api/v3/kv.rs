@@ -33,7 +33,7 @@ use crate::published::Published;
 use crate::store::command::Kind;
 use crate::store::compressed;
 use crate::store::{
-    self, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, View, validate,
+    self, Begun, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, View, validate,
 };
 use crate::version::Feature;
 
@@ -267,25 +267,24 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
     }
-    let view = published.view.clone();
     if node.reads_aside() {
-        let working = Rc::clone(node);
+        let (working, view) = (Rc::clone(node), published.view.clone());
         return node.spawn(async move {
-            let begin = move || (begin_range(view, &request), request);
+            let begin = move || (begin_range(&view, &request), request);
             let (begun, request) = working.aside(begin).await;
             go_on_with_range(&working, published, &request, begun, reply);
         });
     }
-    go_on_with_range(node, published, &request, begin_range(view, &request), reply);
+    let begun = begin_range(&published.view, &request);
+    go_on_with_range(node, published, &request, begun, reply);
 }
 
 /// The first slice of a range.
 #[inline]
-fn begin_range(view: View, request: &RangeRequest) -> Result<(RangeScan, Encoded, Step), Rejected> {
-    let mut scan = RangeScan::new(view, request)?;
+fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), Rejected> {
     let mut encoded = Encoded::with_capacity(limits::RANGE_FIRST_BYTES);
-    let step = scan.step(limits::RANGE_AT_ONCE_BYTES, encoded.buffer());
-    Ok((scan, encoded, step))
+    let begun = RangeScan::begin(view, request, limits::RANGE_AT_ONCE_BYTES, encoded.buffer())?;
+    Ok((begun, encoded))
 }
 
 /// Sends a range that was read at once, or waits for a turn to read on.
@@ -294,18 +293,18 @@ fn go_on_with_range<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: &RangeRequest,
-    begun: Result<(RangeScan, Encoded, Step), Rejected>,
+    begun: Result<(Begun, Encoded), Rejected>,
     reply: Box<dyn Reply>,
 ) {
     match begun {
         Err(rejected) => reply.fail(rejected.into()),
-        Ok((_, mut encoded, Step::Done(tail))) => {
+        Ok((Begun::Done(tail), mut encoded)) => {
             encoded.append(&range_tail(&**node, &published, &tail));
             let details = || Details::of_range(request, Some(tail.count));
             node.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
-        Ok((scan, encoded, Step::More)) => {
-            read_on_in_turn(node, published, request.clone(), (scan, encoded), reply);
+        Ok((Begun::More(scan), encoded)) => {
+            read_on_in_turn(node, published, request.clone(), (*scan, encoded), reply);
         }
     }
 }
