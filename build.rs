@@ -1,4 +1,4 @@
-//! Links `src/server/rings.rs` in place of liburing's function that makes a ring.
+//! Links `src/runtime/rings.rs` in place of liburing's function that makes a ring.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

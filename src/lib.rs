@@ -35,6 +35,7 @@ pub mod proxy;
 pub mod published;
 mod random;
 mod rfc3339;
+pub mod runtime;
 #[cfg(test)]
 mod scripts;
 pub mod server;

@@ -1,33 +1,15 @@
-//! Unix sockets, and sockets for glommio from file descriptors.
-//!
-//! glommio's `TcpStream` and `TcpListener` only use operations that unix sockets have too. So unix sockets use these types,
-//! and need no other code for connections. They have no IP address, and setting `TCP_NODELAY` fails.
+//! Connects to unix sockets, and listens on them.
 
 use std::fs;
 use std::io;
-use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-use glommio::net::{TcpListener, TcpStream};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
-
-/// Makes a connected socket usable on the executor of this thread.
-#[allow(unsafe_code)]
-pub fn stream(socket: OwnedFd) -> TcpStream {
-    // SAFETY: `into_raw_fd` gives up the ownership, so the new stream is the only owner.
-    unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) }
-}
-
-/// Makes a listening socket usable on the executor of this thread.
-#[allow(unsafe_code)]
-pub fn listener(socket: OwnedFd) -> TcpListener {
-    // SAFETY: `into_raw_fd` gives up the ownership, so the new listener is the only owner.
-    unsafe { TcpListener::from_raw_fd(socket.into_raw_fd()) }
-}
 
 /// Connects to a unix socket. Does not wait if the backlog is full.
 ///

@@ -1,11 +1,10 @@
 //! Durable appends to the log, one at a time and several in flight, on the file system of the build directory. Most of
 //! the time is the disk's: compare with the durable write that `compare` prints.
 
-use glommio::LocalExecutorBuilder;
 use std::collections::VecDeque;
 use std::path::Path;
 use urd_benches::micro::{Hash, Micro};
-use urd_wal::disk::uring::UringDisk;
+use urd_tools::runtime::{self, Executor};
 use urd_wal::{Entry, Log, Options};
 
 const SALT: u64 = 1;
@@ -22,14 +21,14 @@ fn main() {
     for in_flight in [1, 8] {
         let name = format!("log append, {in_flight} in flight");
         micro.run(&name, 20_000, fresh, |directory, operations| {
-            let executor = LocalExecutorBuilder::default().make().expect("io_uring");
+            let executor = Executor::for_shard().expect("an executor");
             executor.run(append(directory.path(), operations, in_flight))
         });
     }
 }
 
 async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
-    let disk = UringDisk::open(directory).await.expect("the directory opens");
+    let disk = runtime::open_disk(directory, &[]).await.expect("the directory opens");
     let options = Options { segment_bytes: SEGMENT_BYTES, ..Options::new(SALT) };
     let (mut log, _) = Log::open(disk, options).await.expect("an empty log opens");
     let payload = [7; ENTRY_BYTES];
@@ -37,7 +36,7 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
     let mut preparing = None;
     for index in 1..=operations {
         if preparing.is_none() {
-            preparing = log.prepare().map(|prepare| glommio::spawn_local(prepare.run()));
+            preparing = log.prepare().map(|prepare| runtime::spawn_local(prepare.run()));
         }
         // Waits for the next segment only without room in the current one.
         if !log.has_room(ENTRY_BYTES * 2)
@@ -47,7 +46,7 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
         }
         let entry = Entry { index, payload: [&payload, &[]] };
         let write = log.append(None, &[entry]).expect("the log has room");
-        writes.push_back(glommio::spawn_local(write.done));
+        writes.push_back(runtime::spawn_local(write.done));
         log.trim_prefix(index.saturating_sub(operations / 4));
         if writes.len() == in_flight
             && let Some(write) = writes.pop_front()

@@ -64,7 +64,7 @@ pub fn etcd(path: &Path) -> io::Result<Program> {
         let advice = "apt-get install etcd-server, or give --etcd PATH";
         io::Error::new(io::ErrorKind::NotFound, format!("there is no etcd at {path}: {advice}"))
     })?;
-    Ok(Program { name: "etcd".into(), path: found })
+    Ok(Program { name: "etcd".into(), path: found, flags: Vec::new() })
 }
 
 /// Urd at `path`, or else built from the working tree.
@@ -73,7 +73,7 @@ pub fn urd(path: Option<&Path>) -> io::Result<Program> {
         Some(path) => path.into(),
         None => build(&repository(), &target_directory(), "urd", "urd")?,
     };
-    Ok(Program { name: "Urd".into(), path })
+    Ok(Program { name: "Urd".into(), path, flags: Vec::new() })
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use glommio::LocalExecutorBuilder;
 use rustix::process::Pid;
 use tempfile::TempDir;
 use urd_proto::etcdserverpb::StatusResponse;
 use urd_tools::certificates::Certificates;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::member::Member;
+use urd_tools::runtime::Executor;
 use urd_tools::tls::{ClientTls, HTTP_2};
 use urd_tools::{members, process};
 
@@ -32,6 +32,8 @@ const REMOVE_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Program {
     pub name: String,
     pub path: PathBuf,
+    /// Flags that only this program gets.
+    pub flags: Vec<String>,
 }
 
 /// Whether connections of clients and peers are encrypted.
@@ -75,7 +77,8 @@ impl Cluster {
             }
         };
         Member::join(&mut members);
-        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        let flags =
+            flags.iter().map(|flag| (*flag).to_owned()).chain(program.flags.clone()).collect();
         let program = program.clone();
         let mut cluster = Cluster { program, flags, members, certificates, _directory: directory };
         for nth in 0..count {
@@ -105,7 +108,7 @@ impl Cluster {
 
     /// The same error, with the program before it.
     fn named(&self, error: &io::Error) -> io::Error {
-        let Program { name, path } = &self.program;
+        let Program { name, path, .. } = &self.program;
         io::Error::other(format!("{name} ({}): {error}", path.display()))
     }
 
@@ -192,7 +195,7 @@ impl Cluster {
         })?;
         let other = (nth + 1) % self.members.len();
         let endpoint = self.connections()?.swap_remove(other);
-        let executor = LocalExecutorBuilder::default().make().map_err(io::Error::from)?;
+        let executor = Executor::new()?;
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let requested = Instant::now();
@@ -238,7 +241,7 @@ impl Cluster {
 
     fn statuses(&self) -> io::Result<Vec<Option<StatusResponse>>> {
         let endpoints = self.connections()?;
-        let executor = LocalExecutorBuilder::default().make().map_err(io::Error::from)?;
+        let executor = Executor::new()?;
         let statuses = executor.run(members::statuses(&endpoints, STATUS_TIMEOUT));
         Ok(statuses.into_iter().map(Result::ok).collect())
     }
@@ -251,7 +254,8 @@ mod tests {
     #[test]
     fn program_that_ends_is_shown_with_its_log() {
         let root = tempfile::tempdir().unwrap();
-        let program = Program { name: "not a server".into(), path: "/bin/echo".into() };
+        let program =
+            Program { name: "not a server".into(), path: "/bin/echo".into(), flags: Vec::new() };
         let error = Cluster::start(&program, root.path(), 3, &[], Security::Plain)
             .err()
             .unwrap()

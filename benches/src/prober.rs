@@ -4,8 +4,6 @@
 //! back, because it was forwarded to a dead leader, does not delay the next one. The result is that of a client that
 //! tries all endpoints, with the precision of the rate. The load is light.
 
-use glommio::timer::Timer;
-use glommio::{LocalExecutor, LocalExecutorBuilder};
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
@@ -19,6 +17,7 @@ use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
+use urd_tools::runtime::{self, Executor, Timer};
 
 /// Interval of puts to the same member. The other members' puts are in between.
 const PACE: Duration = Duration::from_millis(6);
@@ -62,13 +61,13 @@ impl Prober {
         let of_thread = shared.clone();
         // Created in the thread that uses it. Its error is sent back.
         let (made, is_made) = std::sync::mpsc::sync_channel(1);
-        let thread = thread::spawn(move || match LocalExecutorBuilder::default().make() {
+        let thread = thread::spawn(move || match Executor::new() {
             Ok(executor) => {
                 made.send(Ok(())).ok();
                 probe(&executor, dials, &of_thread);
             }
             Err(error) => {
-                made.send(Err(io::Error::from(error))).ok();
+                made.send(Err(error)).ok();
             }
         });
         let prober = Prober { shared, thread: Some(thread) };
@@ -136,13 +135,13 @@ fn dial(endpoint: &Endpoint) -> io::Result<Dial> {
     endpoint.dial(&["/etcdserverpb.KV/Put"], CONNECT_TIMEOUT).map_err(io::Error::other)
 }
 
-fn probe(executor: &LocalExecutor, dials: Vec<Dial>, shared: &Arc<Shared>) {
+fn probe(executor: &Executor, dials: Vec<Dial>, shared: &Arc<Shared>) {
     executor.run(async {
         let members = dials.len() as u32;
         let mut tasks = Vec::new();
         for (nth, dial) in dials.into_iter().enumerate() {
             let shared = shared.clone();
-            tasks.push(glommio::spawn_local(async move {
+            tasks.push(runtime::spawn_local(async move {
                 Timer::new(PACE * nth as u32 / members).await;
                 probe_member(nth, dial, shared).await;
             }));
@@ -175,7 +174,7 @@ async fn put_until_dead(channel: &Rc<Channel>, message: &[u8], shared: &Arc<Shar
             under_way.update(|puts| puts + 1);
             let (under_way, shared) = (under_way.clone(), shared.clone());
             let (channel, message, sent) = (channel.clone(), message.to_vec(), Instant::now());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 let response = channel.call(0, message, Keep::Nothing).await;
                 under_way.update(|puts| puts - 1);
                 // Failed puts are the subject of the measurement, not errors.

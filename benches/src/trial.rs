@@ -2,7 +2,6 @@
 
 use crate::cargo;
 use crate::cluster::{Cluster, Program, Security};
-use glommio::LocalExecutorBuilder;
 use serde::Serialize;
 use std::fs;
 use std::io;
@@ -14,6 +13,7 @@ use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary;
 use urd_tools::process::Child;
 use urd_tools::report::Report;
+use urd_tools::runtime::Executor;
 
 /// The key of range reads. Keys have 8 bytes, values 256.
 const KEY: &str = "benchkey";
@@ -224,7 +224,7 @@ fn put_key(endpoint: &Endpoint) -> io::Result<()> {
         value: vec![b'v'; VALUE_BYTES].into(),
         ..PutRequest::default()
     };
-    let executor = LocalExecutorBuilder::default().make().map_err(io::Error::from)?;
+    let executor = Executor::new()?;
     let path = "/etcdserverpb.KV/Put";
     let put = unary::call::<_, PutResponse>(endpoint, path, &request, PUT_TIMEOUT);
     executor.run(put).map_err(io::Error::other)?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use urd_wal::disk::uring::make_directory;
+use urd_wal::disk::make_directory;
 
 use super::catalogue::Catalogue;
 use super::file::{Error, Owner};

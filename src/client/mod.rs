@@ -4,7 +4,7 @@
 //! shards, log shard ── Client (channels) ──> thread `urd-client` (tokio) ── tonic ──> etcd
 //! ```
 //!
-//! Shards run on glommio, but tonic needs tokio. So a separate thread has the connections (`link`). It ends with the last
+//! Shards may run on glommio, but tonic needs tokio. So a separate thread has the connections (`link`). It ends with the last
 //! [`Client`] and the last stream.
 //!
 //! **Failover.** All calls use the current connection. If there is none, the endpoints are tried in turn until one responds or

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::auth::{self, Passwords, TokenOptions};
 use crate::limits;
+use crate::runtime::Io;
 use crate::url::Url;
 
 pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
@@ -76,6 +77,11 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         cpus: match settings.text("cpus") {
             "" => None,
             _ => Some(settings.read("cpus", values::cpus)?),
+        },
+        io: match settings.text("io") {
+            "uring" => Some(Io::Uring),
+            "epoll" => Some(Io::Epoll),
+            _ => None,
         },
         memory_limit: memory_limit(settings)?,
         log: logging::build(settings, warnings)?,

@@ -169,6 +169,8 @@ pub struct Config {
     pub shards: Option<NonZeroUsize>,
     /// Processors to use, in ascending order. `None` means all that the process may use.
     pub cpus: Option<Vec<usize>>,
+    /// The interface to the kernel. `None` means io_uring where it can be had.
+    pub io: Option<crate::runtime::Io>,
 
     /// Memory that the member may use, in bytes. `None` means the limit of its control group, or what the machine has.
     pub memory_limit: Option<u64>,

@@ -277,6 +277,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "Number of executors, each on its own processor; one for each processor if empty."),
     used(Placement, "cpus", Text, "",
         "Processors to use, such as 0-3,5; all if empty. Run busy programs on other processors."),
+    used(Placement, "io", Choice(&["auto", "uring", "epoll"]), "auto",
+        "Interface to the kernel. auto takes io_uring where it is allowed, else epoll, which is slower."),
     used(Placement, "memory-limit", Text, "",
         "Memory that the member may use, such as 2GiB; if empty, the limit of its control group or all."),
 

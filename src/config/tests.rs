@@ -136,7 +136,7 @@ fn flags_set_their_fields() {
          --initial-cluster-token t --initial-cluster-state existing --heartbeat-interval 10 \
          --election-timeout 50 --pre-vote=false --max-request-bytes 0x100 --max-txn-ops 5 \
          --max-concurrent-streams 0 --grpc-keepalive-min-time 1m30s --grpc-keepalive-interval 0 \
-         --grpc-keepalive-timeout 1.5s --shards 2 --cpus 3,0-1 --memory-limit 2G --log-level debug \
+         --grpc-keepalive-timeout 1.5s --shards 2 --io epoll --cpus 3,0-1 --memory-limit 2G --log-level debug \
          --log-format console --log-outputs /l,stdout,stderr --logger zap",
     );
     assert_eq!(config.name, "m1");
@@ -163,6 +163,7 @@ fn flags_set_their_fields() {
     assert_eq!(config.grpc_keepalive.interval, Duration::ZERO);
     assert_eq!(config.grpc_keepalive.timeout, Duration::from_millis(1500));
     assert_eq!(config.shards.map(NonZeroUsize::get), Some(2));
+    assert_eq!(config.io, Some(crate::runtime::Io::Epoll));
     assert_eq!(config.cpus, Some(vec![0, 1, 3]));
     assert_eq!(config.memory_limit, Some(2 << 30));
     assert_eq!(config.log.level, Level::Debug);

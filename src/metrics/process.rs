@@ -1,5 +1,5 @@
 //! Metrics of this process from `/proc`: `process_*` as in Prometheus' Go client, and etcd's `os_fd_*`. A metric is missing
-//! if the kernel does not provide its value.
+//! if the kernel does not provide its value. `urd_io_info` has the choice between io_uring and epoll.
 
 use std::fs;
 
@@ -7,6 +7,7 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
 use super::page::Page;
+use crate::runtime;
 
 /// Indexes of fields in `/proc/self/stat`, counted from the field after the command's name. proc(5) counts from 1, and the
 /// name is field 2.
@@ -36,6 +37,17 @@ pub(super) fn show(page: &mut Page) {
     if let Ok(traffic) = fs::read_to_string("/proc/self/net/netstat") {
         show_traffic(page, &traffic);
     }
+    show_io(page);
+}
+
+fn show_io(page: &mut Page) {
+    let (choice, name) = (runtime::choice(), "urd_io_info");
+    page.head(
+        name,
+        "The interface to the kernel, uring or epoll, and how to get the faster one.",
+        "gauge",
+    );
+    page.series(name, &[("advice", &choice.advice().unwrap_or_default()), ("io", &choice.io)], 1);
 }
 
 /// `booted`: Unix time in seconds.

@@ -10,7 +10,6 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use glommio::timer::Timer;
 use slab::Slab;
 
 use super::deadline::{self, Deadlines};
@@ -24,6 +23,7 @@ use super::statistics::{Statistics, add};
 use crate::api::slow::{SlowCall, SlowCalls};
 use crate::fair::Level;
 use crate::limits;
+use crate::runtime::{self, Timer};
 
 /// How long the server reads on after it has ended a connection, so that the client receives the reason before a reset.
 const LINGER: Duration = Duration::from_secs(1);
@@ -83,7 +83,7 @@ impl Connections {
             drained: RefCell::new(Vec::new()),
             alarm: Rc::clone(&alarm),
         });
-        glommio::spawn_local(keep_time(Rc::downgrade(&connections), alarm)).detach();
+        runtime::spawn_local(keep_time(Rc::downgrade(&connections), alarm)).detach();
         connections
     }
 
@@ -225,7 +225,7 @@ impl Connections {
         self.busy.borrow_mut().push(Rc::clone(control));
         if is_first {
             let connections = Rc::clone(self);
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 Timer::new(LOOK_PAUSE).await;
                 for control in connections.busy.take() {
                     control.is_busy.set(false);

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use glommio::timer::Timer;
 use http::{HeaderMap, Request, Response};
 
 use super::connections::Connections;
@@ -29,6 +28,7 @@ use crate::api::{
 use crate::error::Unavailable;
 use crate::fair::Held;
 use crate::metrics::{ClientVersion, Moment};
+use crate::runtime::Timer;
 
 /// The gateway's settings, if this request is for the gateway.
 pub(super) fn find<'a, S: Service>(

@@ -12,6 +12,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use crate::runtime;
+
 /// A poll that took longer than this has computed keys.
 const SHORT: Duration = Duration::from_micros(50);
 /// The least time between two computations: any timer makes the executor look at its sockets.
@@ -48,7 +50,7 @@ impl Handshakes {
         if begin.elapsed() > SHORT {
             self.is_paused.set(true);
             if !self.has_pacer.replace(true) {
-                glommio::spawn_local(Rc::clone(self).pace()).detach();
+                runtime::spawn_local(Rc::clone(self).pace()).detach();
             }
         }
         result
@@ -57,7 +59,7 @@ impl Handshakes {
     /// Ends pauses until no handshake waits.
     async fn pace(self: Rc<Self>) {
         loop {
-            glommio::timer::sleep(PAUSE).await;
+            runtime::sleep(PAUSE).await;
             self.is_paused.set(false);
             let mut waiting = self.waiting.borrow_mut();
             if waiting.is_empty() {

@@ -8,9 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use glommio::timer::Timer;
-
 use super::connections::Control;
+use crate::runtime::{self, Timer};
 
 /// An acknowledgement waits for so long, and at most twice as long.
 const HOLD: Duration = Duration::from_millis(1);
@@ -55,7 +54,7 @@ impl HeldAcks {
         if !acks.is_listed.replace(true) {
             self.0.borrow_mut().push(Rc::clone(control));
             if self.0.borrow().len() == 1 {
-                glommio::spawn_local(Rc::clone(self).release()).detach();
+                runtime::spawn_local(Rc::clone(self).release()).detach();
             }
         }
         true

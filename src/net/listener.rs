@@ -1,8 +1,7 @@
 //! Listening sockets.
 //!
-//! glommio's `bind` sets `SO_REUSEPORT`: two servers could then listen on one port by mistake, and each would get some of
-//! the connections. So the standard library binds here, and a second server gets an error, unless `--socket-reuse-port` is
-//! set.
+//! With `SO_REUSEPORT` two servers could listen on one port by mistake, and each would get some of the connections. So a
+//! second server gets an error, unless `--socket-reuse-port` is set.
 //!
 //! Any executor can serve a connection from [`Listener::accept`]. Its [`ListenerOptions`] are copied to that executor.
 
@@ -13,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use glommio::net::{AcceptedTcpStream, TcpListener};
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use thiserror::Error;
 
 use crate::api::Scope;
+use crate::runtime::{self, AcceptedTcpStream, TcpListener};
 use crate::socket::{self, SocketFile};
 use crate::tls::Identity;
 
@@ -159,7 +158,7 @@ impl Bound {
 
     /// Accepts connections on this thread's executor.
     pub fn listen(self) -> Listener {
-        Listener { listener: socket::listener(self.listener), _file: self.file }
+        Listener { listener: self.listener.into(), _file: self.file }
     }
 }
 
@@ -185,9 +184,9 @@ impl Listener {
     pub async fn accept(&self) -> io::Result<AcceptedTcpStream> {
         let mut exhausted = false;
         loop {
-            let error = match self.listener.shared_accept().await {
+            let error = match self.listener.accept().await {
                 Ok(accepted) => return Ok(accepted),
-                Err(error) => io::Error::from(error),
+                Err(error) => error,
             };
             match error.raw_os_error().map(Errno::from_raw_os_error) {
                 Some(Errno::CONNABORTED | Errno::INTR | Errno::PROTO | Errno::PERM) => {}
@@ -199,7 +198,7 @@ impl Listener {
                             "cannot accept connections; raise the limit of open files (ulimit -n)"
                         );
                     }
-                    glommio::timer::sleep(ACCEPT_PAUSE).await;
+                    runtime::sleep(ACCEPT_PAUSE).await;
                 }
                 _ => return Err(error),
             }

@@ -48,10 +48,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use glommio::net::TcpStream;
-
 use crate::api::{Client, Scope, Service};
 use crate::lookup;
+use crate::runtime::TcpStream;
 use crate::tls::{HANDSHAKE_RECORD, Identity};
 pub use connections::Connections;
 use connections::{Control, Open, Phase};

@@ -43,7 +43,7 @@ struct Inner {
     unread_taken: usize,
     /// Bytes that this poll may still receive.
     receive_left: usize,
-    /// This poll has found the socket empty. glommio wakes the task when there are new bytes.
+    /// This poll has found the socket empty. The executor wakes the task when there are new bytes.
     is_empty: bool,
 
     unsent: Vec<u8>,

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::or;
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use glommio::net::TcpStream;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 use thiserror::Error;
@@ -21,7 +20,7 @@ use super::address::{Address, Endpoint};
 use super::frame::{Deframer, Hello, Kind, Malformed};
 use super::refused;
 use crate::lookup;
-use crate::socket;
+use crate::runtime::{self, TcpStream};
 use crate::tls::{self, Identity};
 
 pub type Stream = tls::Stream<TcpStream>;
@@ -163,7 +162,7 @@ pub(super) async fn within<T, E>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let timer = async {
-        glommio::timer::sleep(time).await;
+        runtime::sleep(time).await;
         Err(late)
     };
     or(work, timer).await
@@ -198,7 +197,7 @@ pub(super) async fn connect(
 
 async fn open(address: &Address, time: Duration) -> io::Result<TcpStream> {
     match &address.endpoint {
-        Endpoint::Unix(path) => Ok(socket::stream(socket::connect_unix(path)?)),
+        Endpoint::Unix(path) => TcpStream::connect_unix(path),
         Endpoint::Tcp { host, port } => connect_tcp(host, *port, time).await,
     }
 }
@@ -242,7 +241,7 @@ async fn connect_tcp(host: &str, port: u16, time: Duration) -> io::Result<TcpStr
     for address in lookup::addresses(host, port).await? {
         match TcpStream::connect_timeout(address, time).await {
             Ok(stream) => return Ok(stream),
-            Err(failed) => error = failed.into(),
+            Err(failed) => error = failed,
         }
     }
     Err(error)

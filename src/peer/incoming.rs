@@ -19,6 +19,7 @@ use super::snapshot_reader::SnapshotReader;
 use super::statistics::add;
 use crate::ids::MemberId;
 use crate::limits;
+use crate::runtime;
 
 /// Serves a connection until it ends. With an `objection` the connection is refused, with that text.
 pub(super) async fn serve(
@@ -301,7 +302,7 @@ impl Responses {
         let response = shared.handler.request(from, kind, body);
         self.pending.set(self.pending.get() + 1);
         let responses = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             let response = or(async { Some(response.await) }, responses.closed()).await;
             responses.pending.set(responses.pending.get() - 1);
             let (kind, body) = match response {

@@ -16,6 +16,7 @@ use super::remote::Remote;
 use super::shared::Shared;
 use super::statistics::add;
 use crate::limits;
+use crate::runtime;
 use crate::tls::Identity;
 use crate::version::Range;
 
@@ -77,7 +78,7 @@ impl Remote {
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
         for purpose in [Purpose::Control, Purpose::Bulk, Purpose::Request] {
             let (peer, shared) = (Rc::clone(self), Rc::clone(shared));
-            glommio::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
+            runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
                 .detach();
         }
     }
@@ -109,7 +110,7 @@ impl Remote {
             add(&self.statistics.failures, 1);
             self.lose_connection(shared, purpose, ended);
             let jitter = self.random.borrow_mut().next() % 100;
-            glommio::timer::sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0)).await;
+            runtime::sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0)).await;
             retry = (retry * 2).min(limits::PEER_RETRY_MAX);
         }
     }
@@ -287,5 +288,5 @@ impl Remote {
 }
 
 async fn sleep(time: Duration) {
-    glommio::timer::sleep(time).await;
+    runtime::sleep(time).await;
 }

@@ -7,8 +7,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use glommio::net::TcpListener;
-use glommio::{LocalExecutor, Task};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::connection::{Broken, Reader, Writer, connect, halves};
@@ -18,6 +16,7 @@ use super::{
     SnapshotError, SnapshotReader, Stream, Transport, accept_tls, request_once,
 };
 use crate::ids::{ClusterId, MemberId};
+use crate::runtime::{self, Executor, Task, TcpListener};
 use crate::version::{FIRST, Range, UNDERSTOOD, Version};
 
 /// The longest time that anything here takes, on a slow machine.
@@ -69,7 +68,7 @@ impl Handler for Rc<Recorder> {
 
     fn snapshot(&self, from: MemberId, header: Bytes, mut reader: SnapshotReader) {
         let recorder = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             let mut all = Vec::new();
             let received = loop {
                 // A receiver may refuse a snapshot before its end.
@@ -120,8 +119,8 @@ impl Member {
         let recorder: Rc<Recorder> = Rc::default();
         let transport = Transport::start(options, Rc::new(Rc::clone(&recorder)));
         let serving = Rc::clone(&transport);
-        let _accepting = glommio::spawn_local(async move {
-            while let Ok(accepted) = listener.shared_accept().await {
+        let _accepting = runtime::spawn_local(async move {
+            while let Ok(accepted) = listener.accept().await {
                 let stream = accepted.bind_to_executor();
                 let stream = match &identity {
                     None => Ok(Stream::Plain(stream)),
@@ -182,7 +181,7 @@ async fn until(what: &str, mut happened: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !happened() {
         assert!(begin.elapsed() < PATIENCE, "timed out: {what}");
-        glommio::timer::sleep(Duration::from_millis(5)).await;
+        runtime::sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -198,7 +197,7 @@ async fn greet(address: &Address, hello: Hello) -> (Kind, Bytes, Reader, Writer)
 }
 
 fn run(test: impl Future<Output = ()>) {
-    LocalExecutor::default().run(test);
+    Executor::new().unwrap().run(test);
 }
 
 #[test]
@@ -236,10 +235,10 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
         let port = listener.local_addr().unwrap().port();
         let heartbeats = Rc::new(RefCell::new(0));
         let counted = Rc::clone(&heartbeats);
-        let serving = glommio::spawn_local(async move {
+        let serving = runtime::spawn_local(async move {
             let mut idle = Vec::new();
             loop {
-                let stream = listener.accept().await.unwrap();
+                let stream = listener.accept().await.unwrap().bind_to_executor();
                 let (mut reader, writer) = halves(Stream::Plain(stream), 1 << 20);
                 let (_, hello) = reader.frame().await.unwrap();
                 let mut out = Vec::new();
@@ -250,7 +249,7 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
                     continue;
                 }
                 let counted = Rc::clone(&counted);
-                glommio::spawn_local(async move {
+                runtime::spawn_local(async move {
                     while let Ok((kind, body)) = reader.frame().await {
                         match kind {
                             Kind::Message => *counted.borrow_mut() += 1,
@@ -421,9 +420,9 @@ fn connections_are_made_again() {
         two.transport.set_peers(&[one.peer(1)]);
         let transport = Rc::clone(&two.transport);
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let serving = glommio::spawn_local(async move {
+        let serving = runtime::spawn_local(async move {
             for nth in 0.. {
-                let accepted = listener.shared_accept().await.unwrap();
+                let accepted = listener.accept().await.unwrap();
                 match nth {
                     0..6 => drop(accepted.bind_to_executor()),
                     _ => transport.serve(Stream::Plain(accepted.bind_to_executor()), None),

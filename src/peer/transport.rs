@@ -19,6 +19,7 @@ use super::statistics::Statistics;
 use super::{incoming, refused, snapshot_sender};
 use crate::ids::{ClusterId, MemberId};
 use crate::limits;
+use crate::runtime;
 use crate::tls::Identity;
 use crate::version::{UNDERSTOOD, Version};
 
@@ -42,7 +43,7 @@ impl Transport {
         let removed = known.extract_if(.., |id, _| !peers.iter().any(|peer| peer.id == *id));
         for (_, peer) in removed {
             let patience = options.flush_timeout;
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 wait_until(patience, patience / 20, || peer.has_sent_all()).await;
                 peer.leave();
             })
@@ -72,7 +73,7 @@ impl Transport {
         if !unreachable.is_empty() {
             // The handler must not be called from here.
             let shared = Rc::clone(&self.shared);
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 unreachable.into_iter().for_each(|peer| shared.handler.unreachable(peer));
             })
             .detach();
@@ -82,7 +83,7 @@ impl Transport {
     /// Serves an accepted connection. With an `objection` it is refused, with that text.
     pub fn serve(&self, stream: Stream, objection: Option<String>) {
         let (shared, peers) = (Rc::clone(&self.shared), Rc::clone(&self.peers));
-        glommio::spawn_local(incoming::serve(shared, peers, stream, objection)).detach();
+        runtime::spawn_local(incoming::serve(shared, peers, stream, objection)).detach();
     }
 
     /// Logs a failed TLS handshake with a client on a peer address, unless the same error was logged lately.
@@ -178,7 +179,7 @@ impl Transport {
 async fn wait_until(patience: Duration, interval: Duration, condition: impl Fn() -> bool) {
     let begin = Instant::now();
     while !condition() && begin.elapsed() < patience {
-        glommio::timer::sleep(interval).await;
+        runtime::sleep(interval).await;
     }
 }
 

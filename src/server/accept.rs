@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use glommio::net::AcceptedTcpStream;
-
 use crate::net::Listener;
+use crate::runtime::{self, AcceptedTcpStream};
 
 /// Pause after an error, for example when no file descriptor is free.
 const RETRY: Duration = Duration::from_millis(100);
@@ -16,7 +15,7 @@ pub async fn accept(listener: Listener, take: impl Fn(AcceptedTcpStream)) {
             Ok(accepted) => take(accepted),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                glommio::timer::sleep(RETRY).await;
+                runtime::sleep(RETRY).await;
             }
         }
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cpus;
 use super::error::RunError;
 use super::shard::Shared;
 use super::stop::Stop;
@@ -13,6 +12,7 @@ use crate::config::Config;
 use crate::ids::{Index, Revision, Term};
 use crate::limits::LOCK_TIMEOUT;
 use crate::member::raft::replay::ApplyObserver;
+use crate::runtime;
 
 /// Starts the archiver if there is an `--archive-dir`.
 ///
@@ -41,7 +41,7 @@ pub fn start(
     tracing::info!(directory = %options.directory.display(), "archiving for point-in-time restores");
     let cpus = cpus.to_vec();
     let begin = move || {
-        if let Err(error) = cpus::make_background(&cpus) {
+        if let Err(error) = runtime::make_background(&cpus) {
             tracing::info!(%error, "the archive is written at the shards' own priority");
         }
     };

@@ -16,6 +16,7 @@ use super::shard::Shard;
 use crate::api::node::{Log, State};
 use crate::config::AutoCompaction;
 use crate::ids::Revision;
+use crate::runtime;
 use crate::store::command::Kind;
 
 /// Revisions noted in each period, or in each hour if that is shorter.
@@ -29,7 +30,7 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
     let Some(mut plan) = Plan::new(mode) else { return };
     loop {
-        glommio::timer::sleep(plan.interval).await;
+        runtime::sleep(plan.interval).await;
         let published = shard.published();
         let due = plan.next(published.view.revision());
         let leads = published.leader == Some(shard.shared().identity.member);

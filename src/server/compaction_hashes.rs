@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use super::cpus;
 use crate::ids::Revision;
+use crate::runtime;
 use crate::store::{HashKv, HashScan, View};
 
 /// As many as etcd keeps.
@@ -65,7 +65,7 @@ impl CompactionHashes {
 }
 
 fn run(scans: &Receiver<HashScan>, hashes: &Mutex<Vec<HashKv>>, cpus: &[usize]) {
-    if let Err(error) = cpus::make_background(cpus) {
+    if let Err(error) = runtime::make_background(cpus) {
         tracing::debug!(%error, "the thread that hashes compactions is one like any other");
     }
     for mut scan in scans {

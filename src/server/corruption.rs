@@ -18,6 +18,7 @@ use super::shard::Shard;
 use crate::api::node::{Log, State, linearizable};
 use crate::ids::MemberId;
 use crate::peer::Transport;
+use crate::runtime;
 use crate::store::View;
 use crate::store::command::Kind;
 
@@ -43,7 +44,7 @@ pub fn start(shard: &Rc<Shard>, transport: &Rc<Transport>, hasher: &Rc<Hasher>, 
     {
         if !interval.is_zero() {
             let (shard, transport) = (Rc::clone(shard), Rc::clone(transport));
-            glommio::spawn_local(run(shard, transport, Rc::clone(hasher), which, interval))
+            runtime::spawn_local(run(shard, transport, Rc::clone(hasher), which, interval))
                 .detach();
         }
     }
@@ -58,7 +59,7 @@ async fn run(
 ) {
     let mut compared = 0;
     loop {
-        glommio::timer::sleep(interval).await;
+        runtime::sleep(interval).await;
         if shard.published().leader != Some(shard.shared().identity.member)
             || linearizable(&shard).await.is_err()
         {

@@ -1,20 +1,15 @@
-//! The processors that shards and other threads run on.
+//! The processors that shards run on.
 
 use std::hash::{Hash, Hasher};
 use std::io;
 use std::num::NonZeroUsize;
 
-use rustix::process::{getpriority_process, setpriority_process};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity};
 use thiserror::Error;
 
 use super::memory_limit;
 use super::resources::BYTES_PER_SHARD;
 use crate::config::{Config, ListenAddress, ListenUrl};
-
-/// Added to the nice value of a background thread, which then gets a third of a processor that a shard keeps busy.
-const BACKGROUND_NICE: i32 = 5;
-const NICE_MAX: i32 = 19;
 
 #[derive(Debug, Error)]
 #[error("{0}")]
@@ -76,23 +71,6 @@ fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first: u64) -> Vec<usize
     let first = first % (cpus.len().max(1) as u64);
     let first = usize::try_from(first).expect("invariant: below a usize");
     cpus.iter().copied().cycle().skip(first).take(count).collect()
-}
-
-/// Lets the calling thread run on any of `cpus`. After an error it stays where it was.
-pub fn place(cpus: &[usize]) -> io::Result<()> {
-    let mut set = CpuSet::new();
-    cpus.iter().for_each(|&cpu| set.set(cpu));
-    Ok(sched_setaffinity(None, &set)?)
-}
-
-/// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the processor of
-/// the executor that started it. After an error the thread still works.
-pub fn make_background(cpus: &[usize]) -> io::Result<()> {
-    place(cpus)?;
-    // On Linux a priority belongs to a thread, not to the process.
-    let nice = getpriority_process(None)?;
-    setpriority_process(None, (nice + BACKGROUND_NICE).min(NICE_MAX))?;
-    Ok(())
 }
 
 /// The processors that this thread may use, ascending.
@@ -157,20 +135,5 @@ mod tests {
         let first = |server: u32| assign(None, &[0, 1], hash(&format!("infra{server}")))[0];
         let on_first = (0..64).filter(|server| first(*server) == 0).count();
         assert!((16..=48).contains(&on_first), "{on_first} of 64 on one of two processors");
-    }
-
-    #[test]
-    fn a_background_thread_runs_anywhere_with_a_lower_priority() {
-        let cpus = allowed().unwrap();
-        let thread = std::thread::spawn(move || {
-            let before = getpriority_process(None).unwrap();
-            // As a thread of an executor, which is bound to one processor.
-            place(&cpus[..1]).unwrap();
-            make_background(&cpus).unwrap();
-            let nice = getpriority_process(None).unwrap();
-            assert_eq!(nice, (before + BACKGROUND_NICE).min(NICE_MAX));
-            assert_eq!(allowed().unwrap(), cpus);
-        });
-        thread.join().unwrap();
     }
 }

@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
-use urd_wal::disk::uring::make_directory;
+use urd_wal::disk::make_directory;
 
 pub use self::error::{DataDirError, OfEtcd};
 pub(super) use self::error::{io_error, listed};

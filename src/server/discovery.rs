@@ -17,6 +17,7 @@ use super::stop::Stop;
 use crate::config::{Config, Discovery};
 use crate::member::peer_request::Kind;
 use crate::peer::{Address, request_once};
+use crate::runtime;
 use crate::tls::Identity;
 
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -74,8 +75,7 @@ pub fn members(
 }
 
 fn request(address: &Address, identity: &Identity) -> Result<MemberList, String> {
-    let executor =
-        glommio::LocalExecutorBuilder::default().make().map_err(|error| error.to_string())?;
+    let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
     let body = Bytes::from_static(member_list::REQUEST);
     let responded = request_once(address, Some(identity), Kind::Members as u8, body, PATIENCE);
     let response = executor.run(responded).map_err(|error| error.to_string())?;

@@ -10,7 +10,6 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use futures_lite::future::or;
-use glommio::timer::sleep;
 
 use super::executor::spawn;
 use super::listen::Listening;
@@ -18,6 +17,7 @@ use super::standalone::accept_all;
 use super::stop::{POLL_INTERVAL, Stop};
 use crate::api::http::starting::Starting;
 use crate::net;
+use crate::runtime::sleep;
 
 /// Half of the time that Kubernetes gives a probe by default.
 const DELAY: Duration = Duration::from_millis(500);

@@ -8,8 +8,8 @@ use std::thread::{self, JoinHandle};
 
 use urd_wal::Position;
 
-use super::cpus;
 use super::data_dir::log_end::LogEndFile;
+use crate::runtime;
 
 /// Records the durable end of the log.
 pub struct EndRecorder {
@@ -28,7 +28,7 @@ impl EndRecorder {
             let thread =
                 thread::Builder::new().name("urd-log-end".to_owned()).spawn(move || {
                     // After an error, the thread stays on the CPU of the log shard.
-                    cpus::place(&cpus).ok();
+                    runtime::place(&cpus).ok();
                     file.sync()
                         .and_then(|()| directory.sync_all())
                         .unwrap_or_else(|error| warn(&error));

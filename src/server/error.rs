@@ -20,6 +20,8 @@ pub enum RunError {
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Missing(#[from] Missing),
+    #[error("--io=uring: {0}; or use --io=auto, which then runs on epoll")]
+    NoRing(#[from] crate::runtime::NoRing),
     #[error(transparent)]
     Tls(#[from] crate::tls::Error),
     /// The flags that only a first start uses are wrong.

@@ -86,7 +86,7 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let cpus = shard.shared().cpus.clone();
     let thread = std::thread::Builder::new().name("urd-follow".to_owned()).spawn(move || {
         // If this is refused, the thread stays on the processor of the executor that started it.
-        super::cpus::place(&cpus).ok();
+        crate::runtime::place(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
             Ok(runtime) => runtime.block_on(follow::run(link, client, directory)),

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_lite::future::or;
-use glommio::net::TcpStream;
 
 use super::mesh::ToShard;
 use super::shard::Shard;
@@ -15,6 +14,7 @@ use crate::limits;
 use crate::member::Request;
 use crate::metrics::NetworkChange;
 use crate::net::{self, ListenerOptions};
+use crate::runtime::{self, TcpStream};
 
 /// Interval at which a shard adds the counters of its connections to the member's.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,9 +44,9 @@ impl Frontend {
         connections.note_slow_calls(Rc::clone(shard.slow_calls()));
         let frontend = Rc::new(Self { shard, connections, open, counted: Cell::default() });
         let counting = Rc::clone(&frontend);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
-                glommio::timer::sleep(COUNT_INTERVAL).await;
+                runtime::sleep(COUNT_INTERVAL).await;
                 counting.count();
             }
         })
@@ -59,7 +59,7 @@ impl Frontend {
         match message {
             ToShard::Connection(accepted, listener) => {
                 let frontend = Rc::clone(self);
-                glommio::spawn_local(async move {
+                runtime::spawn_local(async move {
                     frontend.serve(accepted.bind_to_executor(), listener).await;
                     frontend.open.fetch_sub(1, Relaxed);
                 })
@@ -67,9 +67,9 @@ impl Frontend {
             }
             ToShard::Drain => {
                 let frontend = Rc::clone(self);
-                glommio::spawn_local(async move {
+                runtime::spawn_local(async move {
                     let late = async {
-                        glommio::timer::sleep(limits::SHUTDOWN_TIMEOUT).await;
+                        runtime::sleep(limits::SHUTDOWN_TIMEOUT).await;
                         tracing::warn!("closing connections whose calls did not end in time");
                     };
                     frontend.shard.drain();

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::threads::Pool;
 use crate::error::Rejected;
 use crate::ids::MemberId;
 use crate::limits;
 use crate::member::peer_request::{HashAnswer, Kind};
 use crate::peer::Transport;
+use crate::runtime::Pool;
 use crate::store::{HashScan, View};
 
 /// Computes one hash at a time.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use slab::Slab;
 use tokio::sync::oneshot;
-use urd_wal::disk::uring::UringDisk;
 
 use super::memory_pressure::Prefetcher;
 use super::mesh::ToLog;
@@ -15,10 +14,11 @@ use super::signal::Signal;
 use crate::ids::Index;
 use crate::member::peer_request::PeerResponse;
 use crate::member::{Event, PeerEvent, Ticket};
+use crate::runtime;
 
 /// See the module's page.
 pub struct Inbox {
-    events: RefCell<VecDeque<Event<UringDisk>>>,
+    events: RefCell<VecDeque<Event<runtime::Disk>>>,
     signal: Signal,
     /// Set by reads that this executor serves.
     pub has_served_reads: Cell<bool>,
@@ -45,7 +45,7 @@ impl Inbox {
     }
 
     /// Adds an event, and starts a pass.
-    pub fn push(&self, event: Event<UringDisk>) {
+    pub fn push(&self, event: Event<runtime::Disk>) {
         self.events.borrow_mut().push_back(event);
         self.signal.set();
     }
@@ -59,7 +59,7 @@ impl Inbox {
     }
 
     /// Swaps the events with an empty queue, whose memory is reused.
-    pub(super) fn swap(&self, empty: &mut VecDeque<Event<UringDisk>>) {
+    pub(super) fn swap(&self, empty: &mut VecDeque<Event<runtime::Disk>>) {
         std::mem::swap(&mut *self.events.borrow_mut(), empty);
     }
 
@@ -78,8 +78,8 @@ impl Inbox {
     /// together with arrivals.
     pub(super) fn wake_after_arrivals(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
-        glommio::spawn_local(async move {
-            glommio::timer::sleep(Duration::from_micros(1)).await;
+        runtime::spawn_local(async move {
+            runtime::sleep(Duration::from_micros(1)).await;
             inbox.wake();
         })
         .detach();

@@ -8,8 +8,6 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use glommio::timer::sleep;
-
 use super::error::RunError;
 use super::hasher::{Hasher, has_same};
 use super::member_reports;
@@ -18,6 +16,7 @@ use super::shard::Shard;
 use crate::api::node::{State, linearizable};
 use crate::ids::MemberId;
 use crate::peer::Transport;
+use crate::runtime::{self, sleep};
 use crate::store::View;
 
 /// Comparisons until a result without a majority counts. Members that lag or are still starting may take part in a later one.
@@ -132,7 +131,7 @@ async fn compare(
     let others = members.filter(|member| transport.connected_since(*member).is_some());
     let ask = |member| {
         let transport = Rc::clone(transport);
-        let response = glommio::spawn_local(async move {
+        let response = runtime::spawn_local(async move {
             let other = member_reports::request(&transport, member).await.unwrap_or_default();
             let is_same = match contradict((applied, revision), (other.applied, other.revision)) {
                 true => Some(false),

@@ -8,10 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures_lite::future::{or, pending, zip};
-use glommio::Task;
-use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
 use urd_proto::etcdserverpb::Member as ProtoMember;
-use urd_wal::disk::uring::UringDisk;
 
 use super::accept::accept;
 use super::claim::Claim;
@@ -36,8 +33,8 @@ use super::supervisor::Report;
 use super::uplink::Uplink;
 use super::world::{self, ServerWorld};
 use super::{
-    auto_compaction, corruption, cpus, initial_check, log_shard, member_list, member_reports,
-    migration, options, publish,
+    auto_compaction, corruption, initial_check, log_shard, member_list, member_reports, migration,
+    options, publish,
 };
 use crate::api::quota;
 use crate::archive::Queue;
@@ -48,6 +45,8 @@ use crate::limits;
 use crate::member::raft;
 use crate::member::{Bounds, End, Member, Quota, Settings};
 use crate::peer::{self, Transport};
+use crate::runtime::channel::{ReceivingEnd, SendingEnd};
+use crate::runtime::{self, Task};
 use crate::store::View;
 use crate::tls::Identity;
 use crate::url;
@@ -76,13 +75,13 @@ pub struct LogExecutor {
 }
 
 /// The log shard's end of the channels with another shard.
-pub type LogEnd = (SharedSender<ToShard>, SharedReceiver<ToLog>);
+pub type LogEnd = (SendingEnd<ToShard>, ReceivingEnd<ToLog>);
 
 impl LogExecutor {
     pub async fn run(mut self, log_ends: Vec<LogEnd>) -> Result<End, RunError> {
         let cpus = self.cpus.clone();
         // The executor's one thread for blocking work writes checkpoints.
-        let made = glommio::executor().spawn_blocking(move || cpus::make_background(&cpus)).await;
+        let made = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await;
         if let Err(error) = made {
             tracing::info!(%error, "checkpoints are written at the shards' own priority");
         }
@@ -174,16 +173,16 @@ impl LogExecutor {
             ..self.shared.advertised.clone()
         });
         let archive = self.archive.take();
-        Data::open(config, &self.raft, &self.claim.identity, archive, alone).await
+        Data::open(config, &self.raft, &self.claim.identity, archive, alone, &self.cpus).await
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
     fn start_proposing(&self, local: &Rc<Shard>) {
         let compacting = auto_compaction::run(Rc::clone(local), self.config.auto_compaction);
-        glommio::spawn_local(compacting).detach();
+        runtime::spawn_local(compacting).detach();
         let own = self.shared.advertised.clone();
         let publishing = publish::run(Rc::clone(local), own);
-        glommio::spawn_local(publishing).detach();
+        runtime::spawn_local(publishing).detach();
     }
 
     fn report(&self, report: Report) {
@@ -209,7 +208,7 @@ impl LogExecutor {
     fn connect_peers(
         &mut self,
         inbox: &Rc<Inbox>,
-        disk: UringDisk,
+        disk: runtime::Disk,
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
         hasher: &Rc<Hasher>,
@@ -307,10 +306,10 @@ async fn check_data(
 async fn connect_shards(inbox: &Rc<Inbox>, log_ends: Vec<LogEnd>) -> Vec<Rc<Port>> {
     let mut ports = Vec::new();
     for (to_shard, at_log) in log_ends {
-        let (outbox, receiver) = zip(Outbox::connect(to_shard), at_log.connect()).await;
+        let (outbox, mut receiver) = zip(Outbox::connect(to_shard), at_log.connect()).await;
         ports.push(Rc::new(Port::Mesh(outbox)));
         let inbox = Rc::clone(inbox);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             while let Some(message) = receiver.recv().await {
                 inbox.push_request(message);
             }
@@ -328,7 +327,7 @@ fn accept_clients(
 ) -> Vec<Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let (ports, placement) = (ports.to_vec(), Rc::clone(placement));
-        glommio::spawn_local(accept(bound.listen(), move |accepted| {
+        runtime::spawn_local(accept(bound.listen(), move |accepted| {
             let port = ports.get(placement.place()).expect("invariant: every shard has a port");
             port.post(ToShard::Connection(accepted, options.clone()));
         }))
@@ -345,10 +344,10 @@ fn accept_peers(
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let (transport, frontend) = (Rc::clone(transport), Rc::clone(frontend));
         let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
-        glommio::spawn_local(accept(bound.listen(), move |accepted| {
+        runtime::spawn_local(accept(bound.listen(), move |accepted| {
             let port = Rc::clone(&port);
             let stream = accepted.bind_to_executor();
-            glommio::spawn_local(async move { port.serve(stream).await }).detach();
+            runtime::spawn_local(async move { port.serve(stream).await }).detach();
         }))
     });
     accepting.collect()
@@ -360,5 +359,5 @@ async fn finish(peer_ports: Vec<Task<()>>) {
     for port in peer_ports {
         port.cancel().await;
     }
-    glommio::executor().spawn_blocking(|| ()).await;
+    runtime::spawn_blocking(|| ()).await;
 }

@@ -14,6 +14,7 @@ use super::publish::is_published;
 use super::world::ServerWorld;
 use crate::limits;
 use crate::member::{End, Failure, Member};
+use crate::runtime;
 
 /// The next pass that is due at a time.
 #[derive(Default)]
@@ -27,8 +28,8 @@ impl Timer {
         }
         self.0.set(Some(at));
         let (timer, inbox) = (Rc::clone(self), Rc::clone(inbox));
-        glommio::spawn_local(async move {
-            glommio::timer::sleep(at.saturating_duration_since(Instant::now())).await;
+        runtime::spawn_local(async move {
+            runtime::sleep(at.saturating_duration_since(Instant::now())).await;
             if timer.0.get() == Some(at) {
                 timer.0.set(None);
             }
@@ -42,9 +43,9 @@ impl Timer {
 fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     let ticks = Rc::new(Cell::new(0));
     let (inbox, counted) = (Rc::clone(inbox), Rc::clone(&ticks));
-    glommio::spawn_local(async move {
+    runtime::spawn_local(async move {
         loop {
-            glommio::timer::sleep(interval).await;
+            runtime::sleep(interval).await;
             counted.set(counted.get() + 1);
             inbox.wake();
         }

@@ -14,6 +14,7 @@ use crate::ids::MemberId;
 use crate::member::peer_request::Kind;
 use crate::member_report::{MemberReport, Reported};
 use crate::peer::Transport;
+use crate::runtime;
 
 /// Interval at which the log shard looks whether reports are wanted.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -37,9 +38,9 @@ impl MemberReports {
 /// Starts the task that requests reports.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
-    glommio::spawn_local(async move {
+    runtime::spawn_local(async move {
         loop {
-            glommio::timer::sleep(INTERVAL).await;
+            runtime::sleep(INTERVAL).await;
             if shared.member_reports.is_wanted.swap(false, Relaxed) {
                 let reports = collect(&shared, &transport).await;
                 shared.member_reports.known.store(Arc::new(reports));
@@ -57,7 +58,7 @@ async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
     let requests: Vec<_> = others
         .map(|member| {
             let transport = Rc::clone(transport);
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 Reported { member, report: request(&transport, member).await }
             })
         })

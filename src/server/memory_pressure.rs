@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::resource::{UsageWho, getrusage};
 
-use super::threads::Pool;
 use crate::ids::Revision;
+use crate::runtime::Pool;
 
 /// How often to look at most.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);

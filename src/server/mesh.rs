@@ -9,13 +9,12 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use glommio::channels::shared_channel::{ConnectedSender, SharedReceiver, SharedSender};
-use glommio::net::AcceptedTcpStream;
-
 use super::signal::Signal;
 use crate::auth::SimpleToken;
 use crate::member::{Request, Response};
 use crate::net::ListenerOptions;
+use crate::runtime::channel::{self, ReceivingEnd, Sender, SendingEnd};
+use crate::runtime::{self, AcceptedTcpStream};
 
 /// Messages that a channel holds.
 const CHANNEL_MESSAGES: usize = 256;
@@ -47,26 +46,27 @@ pub enum ToShard {
 }
 
 /// The channel ends of a shard other than the log shard.
-pub type ShardEnd = (SharedSender<ToLog>, SharedReceiver<ToShard>);
+pub type ShardEnd = (SendingEnd<ToLog>, ReceivingEnd<ToShard>);
 
 /// The two ends of the channels between the log shard and one other shard, before their executors run.
 pub struct Link {
     /// For the log shard.
-    pub log_end: (SharedSender<ToShard>, SharedReceiver<ToLog>),
+    pub log_end: (SendingEnd<ToShard>, ReceivingEnd<ToLog>),
     /// For the other shard.
     pub shard_end: ShardEnd,
 }
 
 /// Makes a link.
 pub fn link() -> Link {
-    let (to_shard, at_shard) = glommio::channels::shared_channel::new_bounded(CHANNEL_MESSAGES);
-    let (to_log, at_log) = glommio::channels::shared_channel::new_bounded(CHANNEL_MESSAGES);
+    let io = runtime::choice().io;
+    let (to_shard, at_shard) = channel::bounded(io, CHANNEL_MESSAGES);
+    let (to_log, at_log) = channel::bounded(io, CHANNEL_MESSAGES);
     Link { log_end: (to_shard, at_log), shard_end: (to_log, at_shard) }
 }
 
 /// Posts messages to another executor, in order.
 pub struct Outbox<T: Send + 'static> {
-    sender: Rc<ConnectedSender<T>>,
+    sender: Rc<Sender<T>>,
     /// Messages that found the channel full.
     queue: Rc<RefCell<VecDeque<T>>>,
     queued: Rc<Signal>,
@@ -76,7 +76,7 @@ pub struct Outbox<T: Send + 'static> {
 
 impl<T: Send + 'static> Outbox<T> {
     /// Must be called on the executor that will post.
-    pub async fn connect(sender: SharedSender<T>) -> Self {
+    pub async fn connect(sender: SendingEnd<T>) -> Self {
         let outbox = Self {
             sender: Rc::new(sender.connect().await),
             queue: Rc::default(),
@@ -85,12 +85,12 @@ impl<T: Send + 'static> Outbox<T> {
         };
         let (sender, queue) = (Rc::clone(&outbox.sender), Rc::clone(&outbox.queue));
         let (queued, draining) = (Rc::clone(&outbox.queued), Rc::clone(&outbox.draining));
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
                 queued.wait().await;
                 loop {
                     let Some(message) = queue.borrow_mut().pop_front() else { break };
-                    if sender.send(message).await.is_err() {
+                    if !sender.send(message).await {
                         return;
                     }
                 }
@@ -101,19 +101,16 @@ impl<T: Send + 'static> Outbox<T> {
         outbox
     }
 
-    /// Sends `message`, now or as soon as there is room.
+    /// Sends `message`, now or as soon as there is room. It is dropped if the other executor has ended.
     pub fn post(&self, message: T) {
         if self.draining.get() {
             self.queue.borrow_mut().push_back(message);
             return;
         }
-        if let Err(glommio::GlommioError::WouldBlock(glommio::ResourceType::Channel(message))) =
-            self.sender.try_send(message)
-        {
+        if let Err(message) = self.sender.try_send(message) {
             self.queue.borrow_mut().push_back(message);
             self.draining.set(true);
             self.queued.set();
         }
-        // A closed channel means that the other executor has ended: nobody is left to tell.
     }
 }

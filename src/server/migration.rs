@@ -15,6 +15,7 @@ use crate::api::v3;
 use crate::client::Client;
 use crate::config::Config;
 use crate::migrate::{Migration, is_empty};
+use crate::runtime;
 use crate::store::View;
 use crate::store::mirror::Phase;
 
@@ -48,8 +49,8 @@ pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunE
     if let Some(client) = migration.client().filter(|_| migration.is_on() || view.hold().is_some())
     {
         let following = follower::run(Rc::clone(shard), client.clone(), data_dir.to_owned());
-        glommio::spawn_local(following).detach();
-        glommio::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
+        runtime::spawn_local(following).detach();
+        runtime::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
     }
     Ok(())
 }

@@ -8,7 +8,7 @@
 //!
 //! `start` has the steps in their order. A signal ends each of their waits.
 //!
-//! 1. The system: io_uring, limits and processors (`resources`, `cpus`).
+//! 1. The system: limits and processors (`resources`, `cpus`), and io_uring or epoll ([`runtime`](crate::runtime)).
 //! 2. The data directory: whether this start may use it (`contents`), and its lock (`data_dir`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
 //! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
@@ -71,7 +71,6 @@ mod publish;
 mod resolver;
 mod resources;
 mod response_log;
-mod rings;
 mod service_manager;
 mod shard;
 mod signal;
@@ -80,7 +79,6 @@ pub(crate) mod standalone;
 mod start;
 mod stop;
 mod supervisor;
-mod threads;
 mod tokens;
 mod uplink;
 mod watching;

@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
-use super::cpus;
 use super::error::RunError;
 use crate::api::Call;
 use crate::audit::{self, AuditLog};
 use crate::config::Config;
 use crate::metrics::Metrics;
+use crate::runtime;
 use crate::traces::Tracer;
 
 /// Follows calls. At least one of the two is there.
@@ -27,7 +27,7 @@ impl Observers {
         let begin = || {
             let cpus = cpus.to_vec();
             // At the shards' own priority they work, too.
-            move || drop(cpus::make_background(&cpus))
+            move || drop(runtime::make_background(&cpus))
         };
         let monitoring = &config.monitoring;
         let audit = match &monitoring.audit_log {

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use urd_proto::etcdserverpb::Member;
-use urd_wal::disk::uring::UringDisk;
 use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
@@ -17,6 +16,7 @@ use crate::member::raft::replay::ApplyObserver;
 use crate::member::raft::{self, Driver};
 use crate::member::{self, Failure};
 use crate::random;
+use crate::runtime;
 use crate::store::Store;
 use crate::tree::checkpoint::{self, CheckpointFile};
 
@@ -24,13 +24,13 @@ use crate::tree::checkpoint::{self, CheckpointFile};
 const LOG_OPEN_ATTEMPTS: usize = 20;
 const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
 
-pub type MemberDriver = member::MemberDriver<UringDisk>;
+pub type MemberDriver = member::MemberDriver<runtime::Disk>;
 
 /// The data of a member, with the log applied to the checkpoint.
 pub struct Data {
     pub driver: MemberDriver,
-    pub checkpoint: CheckpointFile<UringDisk>,
-    pub disk: UringDisk,
+    pub checkpoint: CheckpointFile<runtime::Disk>,
+    pub disk: runtime::Disk,
 }
 
 impl Data {
@@ -41,10 +41,11 @@ impl Data {
         stored: &StoredIdentity,
         archive: Option<Queue>,
         alone: Option<Member>,
+        cpus: &[usize],
     ) -> Result<Self, RunError> {
         let tree_dir = &config.tree_dir();
         let directory = || tree_dir.display().to_string();
-        let disk = UringDisk::open(tree_dir)
+        let disk = runtime::open_disk(tree_dir, cpus)
             .await
             .map_err(|source| RunError::TreeDir { directory: directory(), source })?;
         let opened = checkpoint::open(disk.clone(), CHECKPOINT_FILE)
@@ -55,7 +56,7 @@ impl Data {
             Some(stamp) => Store::open_at(opened.tree, stamp)?,
             None => Store::open(opened.tree)?,
         };
-        let (log, recovered) = open_log(&config.log_dir(), &config.data_dir).await?;
+        let (log, recovered) = open_log(&config.log_dir(), &config.data_dir, cpus).await?;
         for warning in opened.warnings.iter().chain(&recovered.warnings) {
             tracing::warn!("{warning}");
         }
@@ -87,16 +88,21 @@ impl Data {
     }
 }
 
-async fn open_log(path: &Path, data_dir: &Path) -> Result<(Log<UringDisk>, Recovered), RunError> {
+async fn open_log(
+    path: &Path,
+    data_dir: &Path,
+    cpus: &[usize],
+) -> Result<(Log<runtime::Disk>, Recovered), RunError> {
     let directory = || path.display().to_string();
     let known_end = log_end::read(data_dir);
     let known_end =
         known_end.inspect_err(|warning| tracing::warn!("{warning}")).unwrap_or_default();
     let mut attempts = 1;
     loop {
-        let disk = UringDisk::open(path)
+        let disk = runtime::open_disk(path, cpus)
             .await
             .map_err(|source| RunError::LogDir { directory: directory(), source })?;
+        tracing::debug!(uses_ring = disk.uses_ring(), "opened the log's directory");
         let salt = random::unpredictable().map_err(RunError::Random)?;
         let options = urd_wal::Options {
             segment_bytes: limits::SEGMENT_BYTES,
@@ -106,7 +112,7 @@ async fn open_log(path: &Path, data_dir: &Path) -> Result<(Log<UringDisk>, Recov
             Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(data_dir, lost).into()),
             Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {
                 attempts += 1;
-                glommio::timer::sleep(LOG_OPEN_RETRY).await;
+                runtime::sleep(LOG_OPEN_RETRY).await;
             }
             opened => {
                 let failed = |source| RunError::OpenLog { directory: directory(), source };

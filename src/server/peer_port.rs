@@ -9,12 +9,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
-use glommio::net::TcpStream;
 
 use super::frontend::Frontend;
 use crate::limits;
 use crate::net::{self, ListenerOptions};
 use crate::peer::{self, PROTOCOL, Stream, Transport};
+use crate::runtime::{self, TcpStream};
 use crate::tls::Identity;
 
 /// First bytes that show the protocol.
@@ -90,7 +90,7 @@ impl PeerPort {
 /// The output of `work`, or `None` if it takes longer than a handshake may.
 async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
     let timeout = async {
-        glommio::timer::sleep(limits::PEER_HANDSHAKE_TIMEOUT).await;
+        runtime::sleep(limits::PEER_HANDSHAKE_TIMEOUT).await;
         None
     };
     or(async { Some(work.await) }, timeout).await
@@ -103,7 +103,7 @@ async fn recognize(stream: &TcpStream) -> Option<Protocol> {
         match stream.peek(&mut bytes).await {
             Ok(PROTOCOL_BYTES) => return Some(protocol(bytes)),
             Ok(0) | Err(_) => return None,
-            Ok(_) => glommio::timer::sleep(PAUSE).await,
+            Ok(_) => runtime::sleep(PAUSE).await,
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::api::node::{Log, State};
 use crate::api::reply::callback;
 use crate::ids::MemberId;
 use crate::published::Published;
+use crate::runtime;
 use crate::store::command::Kind;
 
 /// How long to wait before looking again for a leader, or before another try.
@@ -52,6 +53,6 @@ pub async fn run(shard: Rc<Shard>, own: Member) {
                 Err(_) => return,
             }
         }
-        glommio::timer::sleep(RETRY).await;
+        runtime::sleep(RETRY).await;
     }
 }

@@ -1,25 +1,18 @@
-//! Checks that the system has what a member needs: io_uring, memory, descriptors, threads and address space.
+//! Checks that the system has what a member needs: memory, descriptors, threads and address space.
 //!
 //! [`check`] runs before the start opens or writes any file. Its errors have the missing resource and the remedy; glommio would
 //! panic, or hide the reason.
 
-use std::fs;
 use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use io_uring::{IoUring, Probe, opcode};
-use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use super::memory_limit;
 
-/// The least that glommio needs for an executor.
-const LOCKED_BYTES_MIN: u64 = 512 << 10;
-/// The same as in an executor's rings.
-const RING_ENTRIES: u32 = 128;
-/// An executor's rings, and those that wake it.
+/// An executor's rings or its epoll instance, and those that wake it.
 const DESCRIPTORS_PER_SHARD: u64 = 8;
 /// Everything else that a start opens, and the first connections.
 const OTHER_DESCRIPTORS: u64 = 64;
@@ -37,29 +30,6 @@ const ADDRESSES_MIN: u64 = (1 << 40) + (16 << 30);
 /// A missing resource, and how to get it.
 #[derive(Debug, Error)]
 pub enum Missing {
-    #[error(
-        "io_uring is switched off on this machine, and Urd needs it: set the sysctl kernel.io_uring_disabled to 0 (it is {0})"
-    )]
-    SwitchedOff(u8),
-    #[error(
-        "io_uring is forbidden here ({0}), and Urd needs it. The default seccomp profiles of Docker and containerd forbid it: \
-         allow io_uring_setup, io_uring_enter and io_uring_register in the container's profile, or run it with \
-         `--security-opt seccomp=unconfined` (Kubernetes: seccompProfile.type: Unconfined)"
-    )]
-    Forbidden(io::Error),
-    #[error(
-        "io_uring is missing here ({0}), and Urd needs it: run Linux 5.8 or newer, outside of sandboxes without io_uring such \
-         as gVisor, and with a seccomp profile that allows io_uring_setup"
-    )]
-    Unknown(io::Error),
-    #[error("this kernel's io_uring is too old: run Linux 5.8 or newer")]
-    TooOld,
-    #[error(
-        "this process may lock {allowed_kib} KiB of memory, and io_uring needs {} KiB: raise the limit with LimitMEMLOCK=infinity in a \
-         systemd unit, `--ulimit memlock=-1` for a container, or `ulimit -l unlimited` in a shell",
-        LOCKED_BYTES_MIN >> 10
-    )]
-    LockedMemory { allowed_kib: u64 },
     #[error(
         "this process may open {allowed} files, and {shards} shards need {needed}: raise the limit with LimitNOFILE= in a \
          systemd unit, `--ulimit nofile=` for a container, or `ulimit -n` in a shell"
@@ -88,57 +58,19 @@ pub enum Missing {
         needed: u64,
         shards: usize,
     },
-    #[error(
-        "there is not enough memory for io_uring's rings ({0}): give this machine or container more memory, or raise the limit \
-         of locked memory (`ulimit -l`, LimitMEMLOCK=, `--ulimit memlock=-1`)"
-    )]
-    Memory(io::Error),
-    #[error("cannot set up io_uring: {0}")]
-    Other(io::Error),
-}
-
-impl Missing {
-    /// The cause of a failure to make a ring.
-    pub fn of_ring(source: io::Error) -> Self {
-        match Errno::from_io_error(&source) {
-            Some(Errno::PERM | Errno::ACCESS) => match switched_off() {
-                Some(value) => Self::SwitchedOff(value),
-                None => Self::Forbidden(source),
-            },
-            Some(Errno::NOSYS) => Self::Unknown(source),
-            Some(Errno::NOMEM) => Self::Memory(source),
-            _ => Self::Other(source),
-        }
-    }
-}
-
-/// The value of the sysctl if it forbids io_uring: 1 forbids it to most processes, 2 to all.
-fn switched_off() -> Option<u8> {
-    let value = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
-    value.trim().parse().ok().filter(|value| *value != 0)
 }
 
 /// Raises the soft limits to the hard ones, as Go's programs do with that of open files.
 pub fn raise_limits() {
     for resource in [Resource::Nofile, Resource::Memlock, Resource::Nproc, Resource::As] {
-        set(resource, getrlimit(resource).maximum);
+        let limit = getrlimit(resource).maximum;
+        // After an error the limit is unchanged, and `check` reports it if it is too low.
+        setrlimit(resource, Rlimit { current: limit, maximum: limit }).ok();
     }
-}
-
-/// Sets the soft and the hard limit. After an error both are unchanged, and the result is false.
-fn set(resource: Resource, limit: Option<u64>) -> bool {
-    setrlimit(resource, Rlimit { current: limit, maximum: limit }).is_ok()
 }
 
 /// Checks whether so many shards can start.
 pub fn check(shards: usize) -> Result<(), Missing> {
-    if let Some(allowed) = getrlimit(Resource::Memlock).current
-        && allowed < LOCKED_BYTES_MIN
-        // A privileged process may raise the hard limit, too.
-        && !set(Resource::Memlock, Some(LOCKED_BYTES_MIN))
-    {
-        return Err(Missing::LockedMemory { allowed_kib: allowed >> 10 });
-    }
     let needed = OTHER_DESCRIPTORS + DESCRIPTORS_PER_SHARD * shards as u64;
     if let Some(allowed) = getrlimit(Resource::Nofile).current
         && allowed < needed
@@ -156,8 +88,7 @@ pub fn check(shards: usize) -> Result<(), Missing> {
     {
         return Err(Missing::MemoryLimit { allowed, needed, shards });
     }
-    check_threads(shards)?;
-    check_ring()
+    check_threads(shards)
 }
 
 /// Starts threads to find out whether they are allowed, since other processes count for the limits as well.
@@ -185,30 +116,9 @@ fn check_threads(shards: usize) -> Result<(), Missing> {
     refused.map_or(Ok(()), |source| Err(Missing::Threads { started, needed, shards, source }))
 }
 
-fn check_ring() -> Result<(), Missing> {
-    let ring = IoUring::new(RING_ENTRIES).map_err(Missing::of_ring)?;
-    let mut probe = Probe::new();
-    // Each of these system calls may be forbidden separately.
-    ring.submitter().register_probe(&mut probe).map_err(Missing::of_ring)?;
-    ring.submit().map_err(Missing::of_ring)?;
-    let newest = [opcode::Recv::CODE, opcode::OpenAt::CODE, opcode::Statx::CODE];
-    if newest.iter().all(|code| probe.is_supported(*code)) { Ok(()) } else { Err(Missing::TooOld) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn each_errno_has_its_remedy() {
-        let text = |errno: Errno| Missing::of_ring(errno.into()).to_string();
-        if switched_off().is_none() {
-            assert!(text(Errno::PERM).contains("seccomp"));
-        }
-        assert!(text(Errno::NOSYS).contains("Linux 5.8"));
-        assert!(text(Errno::NOMEM).contains("memory"));
-        assert!(text(Errno::INVAL).contains("Invalid argument"));
-    }
 
     #[test]
     fn this_machine_can_run_one_shard_but_not_any_number() {

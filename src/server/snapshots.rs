@@ -16,13 +16,13 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
-use urd_wal::disk::uring::UringDisk;
 
 use super::inbox::Inbox;
 use crate::ids::{Index, MemberId};
 use crate::limits;
 use crate::member::{Event, PeerEvent, snapshots};
 use crate::peer::{SnapshotReader, Transport, snapshot_message};
+use crate::runtime;
 use crate::store::View;
 
 /// The receiver's longest pause after a piece.
@@ -37,7 +37,7 @@ const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX
 
 /// Receives snapshots, one at a time.
 pub struct Receiver {
-    disk: UringDisk,
+    disk: runtime::Disk,
     is_busy: Cell<bool>,
 }
 
@@ -77,7 +77,7 @@ impl Pace {
 
 impl Receiver {
     /// `disk` is the directory of the checkpoint.
-    pub fn new(disk: UringDisk) -> Rc<Self> {
+    pub fn new(disk: runtime::Disk) -> Rc<Self> {
         Rc::new(Self { disk, is_busy: Cell::new(false) })
     }
 
@@ -90,7 +90,7 @@ impl Receiver {
         mut reader: SnapshotReader,
     ) {
         let message = snapshot_message(header, from, own);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             let permit = Permit::take(&self.is_busy);
             let received = match (message, &permit) {
                 (_, None) => Err("another snapshot is being received".to_owned()),
@@ -121,7 +121,7 @@ impl Receiver {
             chunk
         };
         let pause = async || {
-            glommio::timer::sleep(begun.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
+            runtime::sleep(begun.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
             begun.set(Instant::now());
         };
         let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
@@ -137,7 +137,7 @@ pub fn send(inbox: &Rc<Inbox>, transport: &Rc<Transport>, message: Message, view
     let to = MemberId(message.to);
     let (inbox, transport) = (Rc::clone(inbox), Rc::clone(transport));
     let index = message.get_snapshot().get_metadata().index;
-    glommio::spawn_local(async move {
+    runtime::spawn_local(async move {
         tracing::info!(%to, index, "sending a snapshot to a member that lags");
         let sent = match message.write_to_bytes() {
             Err(error) => Err(format!("encode the announcement: {error}")),
@@ -166,7 +166,7 @@ async fn stream(
         let mut source = export.take().ok_or("the chunk before has failed")?;
         if let Some(begun) = begun {
             let (took, sent) = (begun.elapsed(), source.progress().part());
-            glommio::timer::sleep(pace.pause(took, sent, inbox.log.get())).await;
+            runtime::sleep(pace.pause(took, sent, inbox.log.get())).await;
         }
         begun = Some(Instant::now());
         // That thread, not this one, waits for pages that are not in memory.
@@ -174,7 +174,7 @@ async fn stream(
             let chunk = source.next_chunk();
             (source, chunk)
         };
-        let (source, chunk) = glommio::executor().spawn_blocking(read).await;
+        let (source, chunk) = runtime::spawn_blocking(read).await;
         export = Some(source);
         chunk.map_err(|damage| damage.to_string())
     };

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::accept::accept;
 use super::cpus;
 use super::error::RunError;
-use super::executor::spawn;
+use super::executor::{join, spawn};
 use super::resources;
 use super::service_manager::ServiceManager;
 use super::stop::{POLL_INTERVAL, Stop};
@@ -17,6 +17,7 @@ use crate::api::Service;
 use crate::limits;
 use crate::metrics::Calls;
 use crate::net;
+use crate::runtime;
 
 /// The connections of the service.
 pub struct Front {
@@ -39,6 +40,7 @@ pub fn serve<S: Service>(
     let manager = ServiceManager::of_environment();
     resources::raise_limits();
     resources::check(1)?;
+    runtime::choose(None, 1)?;
     let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();
     let cpu = cpus::one(&addresses)?;
     let stopping = stop.clone();
@@ -54,14 +56,14 @@ pub fn serve<S: Service>(
             let service = make(Front { is_draining, calls });
             let accepting = accept_all(listeners, &service, &connections);
             while !stopping.is_set() {
-                glommio::timer::sleep(POLL_INTERVAL).await;
+                runtime::sleep(POLL_INTERVAL).await;
             }
             tracing::info!("stopping: no new connections, answering calls in flight");
             // Dropping a task cancels it, and with it its listener.
             drop(accepting);
             draining.send_replace(true);
             connections.drain();
-            or(connections.drained(), glommio::timer::sleep(limits::SHUTDOWN_TIMEOUT)).await;
+            or(connections.drained(), runtime::sleep(limits::SHUTDOWN_TIMEOUT)).await;
         },
     )?;
     manager.ready("serving clients");
@@ -69,7 +71,7 @@ pub fn serve<S: Service>(
         std::thread::sleep(POLL_INTERVAL);
     }
     manager.stopping("answering calls in flight");
-    thread.join().map_err(|error| RunError::Executor { what: error.to_string() })?;
+    join(thread)?;
     tracing::info!("stopped");
     Ok(())
 }
@@ -79,13 +81,13 @@ pub(super) fn accept_all<S: Service>(
     listeners: Vec<(net::Bound, net::ListenerOptions)>,
     service: &Rc<S>,
     connections: &Rc<net::Connections>,
-) -> Vec<glommio::Task<()>> {
+) -> Vec<runtime::Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let (service, connections) = (Rc::clone(service), Rc::clone(connections));
-        glommio::spawn_local(accept(bound.listen(), move |accepted| {
+        runtime::spawn_local(accept(bound.listen(), move |accepted| {
             let (service, connections) = (Rc::clone(&service), Rc::clone(&connections));
             let stream = accepted.bind_to_executor();
-            glommio::spawn_local(net::serve(stream, options.clone(), service, connections))
+            runtime::spawn_local(net::serve(stream, options.clone(), service, connections))
                 .detach();
         }))
     });

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::Instant;
 
 use futures_lite::future::zip;
@@ -13,7 +14,7 @@ use super::cpus;
 use super::data_dir::{self, DataDir, DataDirError};
 use super::early_probes::EarlyProbes;
 use super::error::RunError;
-use super::executor::spawn;
+use super::executor::{join, spawn};
 use super::frontend::Frontend;
 use super::listen::{self, Listeners};
 use super::log_executor::{LogEnd, LogExecutor};
@@ -29,6 +30,7 @@ use crate::client::Client;
 use crate::config::{Config, Discovery};
 use crate::limits;
 use crate::member::End;
+use crate::runtime;
 use crate::tls;
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
@@ -57,6 +59,8 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     resources::raise_limits();
     let cpus = cpus::of(config)?;
     resources::check(cpus.len())?;
+    // One more executor answers probes during the start.
+    runtime::choose(config.io, cpus.len() + 1)?;
 
     // 2. The data directory. Its lock is held until the end of this function.
     contents::check(config)?;
@@ -180,7 +184,7 @@ impl Prepared {
 
         let ended = Supervisor { reports: reported, manager, shared, stop: &stop }.run()?;
         for thread in threads {
-            thread.join().map_err(|error| RunError::Executor { what: error.to_string() })?;
+            join(thread)?;
         }
         if let Some(archiver) = archiver {
             archiver.end();
@@ -195,14 +199,14 @@ impl Prepared {
         shared: &Arc<Shared>,
         (to_log, at_shard): mesh::ShardEnd,
         connections: Arc<AtomicUsize>,
-    ) -> Result<glommio::ExecutorJoinHandle<()>, RunError> {
+    ) -> Result<JoinHandle<()>, RunError> {
         let cpu = *self.cpus.get(id).ok_or_else(cpus::none)?;
         let options = options::net(&self.config, shared);
         let (shared, progress) = (Arc::clone(shared), Arc::clone(shared));
         let on_wake = move || progress.progress.note_shard(id, Instant::now());
         spawn("urd-shard", cpu, &self.stop, on_wake, move || async move {
             // Each end waits for the other, so both directions are connected at once.
-            let (outbox, receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
+            let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
             let shard = Shard::new(id, shared, Uplink::Mesh(outbox));
             let frontend = Frontend::start(shard, options, connections);
             while let Some(message) = receiver.recv().await {
@@ -220,7 +224,7 @@ fn spawn_log_shard(
     cpu: usize,
     stop: &Stop,
     log_ends: Vec<LogEnd>,
-) -> Result<glommio::ExecutorJoinHandle<()>, RunError> {
+) -> Result<JoinHandle<()>, RunError> {
     let (reports, progress) = (log.reports.clone(), Arc::clone(&log.shared));
     let on_wake = move || progress.progress.note_shard(0, Instant::now());
     spawn("urd-log", cpu, stop, on_wake, move || async move {

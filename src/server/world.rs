@@ -11,7 +11,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use raft::eraftpb::Message;
 use urd_wal::Waiting;
-use urd_wal::disk::uring::UringDisk;
 
 use super::data_dir::refuse_first_release;
 use super::inbox::Inbox;
@@ -32,6 +31,7 @@ use crate::member::{
 };
 use crate::peer::Transport;
 use crate::published::Published;
+use crate::runtime;
 use crate::store::View;
 use crate::store::auth::Change;
 use crate::store::command::Batch;
@@ -67,7 +67,7 @@ pub struct Last {
 }
 
 impl World for ServerWorld {
-    type Disk = UringDisk;
+    type Disk = runtime::Disk;
 
     fn now(&self) -> Instant {
         Instant::now()
@@ -78,12 +78,12 @@ impl World for ServerWorld {
     }
 
     fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
-        glommio::timer::sleep(duration)
+        runtime::sleep(duration)
     }
 
-    fn spawn(&self, job: impl Future<Output = Event<UringDisk>> + 'static) {
+    fn spawn(&self, job: impl Future<Output = Event<runtime::Disk>> + 'static) {
         let inbox = Rc::clone(&self.inbox);
-        glommio::spawn_local(async move { inbox.push(job.await) }).detach();
+        runtime::spawn_local(async move { inbox.push(job.await) }).detach();
     }
 
     fn write(&self, mut write: Write, waiting: Waiting, after_messages: bool) -> Option<Written> {
@@ -97,7 +97,7 @@ impl World for ServerWorld {
             return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
         }
         let inbox = Rc::clone(&self.inbox);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             if waiting == Waiting::Thread {
                 // A new task begins at once. The tasks that send messages to peers are runnable by now, and run before one that
                 // yields.
@@ -123,7 +123,7 @@ impl World for ServerWorld {
         async move {
             let Some(data_dir) = data_dir else { return };
             let noted = move || refuse_first_release(&data_dir);
-            if let Err(error) = glommio::executor().spawn_blocking(noted).await {
+            if let Err(error) = runtime::spawn_blocking(noted).await {
                 // The first release refuses the checkpoint's format anyway, with a text that is less clear.
                 tracing::warn!("{error}");
             }

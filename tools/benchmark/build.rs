@@ -1,4 +1,4 @@
-//! Makes the load generator's rings as the server's are (`src/server/rings.rs`), so that a measurement takes less CPU.
+//! Makes the load generator's rings as the server's are (`src/runtime/rings.rs`), so that a measurement takes less CPU.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

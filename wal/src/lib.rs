@@ -19,8 +19,8 @@
 //!   neither leftovers of an earlier process nor its delayed writes can be taken for data or destroy
 //!   any.
 //! - **Plain functions change the log, futures write.** Futures own what they need and borrow
-//!   nothing. The disk is a trait ([`disk::Disk`]), so the same code runs on io_uring and on a disk
-//!   in memory that fails on demand.
+//!   nothing. The disk is a trait ([`disk::Disk`]), so the same code runs on io_uring, on threads, and
+//!   on a disk in memory that fails on demand.
 //!
 //! | file | what it does |
 //! |---|---|

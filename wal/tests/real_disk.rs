@@ -1,5 +1,5 @@
-//! The log on real file systems, through io_uring: the one of the build directory, tmpfs, and, for
-//! root, small ones that become full or do not support O_DIRECT.
+//! The log on real file systems, through io_uring and through blocking calls: the one of the build
+//! directory, tmpfs, and, for root, small ones that become full or do not support O_DIRECT.
 
 #[path = "../../tools/verify/tests/suite/harness/ignore.rs"]
 mod ignore;
@@ -10,12 +10,38 @@ use std::process::Command;
 
 use glommio::{LocalExecutor, executor, spawn_local};
 use rustix::fs::OFlags;
-use urd_wal::disk::uring::UringDisk;
+use urd_wal::disk::real::{RealDisk, Threads};
 use urd_wal::{AppendError, Checked, Entry, Log, Options, Recovered, Waiting, check};
 
 use ignore::{has_loop_devices, ignore};
 
-type UringLog = Log<UringDisk>;
+type RealLog = Log<RealDisk<Calls>>;
+
+/// Runs blocking calls on glommio's thread for them.
+#[derive(Clone, Copy)]
+struct Calls {
+    has_ring: bool,
+}
+
+const RING: Calls = Calls { has_ring: true };
+const NO_RING: Calls = Calls { has_ring: false };
+
+impl Threads for Calls {
+    fn has_ring(&self) -> bool {
+        self.has_ring
+    }
+
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        self.run_in_order(work).await
+    }
+
+    async fn run_in_order<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        executor().spawn_blocking(work).await
+    }
+}
 
 const SEGMENT_BYTES: u32 = 1 << 20;
 
@@ -23,8 +49,8 @@ fn options() -> Options {
     Options { segment_bytes: SEGMENT_BYTES, ..Options::new(11) }
 }
 
-async fn open(path: &Path) -> (UringLog, Recovered) {
-    let disk = UringDisk::open(path).await.expect("opens the directory");
+async fn open(path: &Path, calls: Calls) -> (RealLog, Recovered) {
+    let disk = RealDisk::open(path, calls).await.expect("opens the directory");
     Log::open(disk, options()).await.expect("opens the log")
 }
 
@@ -33,14 +59,14 @@ fn payload(index: u64, bytes: usize) -> Vec<u8> {
     (0..bytes).map(|_| random.u8(..)).collect()
 }
 
-async fn prepare(log: &mut UringLog) {
+async fn prepare(log: &mut RealLog) {
     while let Some(work) = log.prepare() {
         log.prepared(work.run().await).expect("prepares");
     }
 }
 
 /// Appends entries with several writes in flight, and returns once all are durable.
-async fn append(log: &mut UringLog, indexes: std::ops::Range<u64>, bytes: usize) {
+async fn append(log: &mut RealLog, indexes: std::ops::Range<u64>, bytes: usize) {
     let mut tasks = Vec::new();
     for index in indexes {
         prepare(log).await;
@@ -64,7 +90,7 @@ async fn append(log: &mut UringLog, indexes: std::ops::Range<u64>, bytes: usize)
 }
 
 /// Reads the log in small pieces, as a replay does.
-fn read_all(log: &UringLog) -> BTreeMap<u64, Vec<u8>> {
+fn read_all(log: &RealLog) -> BTreeMap<u64, Vec<u8>> {
     let mut entries = BTreeMap::new();
     let mut next = log.first_index();
     while next <= log.last_index() {
@@ -76,8 +102,8 @@ fn read_all(log: &UringLog) -> BTreeMap<u64, Vec<u8>> {
 }
 
 /// Uses a log as a member does, over two openings.
-async fn exercise(path: &Path) -> Recovered {
-    let (mut log, recovered) = open(path).await;
+async fn exercise(path: &Path, calls: Calls) -> Recovered {
+    let (mut log, recovered) = open(path, calls).await;
     assert_eq!((recovered.first, recovered.last), (1, 0));
     append(&mut log, 1..400, 9000).await;
     let expected: BTreeMap<_, _> = (1..400).map(|index| (index, payload(index, 9000))).collect();
@@ -89,11 +115,11 @@ async fn exercise(path: &Path) -> Recovered {
     append(&mut log, 396..600, 9000).await;
     log.check().await.expect("sound");
     log.close().await.expect("closes");
-    let disk = UringDisk::open(path).await.expect("opens the directory");
+    let disk = RealDisk::open(path, calls).await.expect("opens the directory");
     let Checked { last, .. } = check(&disk).await.expect("sound");
     assert_eq!(last, 599);
 
-    let (mut log, again) = open(path).await;
+    let (mut log, again) = open(path, calls).await;
     assert_eq!(again.last, 599);
     assert!((2..=300).contains(&again.first), "{}", again.first);
     assert_eq!(again.hard_state.as_deref(), Some(599u64.to_le_bytes().as_slice()));
@@ -111,9 +137,9 @@ async fn exercise(path: &Path) -> Recovered {
 #[test]
 fn a_directory_on_the_build_disk() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let path = directory.path().join("deeper/wal");
     LocalExecutor::default().run(async move {
-        exercise(&path).await;
+        exercise(&directory.path().join("deeper/wal"), RING).await;
+        exercise(&directory.path().join("without a ring"), NO_RING).await;
     });
 }
 
@@ -128,7 +154,7 @@ fn tmpfs_works_with_a_warning() {
     }
     let path = directory.path().to_owned();
     LocalExecutor::default().run(async move {
-        let recovered = exercise(&path).await;
+        let recovered = exercise(&path, RING).await;
         assert_eq!(recovered.warnings.len(), 1, "{:?}", recovered.warnings);
         assert!(recovered.warnings[0].contains("a file system in memory"));
     });
@@ -155,20 +181,21 @@ fn flags_of(suffix: &str) -> Vec<i32> {
 /// Writes are durable because of a flag of the file, so losing the flag would lose data.
 #[test]
 fn segments_are_open_for_direct_and_durable_writes() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let path = directory.path().to_owned();
-    let name = directory.path().join("0000000000000001.segment");
-    LocalExecutor::default().run(async move {
-        let (log, recovered) = open(&path).await;
-        let flags = flags_of(&name.to_string_lossy());
-        let wanted = match recovered.warnings.is_empty() {
-            true => OFlags::DSYNC | OFlags::DIRECT,
-            false => OFlags::DSYNC,
-        };
-        let has_all = |flags: &i32| OFlags::from_bits_retain(*flags as u32).contains(wanted);
-        assert!(!flags.is_empty() && flags.iter().all(has_all), "{flags:?}");
-        log.close().await.expect("closes");
-    });
+    for calls in [RING, NO_RING] {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+        let name = directory.path().join("0000000000000001.segment");
+        LocalExecutor::default().run(async move {
+            let (log, recovered) = open(directory.path(), calls).await;
+            let flags = flags_of(&name.to_string_lossy());
+            let wanted = match recovered.warnings.is_empty() {
+                true => OFlags::DSYNC | OFlags::DIRECT,
+                false => OFlags::DSYNC,
+            };
+            let has_all = |flags: &i32| OFlags::from_bits_retain(*flags as u32).contains(wanted);
+            assert!(!flags.is_empty() && flags.iter().all(has_all), "{flags:?}");
+            log.close().await.expect("closes");
+        });
+    }
 }
 
 /// A small file system that is mounted until this is dropped.
@@ -215,7 +242,7 @@ fn a_file_system_without_o_direct_works_with_a_warning() {
     };
     let path = mount.path.join("wal");
     LocalExecutor::default().run(async move {
-        let recovered = exercise(&path).await;
+        let recovered = exercise(&path, RING).await;
         assert_eq!(recovered.warnings.len(), 1, "{:?}", recovered.warnings);
         assert!(recovered.warnings[0].contains("does not support O_DIRECT"));
     });
@@ -231,7 +258,7 @@ fn a_disk_becomes_full() {
     let path = mount.path.join("wal");
     let ballast = mount.path.join("ballast");
     LocalExecutor::default().run(async move {
-        let (mut log, _) = open(&path).await;
+        let (mut log, _) = open(&path, RING).await;
         std::fs::write(&ballast, vec![1; 8 << 20]).expect("room for the ballast");
         let payload = payload(0, 9000);
         let mut index = 0;
@@ -260,7 +287,7 @@ fn a_disk_becomes_full() {
         // A member that is killed now can start again with all entries.
         drop(log);
         executor().yield_task_queue_now().await;
-        let (mut log, recovered) = open(&path).await;
+        let (mut log, recovered) = open(&path, RING).await;
         assert_eq!((recovered.first, recovered.last), (1, index));
         assert_eq!(recovered.hard_state, Some(vec![3]));
         std::fs::remove_file(&ballast).expect("removes the ballast");

@@ -8,6 +8,8 @@
 //! With `--tls` both use TLS 1.3 for clients and peers, with certificates of the same kind (ECDSA on P-256), and there
 //! are loads of new connections.
 //!
+//! With `--epoll` the two servers are Urd on io_uring and Urd on epoll.
+//!
 //! The load generator shares the cores with the servers. Its CPU time is printed, to show whether it limits the result.
 
 use clap::{Parser, ValueEnum};
@@ -46,6 +48,9 @@ struct Cli {
     /// Encrypt all connections, and add loads of new connections
     #[arg(long)]
     tls: bool,
+    /// Compare Urd on io_uring, in etcd's place, with Urd on epoll
+    #[arg(long, conflicts_with = "etcd")]
+    epoll: bool,
     #[command(flatten)]
     flags: Flags,
     #[arg(long, default_value = "markdown")]
@@ -180,7 +185,13 @@ fn compare(cli: &Cli) -> io::Result<()> {
 }
 
 fn programs(cli: &Cli) -> io::Result<[Program; 2]> {
-    Ok([cargo::etcd(&cli.etcd)?, cargo::urd(cli.urd.as_deref())?])
+    if !cli.epoll {
+        return Ok([cargo::etcd(&cli.etcd)?, cargo::urd(cli.urd.as_deref())?]);
+    }
+    let urd = cargo::urd(cli.urd.as_deref())?;
+    let on =
+        |io: &str| Program { name: io.into(), flags: vec![format!("--io={io}")], ..urd.clone() };
+    Ok([on("uring"), on("epoll")])
 }
 
 fn measure(
@@ -252,7 +263,8 @@ fn row(workload: &Workload, of_programs: &[Vec<Trial>]) -> Row {
 }
 
 fn print_markdown(results: &Results) {
-    let mut table = Table::new(["load", "metric", "etcd", "Urd", "Urd / etcd"]);
+    let (base, other) = (results.programs[0].as_str(), results.programs[1].as_str());
+    let mut table = Table::new(["load", "metric", base, other, &format!("{other} / {base}")]);
     for row in &results.rows {
         let mut workload = row.workload;
         for (name, _) in METRICS {

@@ -130,7 +130,7 @@ fn prepare(cli: &Cli) -> io::Result<Bench> {
         (None, None) => return Err(io::Error::other("neither a commit nor --base is given")),
     };
     Ok(Bench {
-        base: Program { name: "base".into(), path: base },
+        base: Program { name: "base".into(), path: base, flags: Vec::new() },
         head: Program { name: "head".into(), ..cargo::urd(cli.head.as_deref())? },
         benchmark: cli.flags.benchmark()?,
         data_root: cli.flags.data_root.clone().unwrap_or_else(|| own.join("data")),

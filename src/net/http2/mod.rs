@@ -54,6 +54,7 @@ use super::text::plain;
 use super::transport::Transport;
 use crate::api::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
 use crate::error::Unavailable;
+use crate::runtime;
 use urd_proto::http2::frame::PREFACE;
 
 pub(super) async fn serve<S: Service>(
@@ -413,7 +414,7 @@ impl<S: Service> Connection<S> {
         let request = Request::from_parts(parts, body);
         let (service, connections) = (Rc::clone(&self.service), Rc::clone(&self.connections));
         let scope = self.scope;
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             let response =
                 async { Some(serve_http(&service, scope, &calls, &connections, request).await) };
             let cancelled = async {

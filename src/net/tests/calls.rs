@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::net::options::QUEUED_BYTES_MAX;
+use crate::runtime;
 
 #[test]
 fn a_unary_call_is_answered() {
@@ -50,7 +51,7 @@ fn delayed_responses_reach_their_streams_in_any_order() {
         let tasks: Vec<_> = (0..200)
             .map(|_| {
                 let client = client.clone();
-                glommio::spawn_local(async move { client.call(RANGE, b"").await })
+                runtime::spawn_local(async move { client.call(RANGE, b"").await })
             })
             .collect();
         until(|| server.toy.held.borrow().len() == 200).await;
@@ -297,7 +298,7 @@ fn an_idle_stream_sees_that_it_is_cancelled() {
         let response = response.await.unwrap();
         let mut stream = server.toy.watches.borrow_mut().pop().unwrap();
         let cancelled = std::future::poll_fn(move |context| stream.poll_cancelled(context));
-        let cancelled = glommio::spawn_local(async move { drop((cancelled.await, response)) });
+        let cancelled = runtime::spawn_local(async move { drop((cancelled.await, response)) });
         body.send_reset(h2::Reason::CANCEL);
         cancelled.await;
         // The service ends it without a status.
@@ -334,7 +335,7 @@ fn queued_responses_for_a_slow_reader_are_bounded() {
         assert!(taken <= QUEUED_BYTES_MAX / 1_048_576 + 1, "{taken} answers of 1 MiB are queued");
 
         // All streams must read at once, because they share the connection's window.
-        let tasks: Vec<_> = responses.into_iter().map(collect).map(glommio::spawn_local).collect();
+        let tasks: Vec<_> = responses.into_iter().map(collect).map(runtime::spawn_local).collect();
         for task in tasks {
             let response = task.await.unwrap();
             assert_eq!((response.status().0, response.body.len()), (0, 1_048_576 + 5));
@@ -365,7 +366,7 @@ fn a_stream_waits_while_too_much_is_queued_on_its_connection() {
         }));
         assert!(is_ready.await.is_none());
 
-        let large = glommio::spawn_local(collect(large));
+        let large = runtime::spawn_local(collect(large));
         std::future::poll_fn(|context| stream.poll_ready(context)).await.unwrap();
         stream.finish(Status::OK);
         assert_eq!(large.await.unwrap().status().0, 0);
@@ -380,7 +381,7 @@ fn a_graceful_shutdown_finishes_open_calls() {
         let idle = server.client().await;
         assert_eq!(idle.call(PUT, b"hello").await.status().0, 0);
         let caller = client.clone();
-        let call = glommio::spawn_local(async move { caller.call(RANGE, b"").await });
+        let call = runtime::spawn_local(async move { caller.call(RANGE, b"").await });
         until(|| !server.toy.held.borrow().is_empty()).await;
 
         server.connections.drain();
@@ -401,7 +402,7 @@ fn an_abort_closes_connections_with_open_calls() {
     with_server(Options::default(), async |server| {
         let client = server.client().await;
         let call =
-            glommio::spawn_local(
+            runtime::spawn_local(
                 async move { client.exchange(request(RANGE), &[frame(b"")]).await },
             );
         until(|| !server.toy.held.borrow().is_empty()).await;
@@ -422,7 +423,7 @@ fn a_request_stream_is_split_into_messages() {
         let all = [frame(b"one"), frame(b""), frame(&[7; 40_000])].concat();
         for piece in all.chunks(9_000) {
             body.send_data(Bytes::copy_from_slice(piece), false).unwrap();
-            glommio::executor().yield_now().await;
+            futures_lite::future::yield_now().await;
         }
         let (_, mut recv) = response.await.unwrap().into_parts();
         let mut echoed = Vec::new();
@@ -473,7 +474,7 @@ fn a_message_in_parts_is_sent_at_the_callers_pace() {
         streams.iter_mut().for_each(|stream| stream.begin_message(MESSAGE_BYTES as u32));
         for (call, mut stream) in streams.into_iter().enumerate() {
             let made = Rc::clone(&made);
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 while made.borrow()[call] < MESSAGE_BYTES {
                     let room = std::future::poll_fn(|context| stream.poll_room(context)).await;
                     let rest = MESSAGE_BYTES - made.borrow()[call];
@@ -491,7 +492,7 @@ fn a_message_in_parts_is_sent_at_the_callers_pace() {
         until(|| made.borrow().iter().sum::<usize>() == window).await;
         assert!(made.borrow().iter().all(|made| *made > 0), "{made:?}");
 
-        let tasks: Vec<_> = responses.into_iter().map(collect).map(glommio::spawn_local).collect();
+        let tasks: Vec<_> = responses.into_iter().map(collect).map(runtime::spawn_local).collect();
         for (call, task) in tasks.into_iter().enumerate() {
             let response = task.await.unwrap();
             assert_eq!(response.status().0, 0);

@@ -1,6 +1,7 @@
 //! The JSON gateway over HTTP/1.1, HTTP/2 and a websocket. The test service echoes the requests of a watch.
 
 use super::*;
+use crate::runtime;
 
 /// The response to the request `{}`.
 const LINE: &str = "{\"result\":{}}\n";
@@ -59,7 +60,7 @@ fn requests_of_a_stream_are_answered_one_by_one_over_http2() {
         let mut lines = response.await.unwrap().into_body();
         assert_eq!(lines.data().await.unwrap().unwrap(), LINE);
         // The response waits for its next line now.
-        glommio::timer::sleep(Duration::from_millis(5)).await;
+        runtime::sleep(Duration::from_millis(5)).await;
         requests.send_data(Bytes::from_static(b" {"), false).unwrap();
         requests.send_data(Bytes::from_static(b"}"), true).unwrap();
         assert_eq!(lines.data().await.unwrap().unwrap(), LINE);

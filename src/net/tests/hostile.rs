@@ -1,6 +1,7 @@
 //! Clients that break the protocol or flood the server, with handwritten frames.
 
 use super::*;
+use crate::runtime;
 use urd_proto::http2::frame::PREFACE;
 
 const DATA: u8 = 0;
@@ -85,7 +86,7 @@ async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<
         if server.connections.statistics().open.get() == 0 {
             break;
         }
-        glommio::executor().yield_now().await;
+        futures_lite::future::yield_now().await;
         if server.connections.statistics().floods.get() > 0 {
             break;
         }
@@ -116,7 +117,7 @@ fn pings_between_responses_are_allowed() {
             write(&mut raw, &[call(2 * round + 1, PUT, b""), ping.clone()].concat()).await;
             let put = || server.connections.statistics().method(Method::Put);
             until(|| put().handled[0] == u64::from(round) + 1).await;
-            glommio::timer::sleep(Duration::from_millis(1)).await;
+            runtime::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(server.connections.statistics().floods.get(), 0);
         assert_eq!(server.connections.statistics().open.get(), 1);
@@ -224,13 +225,13 @@ fn a_reset_stream_counts_until_the_service_has_dropped_its_call() {
         for round in 0..30 {
             let stream = 2 * round + 1;
             write(&mut raw, &call(stream, RANGE, b"")).await;
-            glommio::timer::sleep(Duration::from_millis(1)).await;
+            runtime::sleep(Duration::from_millis(1)).await;
             write(&mut raw, &raw_frame(RESET, 0, stream, &[0, 0, 0, 8])).await;
         }
         until(|| server.toy.held.borrow().len() == 10).await;
         // An open stream waits until a response makes room for it. Waiting streams that were reset are dropped.
         write(&mut raw, &call(101, RANGE, b"")).await;
-        glommio::timer::sleep(Duration::from_millis(20)).await;
+        runtime::sleep(Duration::from_millis(20)).await;
         assert_eq!(server.toy.taken.get(), 10);
         let reply = server.toy.held.borrow_mut().pop_front().expect("a call is held");
         assert!(reply.cancelled());
@@ -286,16 +287,16 @@ fn a_connection_reads_on_after_its_buffer_was_full() {
                 client.write_all(&call(2 * nth + 1, RANGE, b"")).unwrap();
             }
             until(|| server.toy.held.borrow().len() == 14).await;
-            let listener = glommio::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let listener = runtime::TcpListener::bind("127.0.0.1:0").unwrap();
             let mut trigger = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let mut triggered = listener.accept().await.unwrap();
+            let mut triggered = listener.accept().await.unwrap().bind_to_executor();
             let toy = Rc::clone(&server.toy);
-            let answering = glommio::spawn_local(async move {
+            let answering = runtime::spawn_local(async move {
                 triggered.read_exact(&mut [0]).await.unwrap();
                 (0..14).for_each(|_| toy.respond_held(&[7; 10_000]));
             });
             // Both sockets get bytes in the same poll of the executor.
-            glommio::timer::sleep(Duration::from_millis(20)).await;
+            runtime::sleep(Duration::from_millis(20)).await;
             let ping = raw_frame(PING, 0, 0, &[3; 8]);
             let write_both =
                 |first: &mut dyn Write, bytes: &[u8], second: &mut dyn Write, more: &[u8]| {
@@ -313,7 +314,7 @@ fn a_connection_reads_on_after_its_buffer_was_full() {
             while !received.windows(acknowledges.len()).any(|part| part == acknowledges) {
                 match client.read(&mut bytes) {
                     Ok(count) => received.extend_from_slice(&bytes[..count]),
-                    Err(_) => glommio::timer::sleep(Duration::from_millis(1)).await,
+                    Err(_) => runtime::sleep(Duration::from_millis(1)).await,
                 }
             }
         }
@@ -371,7 +372,7 @@ fn a_client_that_never_stops_sending_does_not_block_others() {
         write(&mut raw, &preface()).await;
         let stop = Rc::new(Cell::new(false));
         let stopped = Rc::clone(&stop);
-        let sender = glommio::spawn_local(async move {
+        let sender = runtime::spawn_local(async move {
             let mut stream = 1;
             while !stopped.get() {
                 let calls: Vec<u8> =
@@ -420,7 +421,7 @@ fn random_frames_never_panic() {
                 }
             }
             write(&mut raw, &bytes).await;
-            raw.shutdown(std::net::Shutdown::Write).await.ok();
+            raw.close().await.ok();
             read_all(&mut raw).await;
         }
         server.toy.held.borrow_mut().clear();

@@ -1,6 +1,7 @@
 //! HTTP/1.1 on the same port.
 
 use super::*;
+use crate::runtime;
 
 async fn exchange(server: &Server, request: &str) -> String {
     let mut raw = server.raw().await;
@@ -32,7 +33,7 @@ fn a_request_may_come_byte_by_byte() {
         let mut raw = server.raw().await;
         for byte in b"PRINT /a HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n" {
             write(&mut raw, &[*byte]).await;
-            glommio::executor().yield_now().await;
+            futures_lite::future::yield_now().await;
         }
         let response = String::from_utf8(read_all(&mut raw).await).unwrap();
         assert!(response.ends_with("PRINT /a 0\n"), "{response}");
@@ -118,7 +119,7 @@ fn a_response_may_have_pieces() {
         let head = read_until(&mut raw, b"\r\n\r\n").await;
         assert!(head.contains("transfer-encoding: chunked"), "{head}");
         // Longer than the timeout of idle connections.
-        glommio::timer::sleep(Duration::from_millis(60)).await;
+        runtime::sleep(Duration::from_millis(60)).await;
         for nth in 1..=3 {
             server.toy.pieces.set(nth);
             server.toy.piece_wakers.take().into_iter().for_each(std::task::Waker::wake);

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use glommio::net::TcpStream;
 use h2::client::SendRequest;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, Version};
 
@@ -29,6 +28,7 @@ use crate::api::gateway::Settings;
 use crate::api::{
     Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
 };
+use crate::runtime::{self, TcpStream};
 
 /// Only a test that hangs takes this long.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -77,12 +77,12 @@ impl Service for Toy {
             Method::RangeStream => {
                 let stream = call.reply.stream();
                 let messages = number(&call.message);
-                glommio::spawn_local(Rc::clone(self).stream(stream, messages)).detach();
+                runtime::spawn_local(Rc::clone(self).stream(stream, messages)).detach();
             }
             // Echoes each request.
             Method::Watch => {
                 let stream = call.reply.stream();
-                glommio::spawn_local(echo(stream)).detach();
+                runtime::spawn_local(echo(stream)).detach();
             }
             Method::HealthWatch => self.watches.borrow_mut().push(call.reply.stream()),
             method => call.reply.fail(Status::new(Code::Unknown, format!("{method:?}"))),
@@ -195,7 +195,7 @@ fn with_listener<F: Future<Output = ()>>(
     options: Options,
     test: impl FnOnce(Rc<Server>) -> F,
 ) {
-    let executor = glommio::LocalExecutorBuilder::default().make().expect("io_uring is available");
+    let executor = runtime::Executor::new().unwrap();
     executor.run(async {
         let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let server = Rc::new(Server {
@@ -205,12 +205,12 @@ fn with_listener<F: Future<Output = ()>>(
         });
         let listener = bound.listen();
         let accepting = Rc::clone(&server);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
                 let stream = listener.accept().await.unwrap().bind_to_executor();
                 let toy = Rc::clone(&accepting.toy);
                 let connections = Rc::clone(&accepting.connections);
-                glommio::spawn_local(serve(stream, kind.clone(), toy, connections)).detach();
+                runtime::spawn_local(serve(stream, kind.clone(), toy, connections)).detach();
             }
         })
         .detach();
@@ -219,7 +219,7 @@ fn with_listener<F: Future<Output = ()>>(
 }
 
 async fn patiently<T>(future: impl Future<Output = T>) -> T {
-    let deadline = glommio::timer::Timer::new(PATIENCE);
+    let deadline = runtime::Timer::new(PATIENCE);
     futures_lite::future::or(async { Some(future.await) }, async {
         deadline.await;
         None
@@ -230,7 +230,7 @@ async fn patiently<T>(future: impl Future<Output = T>) -> T {
 
 async fn until(condition: impl Fn() -> bool) {
     while !condition() {
-        glommio::timer::sleep(Duration::from_millis(1)).await;
+        runtime::sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -287,7 +287,7 @@ impl Server {
         let (send, connection) = builder.handshake(ClientIo(stream)).await.unwrap();
         let ended = Rc::new(RefCell::new(None));
         let ending = Rc::clone(&ended);
-        glommio::spawn_local(async move { *ending.borrow_mut() = Some(connection.await) }).detach();
+        runtime::spawn_local(async move { *ending.borrow_mut() = Some(connection.await) }).detach();
         Client { send, ended }
     }
 
@@ -354,7 +354,7 @@ impl Client {
         for (index, piece) in pieces.iter().enumerate() {
             body.send_data(piece.clone(), index + 1 == pieces.len())?;
             // The server receives some of the pieces separately.
-            glommio::executor().yield_now().await;
+            futures_lite::future::yield_now().await;
         }
         collect(response).await
     }

@@ -7,6 +7,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
 use super::*;
+use crate::runtime;
 use crate::tls::authority::{Authority, Request, self_signed};
 use crate::tls::{Identity, Settings, Stream};
 
@@ -54,7 +55,7 @@ fn calls_of_any_size_are_answered() {
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(1 << 20).initial_connection_window_size(1 << 20);
         let (send, connection) = builder.handshake(ClientIo(stream)).await.unwrap();
-        glommio::spawn_local(async move { connection.await.unwrap() }).detach();
+        runtime::spawn_local(async move { connection.await.unwrap() }).detach();
         let client = Client { send, ended: Rc::default() };
         for length in [0, 1, 16_000, 100_000, 1_000_000] {
             let message: Vec<u8> = (0..length).map(|number| (number % 251) as u8).collect();
@@ -139,7 +140,7 @@ fn many_handshakes_at_once_all_succeed() {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|_| {
                 let (server, config) = (Rc::clone(&server), Arc::clone(&config));
-                glommio::spawn_local(async move {
+                runtime::spawn_local(async move {
                     let mut stream = server.encrypted(config).await;
                     stream
                         .write_all(b"GET /a HTTP/1.1\r\nConnection: close\r\n\r\n")

@@ -127,7 +127,7 @@ fn members_talk_over_unix_sockets() {
                 let address = Address { endpoint: Endpoint::Unix(path), is_encrypted };
                 let identity = Some(issuer.identity(&format!("{id}")));
                 let options = Options { identity, ..options(9, id) };
-                Member::at(address, socket::listener(listener), options)
+                Member::at(address, listener.into(), options)
             };
             talk(&member(1), &member(2)).await;
         }

@@ -19,6 +19,7 @@ use super::renewals::{Renewals, Renewed};
 use crate::api::{Code, Method, ReplyStream, Status};
 use crate::client::{Metadata, Raw, Responses};
 use crate::error::Unavailable;
+use crate::runtime;
 
 /// Concurrent renewals of one client.
 const UNDER_WAY_MAX: usize = 1024;
@@ -40,7 +41,7 @@ pub(super) async fn keep_alive(
         let token = metadata.token;
         proxy.renewals.borrow_mut().insert(token.clone(), Rc::clone(&renewals));
         // The task ends when no client has a stream.
-        glommio::spawn_local(follow(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
+        runtime::spawn_local(follow(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
     }
     let drained = async {
         proxy.drained().await;
@@ -145,7 +146,7 @@ async fn follow(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Renewals>) 
         if !is_transient(&end) || since.elapsed() > PATIENCE {
             renewals.fail(&end);
         }
-        glommio::timer::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 

@@ -29,6 +29,7 @@ pub use self::settings::{Resolver, Settings};
 use crate::api::Scope;
 use crate::client::{self, Client, Source};
 use crate::net::{self, BindError};
+use crate::runtime;
 use crate::server::{RunError, own_certificate, standalone};
 use crate::tls::{self, Identity};
 
@@ -97,7 +98,7 @@ impl GrpcProxy {
             let resolver = settings.resolver.clone();
             let proxy = Rc::new(Proxy::new(client, settings, front));
             if let Some(resolver) = resolver {
-                glommio::spawn_local(registration::register(Rc::clone(&proxy), resolver)).detach();
+                runtime::spawn_local(registration::register(Rc::clone(&proxy), resolver)).detach();
             }
             proxy
         });

@@ -22,6 +22,7 @@ use super::proxy::Proxy;
 use crate::api::Method;
 use crate::client::{Metadata, Raw};
 use crate::metrics::proxy::{self as metrics, Saved};
+use crate::runtime;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -120,7 +121,7 @@ async fn watch(proxy: &Proxy) -> Result<(), String> {
 /// `None` if `work` takes longer.
 async fn within<T>(time: Duration, work: impl Future<Output = T>) -> Option<T> {
     let timeout = async {
-        glommio::timer::sleep(time).await;
+        runtime::sleep(time).await;
         None
     };
     or(async { Some(work.await) }, timeout).await

@@ -17,6 +17,7 @@ use super::proxy::Proxy;
 use super::settings::Resolver;
 use crate::api::{Code, Method, Status};
 use crate::client::Metadata;
+use crate::runtime;
 
 /// Pause before another attempt to register.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -30,7 +31,7 @@ pub(super) async fn register(proxy: Rc<Proxy>, resolver: Resolver) {
                 tracing::warn!(reason = %status.message, "cannot register this proxy; trying again");
             }
         }
-        glommio::timer::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 
@@ -52,7 +53,7 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
     tracing::info!(addr = address, lease_ttl = ttl, "registered session with lease");
     let interval = Duration::from_secs(u64::from(*ttl)) / 3;
     loop {
-        glommio::timer::sleep(interval).await;
+        runtime::sleep(interval).await;
         match proxy.client.keep_alive(lease.id).await {
             Ok(0) => return Ok(()),
             Ok(_) => {}

@@ -13,6 +13,7 @@ use super::{pages, passing, registration, watch as watching};
 use crate::api::method::Streaming;
 use crate::api::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 use crate::client::Metadata;
+use crate::runtime;
 
 impl Proxy {
     /// As in etcd's proxy, the list has proxies instead of members, so that clients stay connected to proxies.
@@ -66,18 +67,18 @@ impl Service for Proxy {
         let metadata = Metadata { token, needs_leader };
         let proxy = Rc::clone(self);
         match method.streaming() {
-            Streaming::Unary => glommio::spawn_local(async move {
+            Streaming::Unary => runtime::spawn_local(async move {
                 proxy.unary(method, metadata, message, reply).await;
             }),
-            Streaming::Both if method == Method::Watch => glommio::spawn_local(async move {
+            Streaming::Both if method == Method::Watch => runtime::spawn_local(async move {
                 watching::watch(&proxy, metadata, reply.stream()).await;
             }),
             Streaming::Both if method == Method::LeaseKeepAlive => {
-                glommio::spawn_local(async move {
+                runtime::spawn_local(async move {
                     keep_alive(&proxy, metadata, reply.stream()).await;
                 })
             }
-            Streaming::Answers | Streaming::Both => glommio::spawn_local(async move {
+            Streaming::Answers | Streaming::Both => runtime::spawn_local(async move {
                 passing::stream(&proxy, method, metadata, message, reply.stream()).await;
             }),
         }

@@ -28,7 +28,6 @@ use self::requests::{LeaseRequests, Reads};
 pub use self::shared::{AuthSettings, Shared};
 use super::mesh::ToLog;
 use super::signal::Signal;
-use super::threads::Pool;
 use super::uplink::Uplink;
 use super::watching::Watching;
 use crate::api::body::Body;
@@ -50,6 +49,7 @@ use crate::member::slow::SlowEntry;
 use crate::member::{self, Key, Request, Response};
 use crate::metrics::Calls;
 use crate::random::SplitMix64;
+use crate::runtime::{self, Pool};
 use crate::store::command::BatchBuilder;
 
 /// Interval at which requests are checked for timeouts.
@@ -108,7 +108,7 @@ impl Shard {
     /// Starts the tasks that notify watchers, send requests, and end those that take too long.
     pub fn start(self: &Rc<Self>) {
         let shard = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
                 shard.news.wait().await;
                 shard.watching().is_notified.store(false, SeqCst);
@@ -119,9 +119,9 @@ impl Shard {
         })
         .detach();
         let shard = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
-                glommio::timer::sleep(shard.shared.limits.watch_progress_interval).await;
+                runtime::sleep(shard.shared.limits.watch_progress_interval).await;
                 let mut next = Some(0);
                 while let Some(stream) = next {
                     next = shard.state.watchers.borrow_mut().interval(stream);
@@ -130,9 +130,9 @@ impl Shard {
             }
         })
         .detach();
-        glommio::spawn_local(slices::grant_turns(Rc::clone(self))).detach();
+        runtime::spawn_local(slices::grant_turns(Rc::clone(self))).detach();
         let shard = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
                 shard.flush.wait().await;
                 // All tasks that can run now may add to the batch first.
@@ -143,14 +143,14 @@ impl Shard {
         })
         .detach();
         let shard = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             shard.proposals.answers.measure(&shard.shared.metrics).await
         })
         .detach();
         let shard = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             loop {
-                glommio::timer::sleep(TIMEOUT_INTERVAL).await;
+                runtime::sleep(TIMEOUT_INTERVAL).await;
                 let now = Instant::now();
                 shard.end_overdue(now);
                 let leader = shard.shared.published.load().leader;
@@ -213,7 +213,7 @@ impl Shard {
             return;
         }
         let shard = Rc::clone(self);
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             let outcome = v3::migration::catch_up(&shard).await;
             reads.into_iter().for_each(|read| v3::resume(&shard, read, outcome));
         })

@@ -24,6 +24,7 @@ use crate::member::Request;
 use crate::member_report::Reported;
 use crate::peer_traffic::PeerTraffic;
 use crate::published::Published;
+use crate::runtime;
 use crate::server::uplink::Uplink;
 use crate::store::auth::Caller;
 use crate::store::command::Kind;
@@ -61,11 +62,11 @@ impl State for Shard {
 
 impl Tasks for Shard {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        glommio::spawn_local(task).detach();
+        runtime::spawn_local(task).detach();
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        glommio::timer::sleep(duration)
+        runtime::sleep(duration)
     }
 
     fn unix_nanoseconds(&self) -> i64 {

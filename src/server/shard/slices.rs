@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use super::Shard;
 use crate::api::node::State;
 use crate::ids::Index;
+use crate::runtime;
 
 /// A timer of this length expires when no task can run. Before that, the executor looks for new packets. A task that
-/// yields would keep it from that for up to 100 ms (see `server/executor`).
+/// yields would keep it from that for up to 100 ms (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
 /// The first pause after a slice while the processor is shared. It doubles as long as the shard has to wait.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
@@ -27,7 +28,7 @@ const MEMORY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Lets everything else run that is ready, and lets the executor look for new packets.
 pub(super) async fn pause() {
-    glommio::timer::sleep(PAUSE_MIN).await;
+    runtime::sleep(PAUSE_MIN).await;
 }
 
 /// Grants a turn whenever nothing else can run.
@@ -36,10 +37,10 @@ pub(super) async fn grant_turns(shard: Rc<Shard>) {
     let (waits, mut pace) = (Waits::open(), Pace::new(Instant::now()));
     loop {
         turns.wanted().await;
-        glommio::timer::sleep(pace.pause).await;
+        runtime::sleep(pace.pause).await;
         if !turns.grant() {
             // There is no memory for a response.
-            glommio::timer::sleep(MEMORY_INTERVAL).await;
+            runtime::sleep(MEMORY_INTERVAL).await;
         }
         let now = Instant::now();
         if now.duration_since(pace.looked) >= LOOK_INTERVAL {

@@ -8,11 +8,11 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use urd_wal::disk::memory::{MemoryDisk, Survival};
-use urd_wal::disk::uring::UringDisk;
 use urd_wal::disk::{Disk, File};
 
 use super::{Model, assert_same_records, counted, finish};
 use crate::ids::{Index, Term};
+use crate::runtime;
 use crate::tree::checkpoint::{self, Failure, Opened};
 use crate::tree::layout::PAGE_BYTES;
 use crate::tree::{Format, Read, Stamp, Tree};
@@ -503,10 +503,10 @@ fn the_file_is_truncated_despite_new_pages_at_its_end() {
 fn pages_are_read_from_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
-    let test = move || async move {
+    let test = async move {
         let (mut rng, mut model) = (fastrand::Rng::with_seed(11), Model::new());
         for start in 0..4 {
-            let disk = UringDisk::open(&path).await.unwrap();
+            let disk = runtime::open_disk(&path, &[]).await.unwrap();
             let mut opened = checkpoint::open(disk, NAME).await.unwrap();
             assert_eq!(opened.checkpoint.map(|meta| meta.number), (start > 0).then_some(start * 9));
             assert_same_records(&opened.tree, &model);
@@ -540,16 +540,16 @@ fn pages_are_read_from_the_file() {
             model.retain(|key, _| opened.tree.get(key).is_some());
         }
     };
-    glommio::LocalExecutorBuilder::default().spawn(test).unwrap().join().unwrap();
+    runtime::Executor::new().unwrap().run(test);
 }
 
 #[test]
 fn a_resting_snapshot_keeps_no_written_page_in_memory() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
-    let test = move || async move {
+    let test = async move {
         let (mut rng, mut model) = (fastrand::Rng::with_seed(12), Model::new());
-        let disk = UringDisk::open(&path).await.unwrap();
+        let disk = runtime::open_disk(&path, &[]).await.unwrap();
         let mut opened = checkpoint::open(disk, NAME).await.unwrap();
         change(&mut opened.tree, &mut model, &mut rng, 2000);
         let (snapshot, seen) = (opened.tree.publish(), model.clone());
@@ -573,7 +573,7 @@ fn a_resting_snapshot_keeps_no_written_page_in_memory() {
         opened.tree.check().unwrap();
         opened.file.close().await.unwrap();
     };
-    glommio::LocalExecutorBuilder::default().spawn(test).unwrap().join().unwrap();
+    runtime::Executor::new().unwrap().run(test);
 }
 
 /// Tests the simulated disk, which the tests above rely on.

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
-use urd_wal::disk::uring::UringDisk;
 use urd_wal::disk::{Disk, ReadDisk};
 
 use super::checkpoints::{change, open, run, run_while, save, stamp};
 use super::{Model, assert_same_records, counted, finish};
+use crate::runtime;
 use crate::tree::checkpoint::{self, Opened};
 use crate::tree::export::Export;
 use crate::tree::file::Format;
@@ -482,9 +482,9 @@ fn the_power_is_cut_at_every_operation_of_a_transfer() {
 fn the_old_tree_stays_readable() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
-    let test = move || async move {
+    let test = async move {
         let (mut rng, mut model) = (fastrand::Rng::with_seed(31), Model::new());
-        let sender = UringDisk::open(path.join("sender")).await.unwrap();
+        let sender = runtime::open_disk(&path.join("sender"), &[]).await.unwrap();
         let mut opened = checkpoint::open(sender, NAME).await.unwrap();
         change(&mut opened.tree, &mut model, &mut rng, 3000);
         save(&mut opened, 40).await;
@@ -492,7 +492,7 @@ fn the_old_tree_stays_readable() {
         change(&mut opened.tree, &mut model, &mut rng, 100);
         let chunks = chunks(&opened.tree.publish(), stamp(41));
 
-        let disk = UringDisk::open(path.join("receiver")).await.unwrap();
+        let disk = runtime::open_disk(&path.join("receiver"), &[]).await.unwrap();
         let mut before = checkpoint::open(disk.clone(), NAME).await.unwrap();
         let mut old = Model::new();
         change(&mut before.tree, &mut old, &mut rng, 1000);
@@ -515,7 +515,7 @@ fn the_old_tree_stays_readable() {
         assert_eq!(again.checkpoint.unwrap().stamp, stamp(41));
         assert_same_records(&again.tree, &model);
     };
-    glommio::LocalExecutorBuilder::default().spawn(test).unwrap().join().unwrap();
+    runtime::Executor::new().unwrap().run(test);
 }
 
 /// The sender reports its own damage, without a panic.

@@ -74,8 +74,8 @@ pub(crate) struct Common {
     /// Threads that generate load; one suffices for some hundred thousand requests per second
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) threads: u32,
-    /// Poll for this long before sleeping. It saves wake-up latency, and takes CPU that the server may need
-    #[arg(long, global = true, default_value = "0", value_parser = duration)]
+    /// Without effect
+    #[arg(long, global = true, hide = true, default_value = "0", value_parser = duration)]
     pub(crate) spin: Duration,
     /// Seed of random keys and values
     #[arg(long, global = true, default_value_t = 1)]

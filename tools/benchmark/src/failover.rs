@@ -7,7 +7,6 @@
 //!
 //! Connections do not return to an endpoint that works again. They stay where they are until they are lost there.
 
-use glommio::timer::Timer;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +18,7 @@ use urd_tools::grpc::status::{CallError, Code};
 use urd_tools::grpc::transport::{Transport, TransportError};
 use urd_tools::grpc::unary::UnaryError;
 use urd_tools::members;
+use urd_tools::runtime::Timer;
 
 /// Pause after a failed attempt. Short compared with an election.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);

@@ -15,7 +15,6 @@ use crate::failover::{self, Failover, FailoverPlan, TryElsewhere};
 use crate::record::Record;
 use crate::workload::Workload;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
@@ -28,6 +27,7 @@ use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::status::{CallError, RETRIES_MAX};
 use urd_tools::grpc::transport::{Transport, TransportError};
 use urd_tools::grpc::unary::UnaryError;
+use urd_tools::runtime::{self, Timer};
 
 /// Receives in a row before other connections are served.
 const RECEIVES_PER_TURN: usize = 16;
@@ -161,8 +161,8 @@ impl Load {
                 }
             }
         }
-        let pacer = glommio::spawn_local(self.clone().pace());
-        let drive = |(nth, link)| glommio::spawn_local(self.clone().drive(nth, link));
+        let pacer = runtime::spawn_local(self.clone().pace());
+        let drive = |(nth, link)| runtime::spawn_local(self.clone().drive(nth, link));
         let tasks: Vec<_> = links.into_iter().enumerate().map(drive).collect();
         for task in tasks {
             task.await;

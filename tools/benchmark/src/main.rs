@@ -34,13 +34,15 @@ use run::Task;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::login::Credentials;
 use urd_tools::tls::HTTP_2;
 
 fn main() -> ExitCode {
     let cli = urd_tools::flags::parse::<Cli>();
+    if !cli.common.spin.is_zero() {
+        complain("--spin has no effect");
+    }
     let checked = cli.checked_endpoints().and_then(|endpoints| {
         let (task, page) = (Task::new(&cli)?, Page::prepare(&cli.common, &endpoints)?);
         Ok((endpoints, task, page))
@@ -76,13 +78,10 @@ fn benchmark(
     let (endpoints, others) = match (cli.common.target_leader, cli.common.survive_failover) {
         (true, _) => {
             let tls = cli.common.tls(HTTP_2)?;
-            let (leader, all) =
-                run::executor(Duration::ZERO)?.run(control::leader(&endpoints, &tls))?;
+            let (leader, all) = run::executor()?.run(control::leader(&endpoints, &tls))?;
             (vec![leader], all)
         }
-        (false, true) => {
-            (run::executor(Duration::ZERO)?.run(control::reachable(&endpoints))?, endpoints)
-        }
+        (false, true) => (run::executor()?.run(control::reachable(&endpoints))?, endpoints),
         (false, false) => (endpoints.clone(), endpoints),
     };
     let finished = run::run(cli, &endpoints, &others, task)?;
@@ -113,12 +112,12 @@ fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> 
         return Ok(endpoints);
     }
     let login = control::log_in(&endpoints, credentials, cli.common.dial_timeout());
-    let login = Some(Arc::new(run::executor(Duration::ZERO)?.run(login)?));
+    let login = Some(Arc::new(run::executor()?.run(login)?));
     Ok(endpoints.into_iter().map(|endpoint| endpoint.with_login(login.clone())).collect())
 }
 
 fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
-    let hash_kv = run::executor(Duration::ZERO)?.run(control::hash_kv(endpoint));
+    let hash_kv = run::executor()?.run(control::hash_kv(endpoint));
     let hash_kv = hash_kv.map_err(|error| format!("--check-hashkv: {error}"))?;
     let summary = format!(
         "\nHashKV Summary:\n\tHashKV: {}\n\tEndpoint: {}\n\tTime taken to get hashkv: {:?}\n\tDB size: {} bytes\n",

@@ -13,8 +13,6 @@ use crate::report::timeline::Latencies;
 use crate::scenarios::site::{Method, Site, SitePlan};
 use crate::scenarios::{self, Scenario};
 use crate::workload::Workload;
-use glommio::timer::Timer;
-use glommio::{LocalExecutorBuilder, Placement};
 use rustix::time::{ClockId, clock_gettime};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +24,7 @@ use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::transport::TransportError;
 use urd_tools::progress::Progress;
 use urd_tools::report::{Failover, Latency, Report, histogram_pairs};
+use urd_tools::runtime::{self, Executor, Timer};
 
 /// Connections that a thread makes at the same time. A listener's backlog is limited.
 const CONNECTING_MAX: usize = 64;
@@ -52,7 +51,6 @@ type Job = Box<dyn FnOnce(&Arc<Arrivals>, &Arc<Gate>) -> Result<Option<Record>, 
 struct ThreadPlan {
     lines: Vec<LinePlan>,
     workload: Workload,
-    spin: Duration,
     compaction: Option<Compaction>,
     failover: Option<FailoverPlan>,
     record: Record,
@@ -117,7 +115,7 @@ pub(crate) fn run(
         false => None,
     };
     let threads = lines.len();
-    let (spin, conns) = (cli.common.spin, cli.common.conns as usize);
+    let conns = cli.common.conns as usize;
     let mut compaction = compaction(&cli.workload, endpoints);
     let job = |(thread, lines): (usize, Vec<LinePlan>)| -> Job {
         let record = match cli.common.page.is_wanted() {
@@ -128,14 +126,14 @@ pub(crate) fn run(
             Task::Alike(workload) => {
                 let (workload, compaction) = (workload.clone(), compaction.take());
                 let failover = failover.clone();
-                let plan = ThreadPlan { lines, workload, spin, compaction, failover, record };
+                let plan = ThreadPlan { lines, workload, compaction, failover, record };
                 Box::new(move |arrivals, gate| load_thread(plan, arrivals.clone(), gate))
             }
             Task::Scenario(scenario) => {
                 let failover = failover.clone();
                 let plan = SitePlan { thread, threads, conns, lines, failover, record };
                 let scenario = scenario.clone();
-                Box::new(move |arrivals, gate| site_thread(plan, spin, scenario, arrivals, gate))
+                Box::new(move |arrivals, gate| site_thread(plan, scenario, arrivals, gate))
             }
         }
     };
@@ -239,12 +237,11 @@ fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compact
 /// The part of a scenario for one thread. `None` if another thread could not start.
 fn site_thread(
     plan: SitePlan,
-    spin: Duration,
     scenario: Arc<dyn Scenario>,
     arrivals: &Arc<Arrivals>,
     gate: &Arc<Gate>,
 ) -> Result<Option<Record>, String> {
-    let executor = executor(spin).inspect_err(|_| gate.fail())?;
+    let executor = executor().inspect_err(|_| gate.fail())?;
     executor.run(async {
         let site = Site::open(plan, arrivals.clone(), gate.clone());
         let site = site.await.inspect_err(|_| gate.fail())?;
@@ -258,7 +255,7 @@ fn load_thread(
     arrivals: Arc<Arrivals>,
     gate: &Gate,
 ) -> Result<Option<Record>, String> {
-    let executor = executor(plan.spin).inspect_err(|_| gate.fail())?;
+    let executor = executor().inspect_err(|_| gate.fail())?;
     executor.run(async {
         let connected =
             connect_all(&plan.lines, |dial: Dial| async move { Link::connect(&dial).await });
@@ -267,7 +264,7 @@ fn load_thread(
             return Ok(None);
         }
         let load = Load::new(arrivals, plan.workload, plan.lines, plan.failover, plan.record);
-        let compaction = plan.compaction.map(|c| glommio::spawn_local(compact(load.clone(), c)));
+        let compaction = plan.compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
         let record = load.run(links).await;
         if let Some(compaction) = compaction {
             compaction.cancel().await;
@@ -299,21 +296,8 @@ impl Gate {
 }
 
 /// An executor. An error has its remedy.
-pub(crate) fn executor(spin: Duration) -> Result<glommio::LocalExecutor, String> {
-    /// The load uses no files, so it needs no buffers for them.
-    const IO_MEMORY_BYTES: usize = 64 * 1024;
-    let builder = LocalExecutorBuilder::new(Placement::Unbound)
-        .name("load")
-        .io_memory(IO_MEMORY_BYTES)
-        .spin_before_park(spin);
-    builder.make().map_err(|error| {
-        format!(
-            "cannot set up io_uring: {error}\n\
-             It needs Linux 5.8 or newer, io_uring not disabled (sysctl kernel.io_uring_disabled=0, \
-             and a container's seccomp profile must allow it), and locked memory of at least \
-             512 KiB (ulimit -l)."
-        )
-    })
+pub(crate) fn executor() -> Result<Executor, String> {
+    Executor::new().map_err(|error| error.to_string())
 }
 
 /// Makes all connections, many at the same time.
@@ -325,7 +309,7 @@ pub(crate) async fn connect_all<T: 'static, F: Future<Output = Result<T, Transpo
     for chunk in plans.chunks(CONNECTING_MAX) {
         let begin = |plan: &LinePlan| {
             let (connect, dial) = (connect.clone(), plan.dial.clone());
-            glommio::spawn_local(async move { connect(dial).await })
+            runtime::spawn_local(async move { connect(dial).await })
         };
         let connecting: Vec<_> = chunk.iter().map(begin).collect();
         for connection in connecting {

@@ -16,3 +16,5 @@ pub mod server;
 pub mod size;
 pub mod target;
 pub mod tls;
+
+pub use urd::runtime;

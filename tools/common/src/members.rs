@@ -3,6 +3,7 @@
 use crate::grpc::endpoint::Endpoint;
 use crate::grpc::unary::{UnaryError, call};
 use std::time::Duration;
+use urd::runtime;
 use urd_proto::etcdserverpb::{
     MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,
 };
@@ -18,7 +19,7 @@ pub async fn statuses(
 ) -> Vec<Result<StatusResponse, UnaryError>> {
     let ask = |endpoint: &Endpoint| {
         let endpoint = endpoint.clone();
-        glommio::spawn_local(async move { status(&endpoint, timeout).await })
+        runtime::spawn_local(async move { status(&endpoint, timeout).await })
     };
     let asked: Vec<_> = endpoints.iter().map(ask).collect();
     let mut responses = Vec::with_capacity(asked.len());

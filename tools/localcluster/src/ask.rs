@@ -3,11 +3,11 @@
 use crate::cluster::Member;
 use crate::failure::Failure;
 use crate::process::State;
-use glommio::LocalExecutorBuilder;
 use std::time::Duration;
 use urd_proto::etcdserverpb::StatusResponse;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::members;
+use urd_tools::runtime::Executor;
 use urd_tools::tls::ClientTls;
 
 /// Timeout of a status request.
@@ -25,9 +25,7 @@ pub(crate) fn all(members: &[Member], tls: &ClientTls) -> Result<Vec<Option<Answ
         endpoints.push(endpoint.map_err(|error| Failure::Failed(error.to_string()))?);
         places.push(nth);
     }
-    let executor = LocalExecutorBuilder::default()
-        .make()
-        .map_err(|error| Failure::Failed(format!("cannot set up io_uring: {error}")))?;
+    let executor = Executor::new().map_err(|error| Failure::Failed(error.to_string()))?;
     let responses = executor.run(members::statuses(&endpoints, TIMEOUT));
     let mut all: Vec<Option<Answer>> = members.iter().map(|_| None).collect();
     for (nth, response) in places.into_iter().zip(responses) {

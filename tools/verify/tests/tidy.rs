@@ -4,7 +4,7 @@
 //! |---|---|
 //! | modules import in one direction ([`DIRECTIONS`]) | a part can be understood, tested and simulated without those above it |
 //! | `store` and `tree` name no clock, socket, randomness or hash map ([`FORBIDDEN_IN_THE_STATE_MACHINE`]) | all members must have the same data |
-//! | glommio only where executors and disks are driven ([`GLOMMIO_FILES`]) | the rest can be tested without io_uring |
+//! | glommio only in `runtime` and the log's disk ([`GLOMMIO_FILES`]) | everything else also runs on epoll |
 //! | `unsafe` only in [`UNSAFE_FILES`] | these files can be reviewed again |
 //! | every file begins with `//!` | a reader learns its purpose first |
 //! | every `TODO` has an issue | temporary code is removed |
@@ -36,6 +36,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "logging",
             "metrics",
             "net",
+            "runtime",
             "server",
             "tls",
             "url",
@@ -70,6 +71,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "published",
             "peer",
             "random",
+            "runtime",
             "store",
             "tls",
             "traces",
@@ -91,6 +93,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "lookup",
             "metrics",
             "ownership",
+            "runtime",
             "socket",
             "tls",
             "urd_proto",
@@ -137,7 +140,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "version",
         ],
     ),
-    ("src/peer/", &["durations", "ids", "limits", "lookup", "random", "socket", "tls", "version"]),
+    ("src/peer/", &["durations", "ids", "limits", "lookup", "random", "runtime", "tls", "version"]),
     ("src/store/", &["error", "ids", "limits", "tree", "urd_proto", "version"]),
     ("src/tls/", &["ownership"]),
     ("src/traces/", &["api", "client", "store", "urd_proto"]),
@@ -156,6 +159,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "limits",
             "logging",
             "ownership",
+            "runtime",
             "tls",
             "traces",
             "url",
@@ -180,6 +184,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "ids",
             "peer_traffic",
             "published",
+            "runtime",
             "store",
             "traces",
             "urd_proto",
@@ -206,6 +211,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("src/published.rs", &["ids", "store"]),
     ("src/random.rs", &[]),
     ("src/rfc3339.rs", &[]),
+    ("src/runtime/", &["limits", "socket", "urd_wal"]),
     ("src/socket.rs", &[]),
     ("src/url.rs", &["limits"]),
     ("src/version.rs", &["urd_wal"]),
@@ -242,20 +248,8 @@ const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
     "env",
 ];
 
-/// Beginnings of the paths that may name glommio: those that start executors, drive sockets or disks, and programs.
-const GLOMMIO_FILES: &[&str] = &[
-    "src/server/",
-    "src/net/",
-    "src/peer/",
-    "src/proxy/grpc/",
-    "src/socket.rs",
-    "src/tree/tests/checkpoints.rs",
-    "src/tree/tests/copies.rs",
-    "wal/src/disk/uring.rs",
-    "wal/tests/",
-    "tools/",
-    "benches/",
-];
+/// Beginnings of the paths that may name glommio.
+const GLOMMIO_FILES: &[&str] = &["src/runtime/", "wal/src/disk/uring.rs", "wal/tests/real_disk.rs"];
 
 /// Programs with `test = false`, which spares building them twice.
 const PROGRAMS_WITHOUT_TESTS: [&str; 3] =
@@ -266,8 +260,9 @@ const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/tree/map.rs",                   // the mapped checkpoint
     "src/tree/directory.rs",             // pages of the tree, which snapshots protect
-    "src/socket.rs",                     // sockets handed from shard to shard as descriptors
-    "src/server/rings.rs",               // rings made with a flag that glommio has no option for
+    "src/runtime/polled.rs",             // descriptors registered with tokio
+    "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
+    "src/runtime/socket.rs",             // sockets handed to glommio as descriptors
     "tools/verify/src/fuzz/counters.rs", // the compiler's counters of edges, in a build for coverage only
 ];
 

@@ -1,6 +1,6 @@
 //! The disk as the log needs it: a few operations, and what each promises.
 //!
-//! [`uring`] implements them on a real directory, [`plain`] does so without an executor, and
+//! [`real`] implements them on a real directory, [`plain`] does so without an executor, and
 //! [`memory`] in memory with injected faults. Code that only reads takes a [`ReadDisk`], which
 //! [`read_only`] implements on a real directory.
 //!
@@ -16,13 +16,17 @@ mod map;
 pub mod memory;
 mod pieces;
 pub mod plain;
+mod probe;
 pub mod read_only;
+pub mod real;
 pub mod uring;
 
+use std::fs;
 use std::future::Future;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 
 /// A file as a directory lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,10 +109,33 @@ pub trait File: 'static {
     fn sync(&self) -> impl Future<Output = io::Result<()>>;
 
     /// Reserves room up to `bytes`, and extends the file to that length if it is shorter. When the disk
-    /// is full, the file stays as it is and reserves nothing.
+    /// is full, the file stays as it is and reserves nothing. A file system without `fallocate` only extends it.
     fn allocate(&self, bytes: u64) -> impl Future<Output = io::Result<()>>;
 
     fn truncate(&self, bytes: u64) -> impl Future<Output = io::Result<()>>;
 
     fn close(self) -> impl Future<Output = io::Result<()>>;
+}
+
+/// Creates a directory with mode 0700, and its parents, unless they exist, and makes their names
+/// durable.
+pub fn make_directory(path: &Path) -> io::Result<()> {
+    let parent = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    if !path.is_dir() {
+        make_directory(parent)?;
+        match fs::DirBuilder::new().mode(0o700).create(path) {
+            // Another process was faster.
+            Err(_) if path.is_dir() => {}
+            made => made?,
+        }
+    }
+    // The process that created it may have ended before it synced the name.
+    match fs::File::open(parent).and_then(|parent| parent.sync_all()) {
+        // Only the owner can sync a directory that others may write but not read.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    }
 }

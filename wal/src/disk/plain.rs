@@ -9,10 +9,10 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::read_only::Directory;
-use super::uring::make_directory;
-use super::{Disk, File};
+use super::{Disk, File, make_directory};
 use crate::format;
 
 /// A directory on a real file system.
@@ -110,17 +110,7 @@ impl File for PlainFile {
     }
 
     async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        let before = self.0.metadata()?.len();
-        match fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
-            Ok(()) => Ok(()),
-            // This file system cannot reserve room.
-            Err(rustix::io::Errno::OPNOTSUPP) => self.0.set_len(bytes.max(before)),
-            Err(error) => {
-                // ext4 allocates what is free before it reports a full disk.
-                self.0.set_len(before)?;
-                Err(error.into())
-            }
-        }
+        allocate(&self.0, bytes)
     }
 
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
@@ -129,5 +119,20 @@ impl File for PlainFile {
 
     async fn close(self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// [`File::allocate`], blocking.
+pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<()> {
+    let before = file.metadata()?.len();
+    match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
+        Ok(()) => Ok(()),
+        // This file system cannot reserve room.
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.max(before)),
+        Err(error) => {
+            // ext4 allocates what is free before it reports a full disk.
+            file.set_len(before)?;
+            Err(error.into())
+        }
     }
 }

@@ -113,6 +113,7 @@ function facts(metrics, now) {
     Checkpoints: checkpoints
       ? `${number(checkpoints)} since the start, ${duration(average)} each`
       : "none since the start",
+    "I/O": metrics.all("urd_io_info")[0]?.labels.io === "epoll" ? "epoll" : "io_uring",
   };
 }
 
@@ -135,6 +136,7 @@ function space() {
   const text = h("p", { class: "muted" });
   const total = h("b");
   const list = h("dl");
+  const advice = h("p", { class: "muted time" });
   const update = ({ metrics, status }) => {
     const [size, inUse, quota] = [
       "etcd_mvcc_db_total_size_in_bytes",
@@ -151,8 +153,12 @@ function space() {
     const rows = Object.entries(facts(metrics, status.time));
     if (!list.children.length) list.append(...rows.map(([name]) => h("div", {}, h("dt", {}, name), h("dd"))));
     rows.forEach(([, value], index) => say(list.children[index].lastChild, value));
+    const remedy = metrics.all("urd_io_info")[0]?.labels.advice;
+    advice.hidden = !remedy;
+    say(advice, remedy ? `epoll is as durable as io_uring, but slower. ${remedy}.` : "");
   };
-  return { element: section("Data of this member", h("div", { class: "size" }, total, text), bar, list), update };
+  const sizes = h("div", { class: "size" }, total, text);
+  return { element: section("Data of this member", sizes, bar, list, advice), update };
 }
 
 /** A list of names with their calls a second. */

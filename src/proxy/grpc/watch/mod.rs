@@ -25,6 +25,7 @@ use crate::api::v3::watch::{send, watched_keys};
 use crate::api::{Code, Method, ReplyStream, Status};
 use crate::client::{Metadata, Raw, Responses};
 use crate::error::Unavailable;
+use crate::runtime;
 
 /// Requests that one poll of a stream handles.
 const POLL_REQUESTS: usize = 64;
@@ -38,7 +39,7 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
     let identity = proxy.users.borrow().identity(&token);
     let (key, upstream) = proxy.hub.borrow_mut().open(identity.clone(), needs_leader);
     if let Some(upstream) = upstream {
-        glommio::spawn_local(follow(Rc::clone(proxy), upstream, identity.clone())).detach();
+        runtime::spawn_local(follow(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
     let drained = async {
         proxy.drained().await;
@@ -233,7 +234,7 @@ async fn follow(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
         tracing::debug!(reason = %end.message, "the stream of watches to the cluster has broken");
         let since = *broken_since.get_or_insert_with(Instant::now);
         restart(&mut proxy.hub.borrow_mut(), upstream, &end, since);
-        glommio::timer::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 

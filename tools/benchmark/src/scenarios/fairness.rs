@@ -13,7 +13,6 @@ use crate::workload::value;
 use bytes::Bytes;
 use clap::Args;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -27,6 +26,7 @@ use urd_tools::grpc::channel::Channel;
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::unary::framed;
+use urd_tools::runtime::{self, Timer};
 
 const ALONE: &str = "put-alone";
 const BESIDE: &str = "put-beside";
@@ -119,7 +119,7 @@ impl Fairness {
         }
         let fill = |client: u64| {
             let (this, site, channel) = (self.clone(), site.clone(), channel.clone());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 let step = (FILL_CLIENTS * FILL_OPS) as usize;
                 for first in (client * FILL_OPS..this.args.keys).step_by(step) {
                     let keys = first..this.args.keys.min(first + FILL_OPS);
@@ -144,7 +144,7 @@ impl Fairness {
         let (begin, stop): (Arc<AtomicBool>, Arc<AtomicBool>) =
             (Arc::clone(&begins), Arc::clone(&stops));
         let thread = std::thread::spawn(move || {
-            executor(Duration::ZERO)?.run(async move {
+            executor()?.run(async move {
                 let lists = Rc::new(RefCell::new(Lists::default()));
                 let mut listing = Vec::new();
                 for _ in 0..this.args.listers {
@@ -152,7 +152,7 @@ impl Fairness {
                     let channel = connected.map_err(|error| error.to_string())?;
                     let (this, lists) = (this.clone(), lists.clone());
                     let (begin, stop) = (begin.clone(), stop.clone());
-                    listing.push(glommio::spawn_local(async move {
+                    listing.push(runtime::spawn_local(async move {
                         is_set(&begin).await;
                         is_set(&stop).or(this.list_again_and_again(&channel, &lists)).await;
                         lists.borrow_mut().bytes += channel.traffic().1;
@@ -269,14 +269,14 @@ impl Scenario for Fairness {
                 return listers.finish(&site).await.and(Err(error));
             }
             let memory = self.clone().watch_memory(site.clone(), listers.begins.clone());
-            let memory = glommio::spawn_local(memory);
+            let memory = runtime::spawn_local(memory);
             let mut puts = Vec::new();
             while let Some(request) = site.next().await {
                 if !self.is_alone(&request) {
                     listers.begins.store(true, Ordering::SeqCst);
                 }
                 let (this, there) = (self.clone(), site.clone());
-                puts.push(glommio::spawn_local(async move { this.put(&there, request).await }));
+                puts.push(runtime::spawn_local(async move { this.put(&there, request).await }));
             }
             // A put that waits for the lists counts with its whole time, but does not make the run longer.
             listers.finish(&site).await?;

@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::net::TcpStream;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use urd_tools::grpc::endpoint::Address;
+use urd_tools::runtime::TcpStream;
 
 /// Size of the receive buffer.
 const RECEIVE_BYTES: usize = 16 * 1024;

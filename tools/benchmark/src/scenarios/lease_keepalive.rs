@@ -18,6 +18,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_tools::grpc::channel::{Channel, Stream};
 use urd_tools::grpc::unary::framed;
+use urd_tools::runtime;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LeaseKeepaliveArgs {
@@ -131,7 +132,7 @@ impl Scenario for LeaseKeepalive {
         Box::pin(async move {
             let grant = |client: &Client| {
                 let (this, site, client) = (self.clone(), site.clone(), client.clone());
-                glommio::spawn_local(async move { this.grant(&site, &client).await })
+                runtime::spawn_local(async move { this.grant(&site, &client).await })
             };
             let granting: Vec<_> = site.clients().iter().map(grant).collect();
             let mut keepers = Vec::new();

@@ -8,7 +8,6 @@ use crate::run::{Gate, connect_all};
 use crate::scenarios::Scenario;
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use prost::Message;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -20,6 +19,7 @@ use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::transport::TransportError;
 use urd_tools::grpc::unary::framed;
+use urd_tools::runtime::{self, Timer};
 
 /// The calls of all scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -298,7 +298,7 @@ impl Site {
         let operation = Rc::new(operation);
         let drive = |client: Client| {
             let (site, operation) = (self.clone(), operation.clone());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 while let Some(request) = site.next().await {
                     match operation(&site, &client, request).await {
                         (kind, Ok(at)) => site.answered(kind, &request, at),

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use urd_proto::etcdserverpb::WatchCreateRequest;
+use urd_tools::runtime;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {
@@ -129,7 +130,7 @@ impl Watch {
     async fn watch(self: &Arc<Self>, site: &Rc<Site>) -> Result<Vec<Feed>, String> {
         let create = |(nth, stream): (usize, u64)| {
             let (this, site) = (self.clone(), site.clone());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 let feed = Feed::open(&site, nth);
                 let timeout = this.args.watching.event_timeout;
                 feed.create(&site, &this.writes, this.watchers(stream), timeout).await?;

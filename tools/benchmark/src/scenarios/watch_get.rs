@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 use urd_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse, WatchCreateRequest};
 use urd_tools::grpc::channel::Channel;
+use urd_tools::runtime;
 
 const WATCHED_KEY: &str = "watchkey";
 
@@ -96,7 +97,7 @@ impl WatchGet {
     async fn catch_up(self: Arc<Self>, site: Rc<Site>) {
         let watch = |(nth, stream): (usize, u64)| {
             let (this, site) = (self.clone(), site.clone());
-            glommio::spawn_local(async move { this.watch(&site, nth, stream).await })
+            runtime::spawn_local(async move { this.watch(&site, nth, stream).await })
         };
         let creating: Vec<_> = site.share(self.args.streams).enumerate().map(watch).collect();
         let mut feeds = Vec::new();
@@ -126,7 +127,7 @@ impl Scenario for WatchGet {
                 self.put_events(&site, &gets).await?;
             }
             site.begin()?;
-            let watching = glommio::spawn_local(self.clone().catch_up(site.clone()));
+            let watching = runtime::spawn_local(self.clone().catch_up(site.clone()));
             site.drive(async move |site: &Site, _: &Client, _| {
                 ("get", self.get(site, &gets).await)
             })

@@ -14,12 +14,12 @@ use crate::args::Limits;
 use crate::workload::value;
 use bytes::Bytes;
 use clap::Args;
-use glommio::timer::Timer;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_tools::grpc::channel::Channel;
+use urd_tools::runtime::{self, Timer};
 
 const PUT: &str = "put";
 /// From when a put was due until all watchers have its event.
@@ -93,7 +93,7 @@ impl WatchLatency {
     async fn watch(self: &Arc<Self>, site: &Rc<Site>) -> Result<Vec<Feed>, String> {
         let create = |(nth, _)| {
             let (this, site) = (self.clone(), site.clone());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 let feed = Feed::open(&site, nth);
                 let timeout = this.args.watching.event_timeout;
                 feed.create(&site, &this.writes, this.watchers(), timeout).await?;

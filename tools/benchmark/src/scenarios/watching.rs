@@ -9,7 +9,6 @@
 use super::site::{Method, Site, within};
 use bytes::Bytes;
 use clap::Args;
-use glommio::timer::Timer;
 use prost::Message as _;
 use std::cell::{Cell, RefCell};
 use std::iter::Sum;
@@ -24,6 +23,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::Event;
 use urd_tools::grpc::channel::{Channel, Message, Stream};
 use urd_tools::grpc::unary::framed;
+use urd_tools::runtime::{self, Timer};
 
 /// Delay of an event from its write's response.
 pub(super) const EVENT: &str = "event";
@@ -321,7 +321,7 @@ pub(super) fn time(site: &Site, writes: &Writes, event: &Event, at: Instant) {
 /// Tasks that follow the feeds of a thread.
 pub(super) struct Following {
     feeds: Vec<Rc<Feed>>,
-    tasks: Vec<glommio::Task<()>>,
+    tasks: Vec<runtime::Task<()>>,
     /// One of them has found an error.
     broken: Rc<Cell<bool>>,
 }
@@ -333,7 +333,7 @@ impl Following {
         let follow = |feed: &Rc<Feed>| {
             let (site, writes) = (site.clone(), writes.clone());
             let (feed, broken) = (feed.clone(), broken.clone());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 let error = feed.follow(&site, &writes).await;
                 broken.set(true);
                 site.failed(EVENT, error);

@@ -18,13 +18,13 @@ use super::dial::Dial;
 use super::login::Token;
 use super::status::{CallError, RETRIES_MAX};
 use super::transport::{Transport, TransportError};
-use glommio::timer::Timer;
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use urd::runtime::{self, Timer};
 
 /// Receives in a row before other connections are served.
 const RECEIVES_PER_TURN: usize = 16;
@@ -54,7 +54,7 @@ pub struct Message {
 pub struct Channel {
     shared: Rc<Shared>,
     /// Cancelled when dropped.
-    _driver: glommio::Task<()>,
+    _driver: runtime::Task<()>,
 }
 
 /// An open stream.
@@ -172,7 +172,7 @@ impl Channel {
             bytes_sent: Cell::new(0),
             bytes_received: Cell::new(0),
         });
-        let _driver = glommio::spawn_local(shared.clone().drive(link));
+        let _driver = runtime::spawn_local(shared.clone().drive(link));
         Channel { shared, _driver }
     }
 
@@ -432,7 +432,7 @@ impl Shared {
         }
         self.login.replace(LoginState::Renewing);
         let (shared, dial, old) = (self.clone(), dial.clone(), link.connection.token_number());
-        glommio::spawn_local(async move {
+        runtime::spawn_local(async move {
             // If the login fails, the calls get the refusal of the old token again.
             let token = login.renew(&dial, old).await.unwrap_or_else(|_| login.token());
             shared.login.replace(LoginState::Renewed(token));

@@ -7,10 +7,10 @@ use super::request_head::RequestHead;
 use super::transport::{Transport, TransportError};
 use crate::tls::Encryption;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use urd::runtime::{self, Timer};
 
 /// Pauses between attempts to connect again. They double from the first to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -81,7 +81,7 @@ impl Dial {
         let name = self.name.clone().filter(|name| name.parse::<SocketAddr>().is_err());
         let Some(name) = name else { return Vec::new() };
         let looked_up = move || name.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
-        let found = glommio::executor().spawn_blocking(looked_up).await.unwrap_or_default();
+        let found = runtime::spawn_blocking(looked_up).await.unwrap_or_default();
         found.into_iter().map(Address::Tcp).filter(|address| *address != self.address).collect()
     }
 

@@ -7,9 +7,9 @@ use super::dial::Dial;
 use super::status::CallError;
 use super::unary::{UnaryError, call_at};
 use crate::login::{Credentials, Secret};
-use glommio::timer::Timer;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use urd::runtime::Timer;
 use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";

@@ -1,4 +1,4 @@
-//! The socket of a [`Connection`], on glommio, with TLS or without.
+//! The socket of a [`Connection`], with TLS or without.
 //!
 //! With TLS, all waiting bytes are encrypted into as few records as possible and sent with one system call.
 //!
@@ -9,13 +9,13 @@ use super::connection::{Connection, ConnectionError, RECEIVE_BYTES_MIN};
 use super::endpoint::Address;
 use crate::tls::{self, Encryption};
 use futures_lite::{AsyncRead, AsyncWrite};
-use glommio::net::{TcpStream, UnixStream};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use urd::runtime::TcpStream;
 use urd::tls::Stream;
 
 /// Size of the receive buffer that the connections of a thread share.
@@ -41,7 +41,7 @@ pub enum TransportError {
 
 /// A connected stream.
 pub struct Transport {
-    stream: Stream<Socket>,
+    stream: Stream<TcpStream>,
     /// Sent bytes of the connection's output.
     sent: usize,
     /// Received bytes of an incomplete frame.
@@ -59,7 +59,7 @@ impl Transport {
         timeout: Duration,
     ) -> Result<Transport, TransportError> {
         let failed = |reason: String| TransportError::Connect { address: address.clone(), reason };
-        let socket = Socket::connect(address, timeout).await;
+        let socket = connect(address, timeout).await;
         let socket = socket.map_err(|error| failed(plain_reason(error)))?;
         let stream = match encryption {
             None => Stream::Plain(socket),
@@ -132,62 +132,13 @@ impl Transport {
     }
 }
 
-/// A socket of either kind.
-enum Socket {
-    Tcp(TcpStream),
-    Unix(UnixStream),
-}
-
-impl Socket {
-    async fn connect(
-        address: &Address,
-        timeout: Duration,
-    ) -> Result<Socket, glommio::GlommioError<()>> {
-        match address {
-            Address::Unix(path) => Ok(Socket::Unix(UnixStream::connect(path).await?)),
-            Address::Tcp(address) => {
-                let stream = TcpStream::connect_timeout(*address, timeout).await?;
-                stream.set_nodelay(true)?;
-                Ok(Socket::Tcp(stream))
-            }
-        }
-    }
-}
-
-impl AsyncRead for Socket {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Socket::Tcp(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Socket::Unix(stream) => Pin::new(stream).poll_read(cx, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for Socket {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Socket::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Socket::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The kernel already has all written bytes.
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Socket::Tcp(stream) => Pin::new(stream).poll_close(cx),
-            Socket::Unix(stream) => Pin::new(stream).poll_close(cx),
+async fn connect(address: &Address, timeout: Duration) -> io::Result<TcpStream> {
+    match address {
+        Address::Unix(path) => TcpStream::connect_unix(path),
+        Address::Tcp(address) => {
+            let stream = TcpStream::connect_timeout(*address, timeout).await?;
+            stream.set_nodelay(true)?;
+            Ok(stream)
         }
     }
 }
@@ -197,14 +148,9 @@ fn lost(error: &io::Error) -> String {
     tls::explain(error).unwrap_or_else(|| error.to_string())
 }
 
-/// The operating system's error, without the file descriptor that glommio adds.
-fn plain_reason(error: glommio::GlommioError<()>) -> String {
-    let io_error = std::io::Error::from(error);
-    match io_error.raw_os_error() {
-        Some(code) => std::io::Error::from_raw_os_error(code).to_string(),
-        None => match io_error.kind() {
-            std::io::ErrorKind::TimedOut => "timed out".into(),
-            _ => io_error.to_string(),
-        },
+fn plain_reason(error: io::Error) -> String {
+    match (error.raw_os_error(), error.kind()) {
+        (None, io::ErrorKind::TimedOut) => "timed out".into(),
+        _ => error.to_string(),
     }
 }

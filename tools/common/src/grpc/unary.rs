@@ -6,10 +6,10 @@ use super::endpoint::{Endpoint, EndpointError};
 use super::status::CallError;
 use super::transport::TransportError;
 use futures_lite::{FutureExt, future};
-use glommio::timer::Timer;
 use prost::Message;
 use std::task::Poll;
 use std::time::Duration;
+use urd::runtime::Timer;
 
 /// Why a call has no response.
 #[derive(Debug, thiserror::Error)]

@@ -66,6 +66,7 @@ fn run(case: &Path) {
         .args(["--net", "timeout", TIMEOUT, "bash"])
         .arg(case)
         .env("URD", Program::Subject.path())
+        .envs(std::env::var_os("URD_TEST_IO").map(|io| ("ETCD_IO", io)))
         .output()
         .expect("run unshare (util-linux)");
     let printed = [output.stderr, output.stdout].concat();

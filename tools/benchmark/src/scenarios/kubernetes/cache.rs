@@ -14,7 +14,6 @@ use crate::scenarios::site::{Method, Site, within};
 use crate::scenarios::watching::{self, CREATE, LOOK};
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use prost::Message as _;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,6 +29,7 @@ use urd_proto::mvccpb::{Event, KeyValue, event::EventType};
 use urd_tools::grpc::channel::{Channel, Message, Stream};
 use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::unary::framed;
+use urd_tools::runtime::Timer;
 
 /// A cached object, without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

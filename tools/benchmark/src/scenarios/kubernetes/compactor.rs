@@ -7,9 +7,9 @@ use super::Kubernetes;
 use crate::scenarios::messages::{get, pair_read, put, put_op, range_op, written_times};
 use crate::scenarios::site::{Client, Method, Site};
 use bytes::Bytes;
-use glommio::timer::Timer;
 use std::time::Duration;
 use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse, TxnRequest, TxnResponse};
+use urd_tools::runtime::Timer;
 
 const KEY: Bytes = Bytes::from_static(b"compact_rev_key");
 

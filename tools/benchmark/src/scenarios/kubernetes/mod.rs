@@ -36,7 +36,6 @@ use crate::workload::{below, mixed};
 use bytes::Bytes;
 use cache::{Cache, Entries, Entry};
 use clap::Args;
-use glommio::timer::Timer;
 use objects::{Object, Objects};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -49,6 +48,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::KeyValue;
 use urd_tools::flags::duration;
 use urd_tools::grpc::channel::Channel;
+use urd_tools::runtime::{self, Timer};
 use values::Values;
 
 /// Leases of Event objects: their TTL, and how long and by how many objects they are shared.
@@ -507,10 +507,10 @@ impl Part {
     }
 
     /// Starts the caches and the compactor, which run beside the requests. Each ends at its first error.
-    fn accompany(&self, caches: &[Rc<Cache>]) -> Vec<glommio::Task<()>> {
+    fn accompany(&self, caches: &[Rc<Cache>]) -> Vec<runtime::Task<()>> {
         let follow = |cache: &Rc<Cache>| {
             let (site, cache) = (self.site.clone(), cache.clone());
-            glommio::spawn_local(async move {
+            runtime::spawn_local(async move {
                 site.failed(EVENT, cache.follow().await);
             })
         };
@@ -518,7 +518,7 @@ impl Part {
         let interval = self.plan.args.compaction_interval;
         if self.site.thread == 0 && !interval.is_zero() {
             let (site, client) = (self.site.clone(), self.site.clients()[0].clone());
-            tasks.push(glommio::spawn_local(async move {
+            tasks.push(runtime::spawn_local(async move {
                 let error = compactor::run(&site, &client, interval).await;
                 site.failed("compaction", error);
             }));
@@ -539,7 +539,7 @@ impl Scenario for Kubernetes {
                 objects: RefCell::new(Objects::new(site.thread as u64, sharing)),
                 lease: Cell::new(None),
             });
-            let fill = |client: &Client| glommio::spawn_local(part.clone().fill(client.clone()));
+            let fill = |client: &Client| runtime::spawn_local(part.clone().fill(client.clone()));
             let filling: Vec<_> = site.clients().iter().map(fill).collect();
             for filled in filling {
                 filled.await?;

@@ -7,12 +7,12 @@ use crate::grpc::request_head::RequestHead;
 use crate::grpc::unary::framed;
 use crate::login::Credentials;
 use bytes::Bytes;
-use glommio::{LocalExecutorBuilder, Placement};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use urd::runtime::Executor;
 use urd_proto::etcdserverpb::AuthenticateResponse;
 
 const CALL: usize = 0;
@@ -72,7 +72,7 @@ fn message(text: &[u8]) -> Vec<u8> {
 }
 
 fn run<T>(future: impl Future<Output = T>) -> T {
-    LocalExecutorBuilder::new(Placement::Unbound).make().unwrap().run(future)
+    Executor::new().unwrap().run(future)
 }
 
 #[test]

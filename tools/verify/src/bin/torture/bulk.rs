@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use glommio::timer::Timer;
+use urd::runtime::Timer;
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::mvccpb::KeyValue;
 use urd_tools::grpc::endpoint::Endpoint;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use glommio::timer::Timer;
+use urd::runtime::Timer;
 use urd_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
     MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest,

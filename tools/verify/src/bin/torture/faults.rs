@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use glommio::timer::Timer;
+use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DefragmentResponse};
 use urd_tools::grpc::unary::call;
 use urd_verify::checkers::history::Request;
@@ -235,7 +235,7 @@ impl<'a> Breaker<'a> {
                 record.fault(&format!("{} was not defragmented: {error}", name(nth)));
             }
         };
-        glommio::spawn_local(task).detach();
+        runtime::spawn_local(task).detach();
     }
 
     /// Repairs all faults.

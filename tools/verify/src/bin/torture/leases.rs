@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use prost::Message;
+use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     PutRequest,
@@ -43,7 +43,7 @@ pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) 
         rng: rng.fork(),
         keys: 0,
     };
-    (0..HOLDERS).map(holder).map(|holder| glommio::spawn_local(holder.run())).collect()
+    (0..HOLDERS).map(holder).map(|holder| runtime::spawn_local(holder.run())).collect()
 }
 
 struct Holder {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use glommio::timer::Timer;
+use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
@@ -40,26 +40,23 @@ pub(crate) fn start(
     seed: u64,
 ) -> Result<std::thread::JoinHandle<()>, String> {
     let (endpoints, record) = (endpoints.to_vec(), Arc::clone(record));
-    let builder = glommio::LocalExecutorBuilder::new(glommio::Placement::Unbound).name("clients");
-    let thread = builder.spawn(move || async move {
+    let clients = async move || {
         let mut tasks = Vec::new();
         for nth in 0..CLIENTS {
             let client = Client::new(nth, &endpoints, &record, seed);
-            tasks.push(glommio::spawn_local(client.run()));
+            tasks.push(runtime::spawn_local(client.run()));
         }
-        tasks.push(glommio::spawn_local(bulk::run(endpoints.clone(), Arc::clone(&record))));
+        tasks.push(runtime::spawn_local(bulk::run(endpoints.clone(), Arc::clone(&record))));
         let rng = Rng::with_seed(seed ^ 1);
         tasks.extend(leases::start(&endpoints, &record, rng.clone()));
         tasks.extend(watchers::start(&endpoints, &record, rng));
         for task in tasks {
             task.await;
         }
-    });
-    // A `JoinHandle` of std, so that the caller does not depend on glommio.
-    let thread = thread.map_err(|error| format!("cannot set up io_uring: {error}"))?;
-    Ok(std::thread::spawn(move || {
-        thread.join().expect("the clients' thread does not panic");
-    }))
+    };
+    let run = move || runtime::Executor::new().expect("a second executor").run(clients());
+    let thread = std::thread::Builder::new().name("clients".to_owned()).spawn(run);
+    thread.map_err(|error| format!("cannot start the clients' thread: {error}"))
 }
 
 struct Client {
@@ -239,4 +236,4 @@ impl Client {
     }
 }
 
-pub(crate) type Task = glommio::Task<()>;
+pub(crate) type Task = runtime::Task<()>;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use glommio::timer::Timer;
-use glommio::{LocalExecutorBuilder, Placement};
+use urd::runtime::{Executor, Timer};
 use urd_tools::server::built;
 use urd_verify::lab::network::Network;
 
@@ -29,10 +28,10 @@ const WRONG: u8 = 1;
 const CANNOT: u8 = 3;
 
 pub(crate) fn run(cli: &Cli, seed: u64, directory: &Path) -> ExitCode {
-    let executor = match LocalExecutorBuilder::new(Placement::Unbound).name("torture").make() {
+    let executor = match Executor::new() {
         Ok(executor) => executor,
         Err(error) => {
-            eprintln!("torture: cannot set up io_uring: {error}");
+            eprintln!("torture: {error}");
             return ExitCode::from(CANNOT);
         }
     };

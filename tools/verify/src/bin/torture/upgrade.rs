@@ -5,10 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use glommio::timer::Timer;
-
 use crate::cluster::{Cluster, SETTLE_TIMEOUT, name};
 use crate::record::Record;
+use urd::runtime::Timer;
 
 /// Time with load after each replacement. Requests that were sent before its end belong to it.
 const CALM: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use glommio::timer::Timer;
+use urd::runtime::Timer;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
 use urd_verify::checkers::history::{Answer, Operation, Request, Response, Timeline};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use prost::Message;
+use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
@@ -71,7 +71,7 @@ pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) 
         last: None,
     };
     let watchers = plans.into_iter().enumerate().map(watcher);
-    watchers.map(|watcher| glommio::spawn_local(watcher.run())).collect()
+    watchers.map(|watcher| runtime::spawn_local(watcher.run())).collect()
 }
 
 struct Watcher {

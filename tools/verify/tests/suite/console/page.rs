@@ -40,6 +40,7 @@ fn people_can_use_the_console() {
 fn overview(browser: &Browser, endpoint: &str) {
     browser.wait_for_text("The member is healthy");
     browser.wait_for_text("this member");
+    browser.wait_for_text("I/O");
     // The plot moves: its line gets more points.
     let line = "document.querySelector('.line.calls').getAttribute('d') ?? ''";
     browser.wait(&format!("({line}).length > 0"));

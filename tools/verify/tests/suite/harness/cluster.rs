@@ -236,6 +236,7 @@ impl Cluster {
         let place = self.place(name);
         let program = self.others.get(name).copied().unwrap_or(self.program);
         let mut arguments = self.arguments.clone();
+        arguments.extend(program.io_flag());
         arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
         self.members[place].launch(&program.path(), &arguments).expect("start a member");
     }

@@ -62,6 +62,12 @@ impl Program {
                 .map_or_else(|| built("urd"), PathBuf::from),
         }
     }
+
+    /// The flag that `URD_TEST_IO=epoll` gives to members of the server under test.
+    pub(crate) fn io_flag(self) -> Option<String> {
+        let io = std::env::var("URD_TEST_IO").ok().filter(|_| self == Program::Subject)?;
+        Some(format!("--io={io}"))
+    }
 }
 
 /// Whether the subject is etcd (`URD_TEST_SUBJECT` names it). Then tests of Urd's own guarantees do not apply.

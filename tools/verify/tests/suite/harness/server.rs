@@ -277,7 +277,7 @@ impl Server {
     fn attempt(&mut self) -> Result<(), String> {
         let mut command = self.launch.command();
         self.hand_over_settings(&mut command);
-        command.args(&self.launch.later_arguments);
+        command.args(self.launch.program.io_flag()).args(&self.launch.later_arguments);
         command.current_dir(self.directory.path());
         let before = self.log().len();
         server::log_to(&mut command, &self.log).expect("open a file of ours");

@@ -1,4 +1,5 @@
-//! Containers, units and shells with too few resources. The server must name the shortage and the remedy, and exit.
+//! Containers, units and shells with too few resources. The server must name the shortage and the remedy, and exit unless it
+//! has a slower path.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,7 +8,9 @@ use rustix::process::geteuid;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, apply_filter};
 
 use super::start::refuses_to_start;
-use crate::harness::{Launch, Program, ignore, only_urd, scratch_directory};
+use crate::harness::{
+    Launch, Program, READY_TIMEOUT, http, ignore, only_urd, scratch_directory, wait_for,
+};
 
 /// `io_uring_setup`, `io_uring_enter` and `io_uring_register`, with the same numbers on x86-64 and arm64.
 const IO_URING_CALLS: [i64; 3] = [425, 426, 427];
@@ -15,7 +18,7 @@ const EPERM: u32 = 1;
 
 /// The default seccomp profiles of Docker and containerd forbid io_uring.
 #[test]
-fn forbidden_io_uring_is_reported() {
+fn forbidden_io_uring_is_replaced_by_epoll_unless_it_was_asked_for() {
     if only_urd("it does not need io_uring") {
         return;
     }
@@ -30,11 +33,38 @@ fn forbidden_io_uring_is_reported() {
         // The filter applies to this thread and its child processes.
         let refused = std::thread::spawn(move || {
             apply_filter(&filter).expect("a thread may restrict itself");
-            refuses_to_start(launch, &["seccomp", "io_uring_setup"]);
+            refuses_to_start(
+                launch.argument("--io=uring"),
+                &["seccomp", "io_uring_setup", "--io=auto"],
+            );
+            serves_on_epoll(Launch::new(Program::Subject), "io_uring_setup");
         });
-        refused.join().expect("it was refused with these words");
+        refused.join().expect("it is refused with --io=uring, and serves without that flag");
         assert!(!directory.path().join("data").exists(), "nothing was touched");
     }
+}
+
+/// Checks that the log and the metrics report epoll, with this `advice`.
+fn serves_on_epoll(launch: Launch, advice: &str) {
+    let server = launch.start();
+    let metrics = http::get(&server.endpoint(), "/metrics").expect("read /metrics").body;
+    let line = metrics.lines().find(|line| line.starts_with("urd_io_info")).expect("the metric");
+    assert!(line.ends_with("io=\"epoll\"} 1") && line.contains(advice), "{line}");
+    wait_for("the line about epoll", READY_TIMEOUT, || {
+        server
+            .log()
+            .lines()
+            .find(|line| line.contains("running on epoll") && line.contains(advice))
+            .map(drop)
+    });
+}
+
+#[test]
+fn epoll_can_be_chosen() {
+    if only_urd("it has no such flag") {
+        return;
+    }
+    serves_on_epoll(Launch::new(Program::Subject).environment("ETCD_IO", "epoll"), "--io=auto");
 }
 
 /// A server with a hard limit that it cannot raise. As root it starts without that privilege.
@@ -53,7 +83,7 @@ fn a_too_low_limit_is_reported() {
     }
     let directory = scratch_directory();
     let data = directory.path().join("data");
-    let memory = limited("--memlock=65536:65536").member("a", &data);
+    let memory = limited("--memlock=65536:65536").member("a", &data).argument("--io=uring");
     refuses_to_start(memory, &["lock 64 KiB", "LimitMEMLOCK", "--ulimit memlock"]);
     let files = limited("--nofile=40:40").member("a", &data);
     refuses_to_start(files, &["may open 40 files", "LimitNOFILE"]);

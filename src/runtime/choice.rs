@@ -1,0 +1,192 @@
+//! Chooses between io_uring and epoll, once for the process.
+//!
+//! glommio panics where it gets no ring, or hides the reason. So rings are tried here first.
+
+use std::fmt::{self, Display};
+use std::fs;
+use std::io;
+use std::sync::OnceLock;
+
+use io_uring::{IoUring, Probe, opcode};
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use thiserror::Error;
+
+/// The least that glommio needs for an executor.
+const LOCKED_BYTES_MIN: u64 = 512 << 10;
+/// The rings of one of glommio's executors.
+const RINGS: usize = 3;
+const RING_ENTRIES: u32 = 128;
+
+/// The kernel's interface that executors use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Io {
+    Uring,
+    Epoll,
+}
+
+/// The word of `--io`.
+impl Display for Io {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Io::Uring => "uring",
+            Io::Epoll => "epoll",
+        })
+    }
+}
+
+/// Why this process cannot use io_uring, and how to change that.
+#[derive(Debug, Error)]
+pub enum NoRing {
+    #[error(
+        "io_uring is switched off on this machine: set the sysctl kernel.io_uring_disabled to 0 (it is {0})"
+    )]
+    SwitchedOff(u8),
+    #[error(
+        "io_uring is forbidden here, as by the default seccomp profiles of Docker, containerd and Kubernetes: allow \
+         io_uring_setup, io_uring_enter and io_uring_register in the container's profile"
+    )]
+    Forbidden,
+    #[error(
+        "io_uring is missing here: run Linux 5.8 or newer, outside of sandboxes without io_uring such as gVisor, and with a \
+         seccomp profile that allows io_uring_setup"
+    )]
+    Missing,
+    #[error("this kernel's io_uring is too old: run Linux 5.8 or newer")]
+    TooOld,
+    #[error(
+        "this process may lock {allowed_kib} KiB of memory, and io_uring needs {} KiB: raise the limit with \
+         LimitMEMLOCK=infinity in a systemd unit, `--ulimit memlock=-1` for a container, or `ulimit -l unlimited` in a shell",
+        LOCKED_BYTES_MIN >> 10
+    )]
+    LockedMemory { allowed_kib: u64 },
+    #[error(
+        "there is not enough memory for io_uring's rings: raise the limit of locked memory (`ulimit -l`, LimitMEMLOCK=, \
+         `--ulimit memlock=-1`), or give this machine or container more memory"
+    )]
+    Memory,
+    #[error("cannot set up io_uring: {0}")]
+    Other(io::Error),
+}
+
+impl From<io::Error> for NoRing {
+    fn from(source: io::Error) -> Self {
+        match Errno::from_io_error(&source) {
+            Some(Errno::PERM | Errno::ACCESS) => {
+                switched_off().map_or(Self::Forbidden, Self::SwitchedOff)
+            }
+            Some(Errno::NOSYS) => Self::Missing,
+            Some(Errno::NOMEM) => Self::Memory,
+            _ => Self::Other(source),
+        }
+    }
+}
+
+/// The value of the sysctl if it forbids io_uring: 1 forbids it to most processes, 2 to all.
+fn switched_off() -> Option<u8> {
+    let value = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
+    value.trim().parse().ok().filter(|value| *value != 0)
+}
+
+/// What the executors of this process use.
+#[derive(Debug)]
+pub struct Choice {
+    pub io: Io,
+    /// Why io_uring could not be chosen. `None` if it was not tried.
+    obstacle: Option<NoRing>,
+}
+
+impl Choice {
+    fn best(executors: usize) -> Self {
+        let obstacle = check_rings(executors).err();
+        Self { io: if obstacle.is_some() { Io::Epoll } else { Io::Uring }, obstacle }
+    }
+
+    /// How to get io_uring. `None` if it is in use.
+    pub fn advice(&self) -> Option<String> {
+        let chosen = || "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned();
+        (self.io == Io::Epoll)
+            .then(|| self.obstacle.as_ref().map_or_else(chosen, NoRing::to_string))
+    }
+
+    fn log(&self) {
+        let (io, advice) = (self.io, self.advice());
+        match (io, &self.obstacle) {
+            (Io::Uring, _) => tracing::info!(%io, "running on io_uring"),
+            (Io::Epoll, None) => tracing::info!(%io, advice, "running on epoll"),
+            (Io::Epoll, Some(_)) => {
+                tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring but slower");
+            }
+        }
+    }
+}
+
+static CHOICE: OnceLock<Choice> = OnceLock::new();
+
+/// Chooses for a process with so many executors, and logs the choice. Without `wanted` that is io_uring if possible. Call it
+/// before the first executor is made: a choice is final.
+///
+/// # Errors
+/// io_uring is wanted, and cannot be had.
+pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
+    let chosen = match wanted {
+        None => Choice::best(executors),
+        Some(Io::Uring) => {
+            check_rings(executors).map(|()| Choice { io: Io::Uring, obstacle: None })?
+        }
+        Some(Io::Epoll) => Choice { io: Io::Epoll, obstacle: None },
+    };
+    CHOICE.get_or_init(|| chosen).log();
+    Ok(())
+}
+
+/// The choice of this process. If [`choose`] was not called, that is io_uring if possible.
+pub fn choice() -> &'static Choice {
+    CHOICE.get_or_init(|| Choice::best(1))
+}
+
+/// Makes as many rings as the executors will: some kernels count them as locked memory, together for all processes of a user.
+fn check_rings(executors: usize) -> Result<(), NoRing> {
+    let ring = IoUring::new(RING_ENTRIES)?;
+    let mut probe = Probe::new();
+    // Each of these system calls may be forbidden separately.
+    ring.submitter().register_probe(&mut probe).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => NoRing::TooOld,
+        _ => error.into(),
+    })?;
+    ring.submit()?;
+    let newest = [opcode::Recv::CODE, opcode::OpenAt::CODE, opcode::Statx::CODE];
+    if !newest.iter().all(|code| probe.is_supported(*code)) {
+        return Err(NoRing::TooOld);
+    }
+    check_locked_memory()?;
+    let others = (1..RINGS * executors).map(|_| IoUring::new(RING_ENTRIES));
+    Ok(others.collect::<io::Result<Vec<_>>>().map(drop)?)
+}
+
+/// Raises the limit if it is too low. A privileged process may raise the hard limit, too.
+fn check_locked_memory() -> Result<(), NoRing> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Memlock);
+    let Some(allowed) = current.filter(|allowed| *allowed < LOCKED_BYTES_MIN) else {
+        return Ok(());
+    };
+    let raised = maximum.map(|maximum| maximum.max(LOCKED_BYTES_MIN));
+    setrlimit(Resource::Memlock, Rlimit { current: raised, maximum: raised })
+        .map_err(|_| NoRing::LockedMemory { allowed_kib: allowed >> 10 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_errno_has_its_remedy() {
+        let text = |errno: Errno| NoRing::from(io::Error::from(errno)).to_string();
+        if switched_off().is_none() {
+            assert!(text(Errno::PERM).contains("seccomp"));
+        }
+        assert!(text(Errno::NOSYS).contains("Linux 5.8"));
+        assert!(text(Errno::NOMEM).contains("memory"));
+        assert!(text(Errno::INVAL).contains("Invalid argument"));
+    }
+}

@@ -1,0 +1,148 @@
+//! An executor on the calling thread.
+
+use std::cell::RefCell;
+use std::future::Future;
+use std::io;
+use std::rc::Rc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use glommio::{LocalExecutor, LocalExecutorBuilder};
+use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
+use tokio::task::coop::unconstrained;
+
+use super::choice::{Io, NoRing, choice};
+use super::timer::Timers;
+
+/// Registered buffers for writes to files: glommio's default for a shard, and its minimum for executors without files.
+const SHARD_BUFFER_BYTES: usize = 10 << 20;
+const OTHER_BUFFER_BYTES: usize = 64 << 10;
+
+/// The kernel frees the locked memory of closed rings with a delay. A new executor waits this long for it.
+const RING_PATIENCE: Duration = Duration::from_secs(1);
+const RING_RETRY: Duration = Duration::from_millis(20);
+
+thread_local! {
+    /// The timers of the epoll executor that runs on this thread. `None` under glommio.
+    static EPOLL: RefCell<Option<Rc<Timers>>> = const { RefCell::new(None) };
+}
+
+/// The kind of the executor that runs the caller.
+#[inline]
+pub(super) fn current() -> Io {
+    if EPOLL.with_borrow(Option::is_some) { Io::Epoll } else { Io::Uring }
+}
+
+/// The timers of the executor that runs the caller, if it is on epoll.
+#[inline]
+pub(super) fn timers() -> Option<Rc<Timers>> {
+    EPOLL.with_borrow(Clone::clone)
+}
+
+/// Runs tasks on the thread that made it. Dropping it ends the tasks that are left.
+pub struct Executor(Kind);
+
+enum Kind {
+    Uring(Box<LocalExecutor>),
+    /// The runtime is `None` only while the executor is dropped.
+    Epoll(Option<Box<LocalRuntime>>, Rc<Timers>),
+}
+
+impl Executor {
+    /// An executor of the kind that this process has chosen. Its thread for blocking work gets the caller's CPUs.
+    ///
+    /// # Errors
+    /// The system refuses descriptors or memory. The text has the remedy.
+    pub fn new() -> io::Result<Self> {
+        Self::of(choice().io)
+    }
+
+    /// As [`Executor::new`], with buffers for writes to the log.
+    pub fn for_shard() -> io::Result<Self> {
+        Self::make(choice().io, SHARD_BUFFER_BYTES)
+    }
+
+    /// As [`Executor::new`], of this kind.
+    pub fn of(io: Io) -> io::Result<Self> {
+        Self::make(io, OTHER_BUFFER_BYTES)
+    }
+
+    fn make(io: Io, buffer_bytes: usize) -> io::Result<Self> {
+        let made = match io {
+            Io::Uring => on_uring(buffer_bytes).map_err(|error| error.to_string()),
+            Io::Epoll => on_epoll().map_err(|error| format!("cannot set up epoll: {error}")),
+        };
+        made.map(Self).map_err(io::Error::other)
+    }
+
+    /// Runs `future`, and the tasks that it starts, until it completes.
+    ///
+    /// On epoll `future` itself is not in the queue of tasks, and each of its wake-ups costs a system call. So it should wait for
+    /// a task if it has much to do.
+    pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        match &self.0 {
+            Kind::Uring(executor) => executor.run(future),
+            Kind::Epoll(runtime, timers) => {
+                let _entered = Entered::new(timers);
+                let runtime = runtime.as_ref().expect("invariant: only `drop` takes the runtime");
+                runtime.block_on(unconstrained(future))
+            }
+        }
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        if let Kind::Epoll(runtime, timers) = &mut self.0
+            && let Some(runtime) = runtime.take()
+        {
+            // What the tasks own may start tasks when it is dropped.
+            let _entered = Entered::new(timers);
+            // Like glommio, this does not wait for blocking work.
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// glommio is not asked to bind the thread: it would read the CPUs from `/sys`, which a container may not have.
+fn on_uring(buffer_bytes: usize) -> Result<Kind, NoRing> {
+    let give_up = Instant::now() + RING_PATIENCE;
+    loop {
+        let made = LocalExecutorBuilder::default().io_memory(buffer_bytes).make();
+        match made.map_err(|error| NoRing::from(io::Error::from(error))) {
+            Err(NoRing::Memory) if Instant::now() < give_up => thread::sleep(RING_RETRY),
+            made => return made.map(|executor| Kind::Uring(Box::new(executor))),
+        }
+    }
+}
+
+fn on_epoll() -> io::Result<Kind> {
+    let runtime = Builder::new_current_thread()
+        .enable_io()
+        // One thread that never ends: its work stays in order, and it keeps the priority that it is given.
+        .max_blocking_threads(1)
+        .thread_keep_alive(Duration::MAX)
+        .thread_name("urd-blocking")
+        .build_local(LocalOptions::default())?;
+    let timers = {
+        let _context = runtime.enter();
+        Rc::new(Timers::new()?)
+    };
+    runtime.spawn_local(unconstrained(Rc::clone(&timers).drive()));
+    Ok(Kind::Epoll(Some(Box::new(runtime)), timers))
+}
+
+/// Marks this thread as that of an epoll executor until it is dropped.
+struct Entered(Option<Rc<Timers>>);
+
+impl Entered {
+    fn new(timers: &Rc<Timers>) -> Self {
+        Self(EPOLL.replace(Some(Rc::clone(timers))))
+    }
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        EPOLL.set(self.0.take());
+    }
+}

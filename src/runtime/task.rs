@@ -1,0 +1,149 @@
+//! Tasks, and blocking work.
+//!
+//! tokio queues a new task, while the server needs it to run at once. So on epoll [`spawn_local`] polls the future itself, and
+//! hands it to tokio only if it has to wait. A [`Relay`] is its waker before and after that.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::AcqRel};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
+
+use tokio::task::coop::unconstrained;
+use tokio::task::{JoinError, JoinHandle};
+
+use super::choice::Io;
+use super::executor::current;
+
+/// A task on this thread's executor. Awaiting it gives its output, and dropping it cancels it.
+#[must_use = "dropping a task cancels it, unless it is detached"]
+pub struct Task<T>(Kind<T>);
+
+enum Kind<T> {
+    Uring(glommio::Task<T>),
+    Epoll(Handle<T>),
+    /// On epoll, it has completed at its first poll. `None` once the output is taken.
+    Done(Option<T>),
+}
+
+/// Cancels its task when it is dropped. `None` once the task is detached.
+struct Handle<T>(Option<JoinHandle<T>>);
+
+impl<T> Drop for Handle<T> {
+    fn drop(&mut self) {
+        if let Some(handle) = &self.0 {
+            handle.abort();
+        }
+    }
+}
+
+/// Starts a task, which runs at once until it waits.
+#[inline]
+pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    Task(match current() {
+        Io::Uring => Kind::Uring(glommio::spawn_local(future)),
+        // With tokio's budget, its channels would be pending although they have messages.
+        Io::Epoll => spawn_on_epoll(Box::pin(unconstrained(future))),
+    })
+}
+
+fn spawn_on_epoll<T: 'static>(mut future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
+    let relay = Arc::new(Relay::default());
+    let waker = Waker::from(Arc::clone(&relay));
+    if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+        return Kind::Done(Some(output));
+    }
+    let rest = poll_fn(move |context| {
+        relay.task.get_or_init(|| context.waker().clone());
+        match relay.is_woken.swap(false, AcqRel) {
+            true => future.as_mut().poll(&mut Context::from_waker(&waker)),
+            false => Poll::Pending,
+        }
+    });
+    Kind::Epoll(Handle(Some(tokio::task::spawn_local(rest))))
+}
+
+/// Wakes a task of tokio, or remembers the wake-up until that task exists.
+#[derive(Default)]
+struct Relay {
+    is_woken: AtomicBool,
+    task: OnceLock<Waker>,
+}
+
+impl Wake for Relay {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        // Both sides swap the flag, so the later one sees the earlier one: the task sees the flag, or this sees the task.
+        if !self.is_woken.swap(true, AcqRel)
+            && let Some(task) = self.task.get()
+        {
+            task.wake_by_ref();
+        }
+    }
+}
+
+impl<T> Task<T> {
+    /// Lets the task run on without an owner.
+    #[inline]
+    pub fn detach(self) {
+        match self.0 {
+            Kind::Uring(task) => drop(task.detach()),
+            Kind::Epoll(mut handle) => drop(handle.0.take()),
+            Kind::Done(_) => {}
+        }
+    }
+
+    /// Cancels the task, and waits until its future is dropped.
+    pub async fn cancel(self) {
+        match self.0 {
+            Kind::Uring(task) => drop(task.cancel().await),
+            Kind::Epoll(mut handle) => {
+                if let Some(handle) = handle.0.take() {
+                    handle.abort();
+                    drop(handle.await);
+                }
+            }
+            Kind::Done(_) => {}
+        }
+    }
+}
+
+// The output is never pinned.
+impl<T> Unpin for Task<T> {}
+
+impl<T> Future for Task<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        match &mut self.get_mut().0 {
+            Kind::Uring(task) => Pin::new(task).poll(context),
+            Kind::Epoll(Handle(handle)) => {
+                let handle = handle.as_mut().expect("invariant: a detached task has no owner");
+                Pin::new(handle).poll(context).map(output)
+            }
+            Kind::Done(output) => {
+                Poll::Ready(output.take().expect("invariant: a task is not polled after its end"))
+            }
+        }
+    }
+}
+
+/// Passes a panic on to the task that waits.
+fn output<T>(joined: Result<T, JoinError>) -> T {
+    joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
+pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match current() {
+        Io::Uring => glommio::executor().spawn_blocking(work).await,
+        Io::Epoll => {
+            // Boxed, so that tokio's task is compiled once for each type of output.
+            let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+            output(tokio::task::spawn_blocking(work).await)
+        }
+    }
+}

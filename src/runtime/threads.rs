@@ -1,0 +1,195 @@
+//! Threads for work that would stop an executor: reading pages from the disk, calls to files, and long computations.
+//!
+//! A page fault blocks its thread, so several threads let the disk read several pages at once. They start when work finds
+//! none idle, and may run on any of the member's processors.
+//!
+//! The executor's own thread for blocking work does not suit such work: it writes checkpoints for seconds.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::future::Future;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use rustix::process::{getpriority_process, setpriority_process};
+use rustix::thread::{CpuSet, sched_setaffinity};
+use tokio::sync::oneshot;
+
+/// Added to the nice value of a background thread, which then gets a third of a processor that a shard keeps busy.
+const BACKGROUND_NICE: i32 = 5;
+const NICE_MAX: i32 = 19;
+
+type Work = Box<dyn FnOnce() + Send>;
+
+/// Runs work on threads. Dropping it ends them.
+pub struct Pool {
+    name: &'static str,
+    threads: usize,
+    cpus: Vec<usize>,
+    is_background: bool,
+    started: Cell<usize>,
+    has_warned: Cell<bool>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    queue: Mutex<Queue>,
+    wake: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    work: VecDeque<Work>,
+    /// Threads that wait for work.
+    idle: usize,
+    is_closed: bool,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        // No holder panics.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a thread waits that earlier work will not take.
+    fn has_idle_thread(&self) -> bool {
+        let queue = self.lock();
+        queue.idle > queue.work.len()
+    }
+
+    fn next(&self) -> Option<Work> {
+        let mut queue = self.lock();
+        loop {
+            if let Some(work) = queue.work.pop_front() {
+                return Some(work);
+            }
+            if queue.is_closed {
+                return None;
+            }
+            queue.idle += 1;
+            queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue.idle -= 1;
+        }
+    }
+}
+
+impl Pool {
+    /// A pool of up to so many threads, on these processors.
+    pub fn new(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
+        let (started, has_warned) = (Cell::new(0), Cell::new(false));
+        Self {
+            name,
+            threads,
+            cpus,
+            is_background: false,
+            started,
+            has_warned,
+            shared: Arc::default(),
+        }
+    }
+
+    /// Like [`Pool::new`], with a lower priority than shards.
+    pub fn in_background(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
+        let mut pool = Self::new(name, threads, cpus);
+        pool.is_background = true;
+        pool
+    }
+
+    /// Runs `work` on a thread. Without any thread, runs it at once.
+    pub fn run<T, F>(&self, work: F) -> impl Future<Output = T> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        let work: Work = Box::new(move || {
+            // The caller may have gone.
+            sender.send(work()).ok();
+        });
+        if self.started.get() < self.threads && !self.shared.has_idle_thread() {
+            self.start_thread();
+        }
+        if self.started.get() > 0 {
+            self.shared.lock().work.push_back(work);
+            self.shared.wake.notify_one();
+        } else {
+            work();
+        }
+        async move { receiver.await.expect("invariant: work that panics ends the process") }
+    }
+
+    fn start_thread(&self) {
+        let (shared, cpus) = (Arc::clone(&self.shared), self.cpus.clone());
+        let is_background = self.is_background;
+        let thread = std::thread::Builder::new().name(self.name.to_owned()).spawn(move || {
+            // After an error, the thread stays on the processor of the executor that started it.
+            let placed = if is_background { make_background(&cpus) } else { place(&cpus) };
+            placed.ok();
+            while let Some(work) = shared.next() {
+                work();
+            }
+        });
+        let (pool, started) = (self.name, self.started.get());
+        match thread {
+            Ok(_) => self.started.set(started + 1),
+            Err(_) if self.has_warned.replace(true) => {}
+            Err(error) => {
+                tracing::warn!(%error, pool, started, "cannot start all threads of a pool")
+            }
+        }
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        self.shared.lock().is_closed = true;
+        self.shared.wake.notify_all();
+    }
+}
+
+/// Lets the calling thread run on any of `cpus`. After an error it stays where it was.
+pub fn place(cpus: &[usize]) -> io::Result<()> {
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|&cpu| set.set(cpu));
+    Ok(sched_setaffinity(None, &set)?)
+}
+
+/// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the processor of
+/// the executor that started it. After an error the thread still works.
+pub fn make_background(cpus: &[usize]) -> io::Result<()> {
+    place(cpus)?;
+    // On Linux a priority belongs to a thread, not to the process.
+    let nice = getpriority_process(None)?;
+    setpriority_process(None, (nice + BACKGROUND_NICE).min(NICE_MAX))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::thread::sched_getaffinity;
+
+    use super::*;
+
+    #[test]
+    fn a_background_thread_runs_anywhere_with_a_lower_priority() {
+        let allowed = sched_getaffinity(None).unwrap();
+        let cpus: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
+        let thread = std::thread::spawn(move || {
+            let before = getpriority_process(None).unwrap();
+            // As a thread of an executor, which is bound to one processor.
+            place(&cpus[..1]).unwrap();
+            make_background(&cpus).unwrap();
+            let nice = getpriority_process(None).unwrap();
+            assert_eq!(nice, (before + BACKGROUND_NICE).min(NICE_MAX));
+            assert_eq!(sched_getaffinity(None).unwrap(), allowed);
+        });
+        thread.join().unwrap();
+    }
+
+    #[test]
+    fn work_runs_without_threads() {
+        let pool = Pool::new("test", 0, vec![0]);
+        assert_eq!(futures_lite::future::block_on(pool.run(|| 7)), 7);
+    }
+}

@@ -1,0 +1,137 @@
+//! Finds out how the files of a directory can be written.
+//!
+//! Asks the kernel where it can answer (`STATX_DIOALIGN`, Linux 6.1): a trial write would fail on a full disk, which must not
+//! keep a log from being opened.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags};
+use rustix::io::Errno;
+
+use super::uring;
+use crate::format;
+
+/// A file that is created, examined and removed whenever a directory is opened. After a crash the
+/// next opening removes it, like any incomplete file.
+const PROBE: &str = "probe.fill";
+
+/// `f_type` of file systems in memory.
+const TMPFS_MAGIC: u32 = 0x0102_1994;
+const RAMFS_MAGIC: u32 = 0x8584_58f6;
+
+/// Buffers begin at a multiple of this address.
+pub(super) const MEMORY_ALIGNMENT: usize = 4096;
+
+/// How a directory can be written.
+#[derive(Debug)]
+pub(super) struct Capabilities {
+    /// With `O_DIRECT`, and not through the page cache.
+    pub is_direct: bool,
+    /// Whether [`uring::File`] works here.
+    pub suits_ring: bool,
+    /// The unit of writes.
+    pub block: u32,
+    pub warning: Option<String>,
+}
+
+impl Capabilities {
+    fn cached(directory: &Path, warning: &str) -> Self {
+        let warning = Some(format!("{}: {warning}", directory.display()));
+        Self { is_direct: false, suits_ring: false, block: format::HEADER_AREA_BYTES, warning }
+    }
+}
+
+/// Blocks the thread.
+pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
+    let kind = rustix::fs::statfs(directory)?.f_type as u32;
+    if kind == TMPFS_MAGIC || kind == RAMFS_MAGIC {
+        let warning =
+            "a file system in memory: nothing written here survives a restart of the machine";
+        let suits_ring =
+            kind == TMPFS_MAGIC && uring::supports(rustix::fs::stat(directory)?.st_dev);
+        return Ok(Capabilities { suits_ring, ..Capabilities::cached(directory, warning) });
+    }
+    let path = directory.join(PROBE);
+    let file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+    let (status, alignment) = (rustix::fs::fstat(&file), alignment(&path));
+    // NFS keeps a removed file under another name while it is open.
+    drop(file);
+    fs::remove_file(&path)?;
+    Ok(match block(alignment?) {
+        Ok(block) => {
+            let suits_ring = uring::supports(status?.st_dev);
+            Capabilities { is_direct: true, suits_ring, block, warning: None }
+        }
+        Err(reason) => Capabilities::cached(
+            directory,
+            &format!(
+                "{reason}: the log is written through the page cache, which is as durable but slower"
+            ),
+        ),
+    })
+}
+
+/// What `O_DIRECT` requires, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct Alignment {
+    /// Of offsets and lengths.
+    offset: u32,
+    memory: u32,
+}
+
+/// `None` where there is no `O_DIRECT`.
+fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
+    // Kernels before 4.11 and old seccomp profiles have no `statx`.
+    if let Ok(status) = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN)
+        && status.stx_mask & StatxFlags::DIOALIGN.bits() != 0
+    {
+        let (offset, memory) = (status.stx_dio_offset_align, status.stx_dio_mem_align);
+        return Ok((offset > 0).then_some(Alignment { offset, memory }));
+    }
+    // An older kernel or file system: if it opens files with O_DIRECT, whole pages can be written.
+    let page = format::HEADER_AREA_BYTES;
+    match OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path) {
+        Ok(_) => Ok(Some(Alignment { offset: page, memory: page })),
+        Err(error) => match Errno::from_io_error(&error) {
+            Some(Errno::INVAL | Errno::OPNOTSUPP) => Ok(None),
+            _ => Err(error),
+        },
+    }
+}
+
+/// The unit of writes with `O_DIRECT`, or why the log cannot use that flag.
+fn block(alignment: Option<Alignment>) -> Result<u32, String> {
+    let Alignment { offset, memory } =
+        alignment.ok_or("this file system does not support O_DIRECT")?;
+    let block = offset.max(format::BLOCK_BYTES_MIN);
+    // ZFS reports its record size, by default 128 KiB.
+    if !format::block_is_usable(block) {
+        return Err(format!(
+            "O_DIRECT needs blocks of {block} bytes here, and the log's are powers of two up to {}",
+            format::BLOCK_BYTES_MAX
+        ));
+    }
+    if memory as usize > MEMORY_ALIGNMENT {
+        return Err(format!("O_DIRECT needs memory that is aligned to {memory} bytes here"));
+    }
+    Ok(block)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alignment_that_the_log_cannot_keep_leads_to_the_page_cache() {
+        let of = |offset, memory| block(Some(Alignment { offset, memory }));
+        assert_eq!((of(1, 1), of(512, 4), of(65536, 4096)), (Ok(512), Ok(512), Ok(65536)));
+        assert!(of(128 << 10, 4096).unwrap_err().contains("blocks of 131072 bytes"));
+        assert!(of(1536, 512).unwrap_err().contains("blocks of 1536 bytes"));
+        assert!(of(4096, 65536).unwrap_err().contains("aligned to 65536 bytes"));
+        assert!(block(None).unwrap_err().contains("does not support O_DIRECT"));
+    }
+}
