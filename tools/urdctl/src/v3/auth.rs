@@ -3,10 +3,14 @@
 use clap::Subcommand;
 use prost::Message;
 use urd_proto::etcdserverpb as pb;
+use urd_tools::login::Credentials;
 
 use super::client::Client;
 use super::global::Global;
-use super::methods::{AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS, Method, ROLE_ADD, USER_GRANT_ROLE};
+use super::methods::{
+    AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS, Method, ROLE_ADD, USER_ADD, USER_DELETE,
+    USER_GRANT_ROLE,
+};
 use super::print::{Named, put_text};
 use crate::failure::Failure;
 use crate::options::NoArguments;
@@ -14,7 +18,14 @@ use crate::options::NoArguments;
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
     /// Enable authentication. There must be a user root
-    Enable(NoArguments),
+    Enable {
+        /// First create or replace the user root, with the password of --user=root. If authentication is enabled already,
+        /// only check the password
+        #[arg(long)]
+        create_root: bool,
+        #[command(flatten)]
+        none: NoArguments,
+    },
     /// Disable authentication
     Disable(NoArguments),
     /// Print whether authentication is enabled
@@ -23,7 +34,7 @@ pub(crate) enum AuthCommand {
 
 pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Failure> {
     let (verb, arguments) = match &command {
-        AuthCommand::Enable(none) => ("enable", none),
+        AuthCommand::Enable { none, .. } => ("enable", none),
         AuthCommand::Disable(none) => ("disable", none),
         AuthCommand::Status(none) => ("status", none),
     };
@@ -33,7 +44,10 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
     let printer = global.printer()?;
     let client = Client::new(global)?;
     match command {
-        AuthCommand::Enable(_) => {
+        AuthCommand::Enable { create_root, .. } => {
+            if create_root {
+                prepare_root(&client).await?;
+            }
             enable(&client).await?;
             put_text("Authentication Enabled\n")
         }
@@ -65,6 +79,29 @@ where
 {
     let printer = global.printer()?;
     printer.with_header(done, &Client::new(global)?.call(method, request).await?)
+}
+
+/// Creates the user root with the client's password, unless authentication is enabled. It can be repeated after any failure.
+async fn prepare_root(client: &Client) -> Result<(), Failure> {
+    let (name, password) = match client.credentials() {
+        Credentials::Password { user, password } if user == "root" => {
+            (user.clone(), password.reveal().to_owned())
+        }
+        _ => return Err(Failure::bad_arguments("--create-root needs --user=root and a password")),
+    };
+    if client.call(&AUTH_STATUS, &pb::AuthStatusRequest {}).await?.enabled {
+        return Ok(());
+    }
+    let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
+    match client.call(&USER_ADD, &add).await {
+        // A change of the password would have no effect on a user that was added with --no-password.
+        Err(failure) if failure.text() == Some("etcdserver: user name already exists") => {
+            let delete = pb::AuthUserDeleteRequest { name: add.name.clone() };
+            client.call(&USER_DELETE, &delete).await?;
+            client.call(&USER_ADD, &add).await.map(drop)
+        }
+        added => added.map(drop),
+    }
 }
 
 /// Like etcdctl, first gives the user root its role if it is missing.

@@ -140,6 +140,10 @@ impl Client {
         })
     }
 
+    pub(crate) fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
