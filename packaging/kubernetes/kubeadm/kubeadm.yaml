@@ -2,11 +2,6 @@
 #
 # docs/install.md has the steps before.
 apiVersion: kubeadm.k8s.io/v1beta4
-kind: InitConfiguration
-patches:
-  directory: /etc/kubernetes/patches
----
-apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 etcd:
   local:

@@ -1,5 +1,6 @@
-//! What `packaging` makes, on a machine with dpkg and systemd ([`machine`]): the Debian packages are installed, upgraded and
-//! removed, and the container image runs the members of the example for Kubernetes.
+//! The Debian packages are installed, upgraded and removed on a machine with dpkg and systemd ([`machine`]).
+//!
+//! The shell cases `release.sh` and `helm-chart.sh` test the rest of `packaging`. The second one uses `pod.py` of this folder.
 
 mod machine;
 
@@ -134,82 +135,4 @@ fn the_installation_of_test_packages_touches_no_service() {
     assert_eq!(state(), running);
     machine.run(&format!("{DPKG} --install /files/3.deb"));
     assert_ne!(state(), running, "an ordinary installation restarts the service");
-}
-
-/// The members of the example for Kubernetes, with addresses on one machine.
-const MEMBERS: [(&str, &str); 3] =
-    [("urd-0", "127.0.1.1"), ("urd-1", "127.0.1.2"), ("urd-2", "127.0.1.3")];
-
-/// The system calls that the seccomp profile of the container image allows.
-fn allowed_calls() -> String {
-    let profile = fs::read(repository().join("packaging/container/seccomp.json"));
-    let profile: serde_json::Value =
-        serde_json::from_slice(&profile.expect("read the profile")).expect("a JSON document");
-    let groups = profile["syscalls"].as_array().expect("groups of calls").iter();
-    let names = groups.flat_map(|group| group["names"].as_array().expect("names"));
-    names.map(|name| name.as_str().expect("a name")).collect::<Vec<_>>().join(" ")
-}
-
-/// The command line in the example for Kubernetes of this member, which listens at `address`.
-fn command_line(member: &str, address: &str) -> String {
-    let example = fs::read_to_string(repository().join("packaging/kubernetes/statefulset.yaml"));
-    let example = example.expect("read the example");
-    let arguments = example.lines().filter_map(|line| line.strip_prefix("            - --"));
-    let line = arguments.map(|argument| format!(" --{argument}")).collect::<String>();
-    line.replace("$(POD_NAME)", member)
-        .replace("$(POD_NAMESPACE)", "default")
-        .replace("0.0.0.0", address)
-}
-
-/// Runs a member as a container runtime does: in the image, with its user, its profile, and a volume.
-const CONTAINER: &str = "\
-echo ADDRESS MEMBER.urd.default.svc >> /etc/hosts
-id 65532 > /dev/null 2>&1 || for file in passwd group; do cat /files/image/etc/$file >> /etc/$file; done
-install -d -m 700 -o 65532 -g 65532 /srv/MEMBER
-cat > /run/systemd/system/MEMBER.service <<'UNIT'
-[Service]
-RootDirectory=/files/image
-MountAPIVFS=yes
-BindReadOnlyPaths=/etc/hosts
-BindPaths=/srv/MEMBER:/var/lib/urd
-ProtectSystem=strict
-ReadWritePaths=/var/lib/urd
-WorkingDirectory=/var/lib/urd
-User=65532
-Group=65532
-CapabilityBoundingSet=
-NoNewPrivileges=yes
-SystemCallFilter=CALLS
-SystemCallErrorNumber=ENOSYS
-ExecStart=/usr/local/bin/etcdARGUMENTS
-UNIT
-systemctl start MEMBER";
-
-#[test]
-fn containers_make_a_cluster() {
-    if only_urd("it has another image") || !Machine::is_possible() {
-        return;
-    }
-    let directory = scratch_directory();
-    let mut root = Command::new(repository().join("packaging/container/root"));
-    run(root.arg(programs()).arg(directory.path().join("image")));
-    let machine = Machine::boot(directory.path());
-    let calls = allowed_calls();
-    for (member, address) in MEMBERS {
-        let container = CONTAINER
-            .replace("ARGUMENTS", &command_line(member, address))
-            .replace("MEMBER", member)
-            .replace("ADDRESS", address)
-            .replace("CALLS", &calls);
-        machine.run(&container);
-    }
-    let [first, second, third] = MEMBERS.map(|(_, address)| format!("{address}:2379"));
-    let inside = "chroot --userspec=65532:65532 /files/image /usr/local/bin/";
-    machine.run(&format!(
-        "until curl --silent --fail http://127.0.1.3:2381/readyz; do sleep 0.05; done
-         {inside}urdctl --endpoints {first},{second},{third} endpoint health
-         {inside}etcdctl --endpoints {first} put key value"
-    ));
-    let get = format!("{inside}urdctl --endpoints {third} get --print-value-only key");
-    assert_eq!(machine.run(&get), "value\n");
 }

@@ -1,0 +1,24 @@
+# Gives each member a host name. Members find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "urd.metadata" (list . "") | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "urd.selector" . | nindent 4 }}
+  ports:
+    - { name: client, port: 2379 }
+    - { name: peer, port: 2380 }
+---
+# For clients that need one address: only members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "urd.metadata" (list . "-client") | nindent 2 }}
+spec:
+  selector:
+    {{- include "urd.selector" . | nindent 4 }}
+  ports:
+    - { name: client, port: 2379 }

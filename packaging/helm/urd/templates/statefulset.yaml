@@ -1,0 +1,117 @@
+{{- $scheme := include "urd.scheme" . }}
+{{- $own := print $scheme "://$(POD_NAME)." (include "urd.domain" .) }}
+{{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "urd.selector" . | fromYaml)) }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "urd.metadata" (list . "") | nindent 2 }}
+spec:
+  serviceName: {{ include "urd.name" . | quote }}
+  replicas: {{ int .Values.members }}
+  # One member alone is never ready, so the next one must not wait for it.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "urd.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "urd.selector" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "urd.pod" . | nindent 6 }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: {{ toJson $apart }} }]
+          {{- end }}
+      topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
+      # A member transfers its leadership and writes a checkpoint.
+      terminationGracePeriodSeconds: 60
+      containers:
+        - name: urd
+          {{- include "urd.container" . | nindent 10 }}
+          command: [urd]
+          args:
+            - --name=$(POD_NAME)
+            - --data-dir=/var/lib/urd/data
+            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --advertise-client-urls={{ $own }}:2379
+            - --initial-advertise-peer-urls={{ $own }}:2380
+            {{- if .Values.tls.enabled }}
+            - --cert-file=/etc/urd/server/tls.crt
+            - --key-file=/etc/urd/server/tls.key
+            - --peer-cert-file=/etc/urd/peer/tls.crt
+            - --peer-key-file=/etc/urd/peer/tls.key
+            - --peer-trusted-ca-file=/etc/urd/peer/ca.crt
+            - --peer-client-cert-auth
+            # The CA signs members only. A check of the address would refuse a new pod until the DNS caches have expired.
+            - --peer-skip-client-san-verification
+            {{- end }}
+            {{- if .Values.tls.clientSecret }}
+            - --trusted-ca-file=/etc/urd/server/ca.crt
+            - --client-cert-auth
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          envFrom:
+            - configMapRef: { name: {{ include "urd.name" . }}-cluster }
+          env:
+            - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- include "urd.clientEnv" . | trim | nindent 12 }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - { name: client, containerPort: 2379 }
+            - { name: peer, containerPort: 2380 }
+            - { name: metrics, containerPort: 2381 }
+          # /livez succeeds while a member waits for a majority or replays its log, so a slow start causes no restart.
+          startupProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1800
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/urd }
+            {{- if .Values.tls.enabled }}
+            - { name: server, mountPath: /etc/urd/server, readOnly: true }
+            - { name: peer, mountPath: /etc/urd/peer, readOnly: true }
+            {{- end }}
+            {{- if .Values.tls.clientSecret }}
+            - { name: client, mountPath: /etc/urd/client, readOnly: true }
+            {{- end }}
+      {{- if .Values.tls.enabled }}
+      # 288 is the mode 0440.
+      volumes:
+        - { name: server, secret: { secretName: {{ include "urd.serverSecret" . | quote }}, defaultMode: 288 } }
+        - { name: peer, secret: { secretName: {{ include "urd.peerSecret" . | quote }}, defaultMode: 288 } }
+        {{- with .Values.tls.clientSecret }}
+        - { name: client, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+        {{- end }}
+      {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote .Values.storage.size }} }

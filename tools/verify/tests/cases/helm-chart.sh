@@ -1,0 +1,126 @@
+#!/bin/bash
+# The pods of the chart form a cluster under runc, in the image, each with its own address, and without io_uring.
+. "$(dirname "$0")/preamble.sh"
+top=$(readlink -f "$(dirname "$0")/../../../..")
+PATH=$PATH:/usr/sbin:$(dirname "$URD")/../helm/bin
+for tool in helm runc; do command -v $tool > /dev/null || untried "it needs $tool"; done
+unset ETCDCTL_ENDPOINTS
+
+runc() { command runc --root "$T/runc" "$@"; }
+remove_pods() { for container in $(runc list --quiet); do runc delete --force "$container"; done; }
+trap 'remove_pods; cleanup' EXIT
+"$top/packaging/container/root" "$(dirname "$URD")" "$T/image" || wrong 'there is no image'
+ip link add pods type bridge && ip address add 192.0.2.1/24 dev pods && ip link set pods up || wrong 'there is no bridge'
+: > "$T/hosts"
+
+# Like `eventually`, for commands that cost more CPU time.
+patiently() {
+    local end=$((SECONDS + 90))
+    until "$@"; do
+        [ $SECONDS -lt $end ] || return 1
+        sleep 0.5
+    done
+}
+
+# Writes the manifests for these flags of helm, and the test's own Secrets.
+render() {
+    helm template urd "$top/packaging/helm/urd" --namespace store "$@" > "$T/manifests" 2> "$T/helm.log" || return
+    [ ! -e "$T/secrets" ] || cat "$T/secrets" >> "$T/manifests"
+}
+refused() { ! render --set "$2" && grep -q "$1" "$T/helm.log" || wrong "$2 is not refused with '$1': $(cat "$T/helm.log")"; }
+
+# Starts a pod at a new address, and sets $pid. Containers have this case's process id in their names, as cgroups are shared.
+declare -A address
+started=1
+start() {
+    /usr/bin/python3 "$top/tools/verify/tests/suite/packages/pod.py" "$T/manifests" "$1" "$T" || wrong "$1 is no valid pod"
+    address[$1]=192.0.2.$((++started))
+    echo "${address[$1]} $(cat "$T/$1/names")" >> "$T/hosts"
+    unshare --net sh -ec "ip link set lo up
+        ip link add eth0 type veth peer name pod$started netns $$
+        nsenter --target $$ --net ip link set pod$started master pods up
+        ip address add ${address[$1]}/24 dev eth0
+        ip link set eth0 up
+        exec runc --root '$T/runc' run --bundle '$T/$1' $1-$$" < /dev/null >> "$T/$1.log" 2>&1 &
+    pid=$!
+    pids+=("$pid")
+}
+# Ends a pod, and deletes its volumes and its names.
+lose() {
+    runc delete --force "$1-$$" 2> /dev/null
+    rm -r "${T:?}/$1"
+    # The containers have this very file, so it is not replaced.
+    others=$(grep -v "^${address[$1]} " "$T/hosts")
+    echo "$others" > "$T/hosts"
+}
+probes_pass() { while read -r url; do curl -fsm 5 -o /dev/null "http://${address[$1]}:$url" || return; done < "$T/$1/urls"; }
+ready() { for pod; do patiently probes_pass "$pod" || wrong "$pod: $(tail -n 5 "$T/$pod.log")"; done; }
+# Runs the Job. Kubernetes would repeat it after a failure.
+job() { start urd-auth && wait $pid; }
+# Runs a command in a pod, as `kubectl exec` does.
+inside() { runc exec "$1-$$" "${@:2}" < /dev/null; }
+has_value() { [ "$(patiently inside "$1" etcdctl get --print-value-only key)" = value ] || wrong "$1 does not have the key"; }
+
+helm lint --strict "$top/packaging/helm/urd" > "$T/helm.log" 2>&1 || wrong "$(cat "$T/helm.log")"
+refused '1, 3 or 5' members=2
+refused replicas replicas=3
+refused 'needs tls.serverSecret' tls.clientSecret=client
+
+# The defaults: three members, TLS and authentication with Secrets that the chart makes.
+quick=(--set 'extraArgs={--bcrypt-cost=4,--shards=1},extraEnv[0].name=ETCDCTL_COMMAND_TIMEOUT,extraEnv[0].value=60s')
+render "${quick[@]}" --set monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true || wrong "$(cat "$T/helm.log")"
+grep -q 'up{job="store/urd"}' "$T/manifests" && grep -q 'replacement: "store/urd"' "$T/manifests" || wrong 'the alerts have another job'
+for pod in urd-0 urd-1 urd-2; do start $pod; done
+ready urd-0 urd-1 urd-2
+# This user would lock everybody out.
+add_root() { inside urd-0 urdctl user add --no-password root 2>&1 | grep -E 'created|already exists' > /dev/null; }
+patiently add_root || wrong 'there are no users'
+patiently job || wrong "the Job fails: $(last_words "$T/urd-auth.log")"
+patiently job || wrong "the Job fails at an upgrade: $(last_words "$T/urd-auth.log")"
+patiently inside urd-0 urdctl put key value > /dev/null || wrong 'root cannot write'
+has_value urd-2
+runc exec --env ETCDCTL_PASSWORD=other "urd-0-$$" urdctl auth enable --create-root 2>&1 | grep -q 'authentication failed' ||
+    wrong '--create-root accepts a wrong password'
+runc exec --env ETCDCTL_USER=alice "urd-0-$$" urdctl auth enable --create-root 2>&1 | grep -q 'needs --user=root' ||
+    wrong '--create-root accepts another user'
+
+server=$T/urd-0/volumes/server
+curl -s --cacert "$server/ca.crt" --resolve "urd-client.store.svc:2379:${address[urd-0]}" -d '{"key": "a2V5"}' \
+    https://urd-client.store.svc:2379/v3/kv/range | grep -q 'user name is empty' || wrong 'a guest is not refused by name'
+# answers PORT [DIRECTORY_WITH_A_CERTIFICATE]
+answers() { curl -fks -o /dev/null ${2:+--cert "$2/tls.crt" --key "$2/tls.key"} "https://${address[urd-0]}:$1/version"; }
+answers 2380 "$T/urd-0/volumes/peer" && ! answers 2380 "$server" || wrong 'the peer port does not tell the certificates apart'
+
+# A volume is lost: the steps of docs/kubernetes.md. The Secrets stay, as they do at an upgrade.
+lose urd-2
+id=$(patiently inside urd-0 urdctl member list | grep ' urd-2,' | cut -d , -f 1)
+# A change that has timed out may have been applied, so its repetition may be refused.
+member_change() { inside urd-0 urdctl member "${@:2}" 2>&1 | grep -iE "$1" > /dev/null; }
+patiently member_change 'removed from|member not found' remove "$id" || wrong 'urd-2 cannot be removed'
+patiently member_change 'added|already exists' add urd-2 --learner --auto-promote --peer-urls=https://urd-2.urd.store.svc:2380 ||
+    wrong 'urd-2 cannot be added'
+awk -v RS='---\n' '/\nkind: Secret\n/ { print "---\n" $0 }' "$T/manifests" > "$T/secrets"
+render "${quick[@]}" --set initialClusterState=existing
+start urd-2
+ready urd-2
+has_value urd-2
+
+# One member with the user's Secrets, and certificates of clients.
+secret() { printf -- '---\n{kind: Secret, metadata: {name: %s}, data: {%s}}\n' "$1" "$2"; }
+files=$(for file in ca.crt tls.crt tls.key; do printf '%s: "%s", ' $file "$(base64 -w 0 "$server/$file")"; done)
+{ secret mine "$files" && secret password "password: $(printf 'a:b c' | base64)"; } > "$T/secrets"
+for pod in urd-0 urd-1 urd-2; do lose $pod; done
+render "${quick[@]}" --set members=1,tls.serverSecret=mine,tls.peerSecret=mine,tls.clientSecret=mine,auth.rootSecret=password
+start urd-0
+patiently job || wrong "the Job fails with a client's certificate: $(last_words "$T/urd-auth.log")"
+ready urd-0
+runc exec --env 'ETCDCTL_PASSWORD=a:b c' "urd-0-$$" urdctl user list > /dev/null || wrong 'root has another password'
+answers 2379 "$server" && ! answers 2379 || wrong 'a client needs no certificate'
+
+# Five members without TLS and authentication.
+lose urd-0
+render "${quick[@]}" --set members=5,tls.enabled=false,auth.enabled=false
+for pod in urd-{0..4}; do start "$pod"; done
+ready urd-{0..4}
+patiently inside urd-0 urdctl put key value > /dev/null || wrong 'a guest cannot write'
+has_value urd-4
