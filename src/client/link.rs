@@ -26,7 +26,7 @@ use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
 use super::{LEARNER, Login, Metadata, OUTCOME_UNKNOWN, Source, StartError, Timing};
-use crate::tls::Identity;
+use crate::tls::{Failure, Identity};
 use crate::url::{Scheme, Url};
 
 /// Pause after all endpoints have failed.
@@ -115,7 +115,11 @@ impl Endpoints {
     pub(super) fn new(source: &Source, passes: bool, timing: Timing) -> Result<Self, StartError> {
         let is_encrypted = source.endpoints.iter().any(Url::is_encrypted);
         let config = if is_encrypted {
-            let mut config = ClientConfig::clone(&*Identity::load(&source.tls)?.client());
+            let identity = Identity::load(&source.tls)?;
+            for warning in identity.warnings() {
+                tracing::warn!("{warning}; handshakes that need it fail");
+            }
+            let mut config = ClientConfig::clone(&*identity.client());
             config.alpn_protocols = vec![b"h2".to_vec()];
             Some(Arc::new(config))
         } else {
@@ -565,14 +569,12 @@ pub(super) fn reason(status: &Status) -> String {
 fn innermost(error: &(dyn Error + 'static)) -> String {
     let mut error = error;
     loop {
-        let io = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        let io = io.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        if let Some(tls) = error.downcast_ref::<rustls::Error>().or(io) {
-            return match tls {
+        if let Some(failure) = Failure::of(error) {
+            return match failure.0 {
                 rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
                     UNTRUSTED.to_owned()
                 }
-                tls => format!("TLS: {tls}"),
+                _ => format!("TLS: {failure}"),
             };
         }
         let Some(source) = error.source() else { return error.to_string() };

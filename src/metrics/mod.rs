@@ -10,6 +10,7 @@
 mod applies;
 mod archive;
 mod calls;
+mod certificates;
 mod clients;
 mod disk;
 mod histogram;
@@ -109,6 +110,7 @@ impl Metrics {
         self.clients.show(&mut page);
         memory::show(&mut page, &self.memory);
         self.peers.show(&mut page, identity.member, published);
+        certificates::show(&mut page);
         process::show(&mut page);
         page.0
     }

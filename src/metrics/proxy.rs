@@ -2,7 +2,7 @@
 
 use super::calls::{self, Calls};
 use super::page::Page;
-use super::process;
+use super::{certificates, process};
 
 /// Counters of the work that a proxy saves its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +32,7 @@ pub fn text(saved: &Saved, calls: &Calls) -> String {
     let name = "etcd_grpc_proxy_cache_misses_total";
     page.gauge(name, "Serializable reads whose response was not in the cache.", saved.misses);
     calls::show(&mut page, std::iter::once(calls));
+    certificates::show(&mut page);
     process::show(&mut page);
     page.0
 }

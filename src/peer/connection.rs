@@ -218,8 +218,8 @@ async fn encrypt(
 
 /// Whether a handshake failed because the peer does not support TLS.
 fn is_without_tls(error: &io::Error) -> bool {
-    match error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
-        Some(error) => matches!(error, rustls::Error::InvalidMessage(_)),
+    match tls::Failure::of(error) {
+        Some(failure) => matches!(failure.0, rustls::Error::InvalidMessage(_)),
         None => {
             matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
         }

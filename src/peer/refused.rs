@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use rustls::{AlertDescription, CertificateError, Error};
 
+use crate::tls::Failure;
+
 /// An error that has not occurred for this long is logged again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// Different errors that are logged in that time, so that unknown clients cannot fill the log.
@@ -43,8 +45,8 @@ impl Logged {
 
 /// The cause and remedy of a TLS error on a connection to another member.
 pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
-    let error = error.get_ref()?.downcast_ref::<Error>()?;
-    let remedy = match error {
+    let failure = Failure::of(error)?;
+    let remedy = match &failure.0 {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the other member wants a certificate: set --peer-cert-file and --peer-key-file here"
         }
@@ -54,13 +56,8 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             "the CA that issued --peer-cert-file here must be in --peer-trusted-ca-file of the other member"
         }
-        Error::AlertReceived(_) => {
-            "the other member refuses this member's certificate, and its log has the reason"
-        }
-        // `BadSignature`: a CA with the same name and another key.
-        Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => {
+        Error::AlertReceived(_) => "the other member refuses the handshake",
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the CA that issued the other member's certificate must be in --peer-trusted-ca-file here"
         }
         Error::InvalidCertificate(
@@ -73,15 +70,15 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
         Error::InvalidMessage(_) => {
             "the member does not use TLS: its peer URL has https, but its --listen-peer-urls http"
         }
-        _ => return Some(error.to_string()),
+        _ => return Some(failure.to_string()),
     };
-    Some(format!("{} ({remedy})", text(error)))
+    Some(format!("{failure} ({remedy})"))
 }
 
 /// The cause and remedy of a TLS error on a connection from a client.
 pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
-    let error = error.get_ref()?.downcast_ref::<Error>()?;
-    let remedy = match error {
+    let failure = Failure::of(error)?;
+    let remedy = match &failure.0 {
         Error::AlertReceived(_) => {
             "the client refuses this member's certificate: its CA file must have the CA that issued --peer-cert-file here, \
              and the certificate the host that the client connects to"
@@ -89,22 +86,13 @@ pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
         Error::NoCertificatesPresented => {
             "the client has no certificate: a member needs --peer-cert-file and --peer-key-file"
         }
-        // `BadSignature`: a CA with the same name and another key.
-        Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => "the CA that issued the client's certificate must be in --peer-trusted-ca-file here",
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            "the CA that issued the client's certificate must be in --peer-trusted-ca-file here"
+        }
         Error::InvalidCertificate(_) => "the client needs another certificate",
-        _ => return Some(error.to_string()),
+        _ => return Some(failure.to_string()),
     };
-    Some(format!("{} ({remedy})", text(error)))
-}
-
-/// `rustls` prints causes of other crates as structures.
-fn text(error: &Error) -> String {
-    match error {
-        Error::InvalidCertificate(CertificateError::Other(cause)) => cause.0.to_string(),
-        error => error.to_string(),
-    }
+    Some(format!("{failure} ({remedy})"))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::data_dir::{io_error, make_private};
 use super::error::RunError;
 use crate::config::{Config, Discovery, ListenAddress, ListenUrl};
 use crate::tls::authority::self_signed;
-use crate::tls::{self, Cause, Identity, ServerDomain};
+use crate::tls::{self, Cause, Flaw, Identity, OutOfDate, ServerDomain, Warning};
 
 /// The directory of self-signed certificates, as in etcd.
 pub(super) const DIRECTORY: &str = "fixtures";
@@ -81,10 +81,15 @@ pub(crate) fn own_certificate(
         skip_server_verification: true,
         ..settings.clone()
     };
+    let is_expired = |warning: &Warning| {
+        warning.path == certificate
+            && matches!(warning.flaw, Flaw::OutOfDate(OutOfDate::Expired(_)))
+    };
     if certificate.exists() && key.exists() {
         match Identity::load(&settings) {
             // A process that was killed between the two writes below leaves files that do not match.
-            Err(tls::Error::File { cause: Cause::Expired(_) | Cause::OtherKey { .. }, .. }) => {}
+            Err(tls::Error::File { cause: Cause::OtherKey { .. }, .. }) => {}
+            Ok(identity) if identity.warnings().iter().any(is_expired) => {}
             loaded => return Ok(loaded?),
         }
     }

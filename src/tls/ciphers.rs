@@ -5,6 +5,8 @@ use std::fmt;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{ProtocolVersion, SupportedCipherSuite, SupportedProtocolVersion};
 
+use super::server_name::CIPHER_SUITES;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// `TLS1.2`
@@ -116,7 +118,8 @@ impl CipherSuite {
 /// The cryptography with the `allowed` suites, or with all if there are none. As in Go, the suites of TLS 1.3 are always
 /// allowed.
 pub(super) fn provider(allowed: &[CipherSuite]) -> CryptoProvider {
-    let mut provider = aws_lc_rs::default_provider();
+    let cipher_suites = CIPHER_SUITES.clone();
+    let mut provider = CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() };
     if !allowed.is_empty() {
         provider.cipher_suites.retain(|suite| {
             suite.version().version == ProtocolVersion::TLSv1_3

@@ -1,121 +1,223 @@
-//! Checks what each certificate of a chain may be used for, by the rules of Go's `crypto/x509`, and so of etcd.
+//! Name constraints: the alternative names that a CA may issue certificates for. The rules are those of Go's `crypto/x509`.
 //!
-//! `webpki` takes only the name, the key and the name constraints from a trusted certificate, and ignores the key usage of
-//! all issuers.
+//! Unlike RFC 5280, Go matches the domains of URIs and e-mail addresses like host names, and does not constrain the subject.
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
+use std::mem::discriminant;
+use std::net::IpAddr;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{CertificateError, OtherError};
-use x509_parser::extensions::X509Extension;
-use x509_parser::prelude::{X509Certificate, X509Version};
+use x509_parser::asn1_rs::{Any, Class, Tag};
+use x509_parser::prelude::GeneralName;
 
-use super::pem;
+use super::der;
 
-/// The first bytes of the ids of X.509's extensions: 2.5.29.
-const EXTENSION_ARC: [u8; 2] = [0x55, 0x1d];
-/// The last numbers of the extensions that Go knows. A certificate with another critical extension is invalid.
-const KNOWN_EXTENSIONS: &[u8] = &[14, 15, 17, 19, 30, 31, 32, 33, 35, 36, 37, 54];
-
-/// The side of a connection that a certificate has to prove.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Client,
-    Server,
+/// A subject alternative name, or the base of a constraint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Name {
+    Dns(String),
+    Email(String),
+    Uri(String),
+    /// In a constraint, a mask follows the address.
+    Address(Vec<u8>),
 }
 
-/// A certificate of a chain forbids this use.
-#[derive(thiserror::Error)]
-#[error("the certificate {subject:?} {reason}")]
-pub(super) struct Violation {
-    subject: String,
-    reason: String,
-}
-
-/// `rustls` prints the causes of its errors with `Debug`.
-impl fmt::Debug for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl From<Violation> for CertificateError {
-    fn from(violation: Violation) -> Self {
-        Self::Other(OtherError(std::sync::Arc::new(violation)))
-    }
-}
-
-/// Checks a chain from the other side's certificate to a trusted one. The caller checks the signatures.
-pub(super) fn check_chain(
-    chain: &[CertificateDer<'_>],
-    purpose: Purpose,
-    now: UnixTime,
-) -> Result<(), Violation> {
-    for (position, certificate) in chain.iter().enumerate() {
-        let certificate = pem::parse(certificate)
-            .map_err(|reason| Violation { subject: String::new(), reason })?;
-        let as_issuer = match position.checked_sub(1) {
-            Some(intermediates) => check_issuer(&certificate, intermediates),
-            None => Ok(()),
+impl Name {
+    /// The names of the kinds that Go knows. `None` if one of them is invalid.
+    pub(super) fn alternatives(all: &[GeneralName<'_>]) -> Option<Vec<Self>> {
+        let is_valid = |name: &Self| match name {
+            Self::Dns(text) | Self::Email(text) => text.is_ascii(),
+            Self::Uri(uri) => {
+                uri.bytes().all(|byte| matches!(byte, b' '..=b'~')) && is_domain(authority(uri))
+            }
+            Self::Address(bytes) => address(bytes).is_some(),
         };
-        as_issuer
-            .and_then(|()| check_use(&certificate, purpose, now))
-            .map_err(|reason| Violation { subject: certificate.subject().to_string(), reason })?;
+        let names = all.iter().filter_map(Self::of);
+        names.map(|name| is_valid(&name).then_some(name)).collect()
     }
-    Ok(())
-}
 
-/// The rules for every certificate of a chain.
-fn check_use(
-    certificate: &X509Certificate<'_>,
-    purpose: Purpose,
-    now: UnixTime,
-) -> Result<(), String> {
-    let now = UNIX_EPOCH + Duration::from_secs(now.as_secs());
-    let validity = certificate.validity();
-    if pem::check_validity(validity, now).is_err() {
-        return Err(format!("is valid from {} to {}", validity.not_before, validity.not_after));
+    fn of(name: &GeneralName<'_>) -> Option<Self> {
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        Some(match *name {
+            GeneralName::DNSName(name) => Self::Dns(name.to_owned()),
+            GeneralName::RFC822Name(name) => Self::Email(name.to_owned()),
+            GeneralName::URI(name) => Self::Uri(name.to_owned()),
+            GeneralName::IPAddress(bytes) => Self::Address(bytes.to_vec()),
+            // Not UTF-8. The callers refuse these names, since the replacement character is not ASCII.
+            GeneralName::Invalid(Tag(1), bytes) => Self::Email(text(bytes)),
+            GeneralName::Invalid(Tag(2), bytes) => Self::Dns(text(bytes)),
+            GeneralName::Invalid(Tag(6), bytes) => Self::Uri(text(bytes)),
+            _ => return None,
+        })
     }
-    if let Some(unknown) = certificate.extensions().iter().find(|it| it.critical && !is_known(it)) {
-        return Err(format!("has the unknown critical extension {}", unknown.oid));
-    }
-    let usage = certificate.extended_key_usage().map_err(invalid)?;
-    match (usage.map(|usage| usage.value).filter(|usage| !usage.any), purpose) {
-        (Some(usage), Purpose::Client) if !usage.client_auth => {
-            Err("has an extended key usage without clientAuth".to_owned())
+
+    fn is_valid_constraint(&self) -> bool {
+        let is_base = |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
+        match self {
+            Self::Email(text) if text.contains('@') => mailbox(text).is_some(),
+            Self::Dns(text) | Self::Email(text) => is_base(text),
+            Self::Uri(text) => is_base(text) && text.parse::<IpAddr>().is_err(),
+            Self::Address(bytes) => {
+                let (_, mask) = bytes.split_at(bytes.len() / 2);
+                let mut rest = mask.iter().skip_while(|byte| **byte == 0xff);
+                matches!(bytes.len(), 8 | 32)
+                    && rest.next().is_none_or(|byte| byte.leading_ones() == byte.count_ones())
+                    && rest.all(|byte| *byte == 0)
+            }
         }
-        (Some(usage), Purpose::Server) if !usage.server_auth => {
-            Err("has an extended key usage without serverAuth".to_owned())
+    }
+
+    /// The part that is compared with the domains of constraints: empty for an address, `None` if there is no valid one.
+    fn domain(&self) -> Option<&str> {
+        let domain = match self {
+            Self::Dns(name) => name.as_str(),
+            Self::Email(text) => mailbox(text)?.1,
+            Self::Uri(uri) => {
+                let host = authority(uri).split(':').next().unwrap_or_default();
+                let is_address = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
+                (!host.is_empty() && !is_address).then_some(host)?
+            }
+            Self::Address(_) => "",
+        };
+        is_domain(domain).then_some(domain)
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Dns(text) | Self::Email(text) | Self::Uri(text) => write!(f, "{text:?}"),
+            Self::Address(bytes) => address(bytes).map_or(Ok(()), |address| write!(f, "{address}")),
         }
-        _ => Ok(()),
     }
 }
 
-/// The rules for an issuer that has so many intermediate CAs below it.
-fn check_issuer(issuer: &X509Certificate<'_>, intermediates: usize) -> Result<(), String> {
-    let constraints = issuer.basic_constraints().map_err(invalid)?.map(|found| found.value);
-    // Certificates before version 3 have no extensions.
-    if !constraints.map_or(issuer.version() != X509Version::V3, |constraints| constraints.ca) {
-        return Err("may not issue certificates: it lacks the basic constraint CA:TRUE".to_owned());
-    }
-    let usage = issuer.key_usage().map_err(invalid)?;
-    if usage.is_some_and(|usage| usage.value.flags != 0 && !usage.value.key_cert_sign()) {
-        return Err("may not issue certificates: its key usage lacks keyCertSign".to_owned());
-    }
-    match constraints.and_then(|constraints| constraints.path_len_constraint) {
-        Some(length) if intermediates > length as usize => {
-            Err(format!("allows {length} intermediate CAs, and the chain has {intermediates}"))
+#[derive(Debug, Default)]
+pub(super) struct NameConstraints {
+    permitted: Vec<Name>,
+    excluded: Vec<Name>,
+    /// Whether there are constraints that Go cannot check, such as those on directory names.
+    pub(super) has_unknown_kinds: bool,
+}
+
+impl NameConstraints {
+    /// Reads the extension's value. `None` if it is invalid.
+    pub(super) fn parse(value: &[u8]) -> Option<Self> {
+        let mut constraints = Self::default();
+        let mut lists = der::sequence(value)?.into_iter().peekable();
+        let mut list = |number: u32| {
+            let is_it =
+                |list: &Any<'_>| (list.class(), list.tag().0) == (Class::ContextSpecific, number);
+            lists.next_if(is_it).map_or(&[][..], |list| list.data)
+        };
+        let (permitted, excluded) = (list(0), list(1));
+        if lists.next().is_some() || (permitted.is_empty() && excluded.is_empty()) {
+            return None;
         }
-        _ => Ok(()),
+        constraints.permitted = constraints.bases(permitted)?;
+        constraints.excluded = constraints.bases(excluded)?;
+        Some(constraints)
+    }
+
+    fn bases(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
+        let mut bases = Vec::new();
+        for subtree in der::values(subtrees)? {
+            let base = der::elements(&subtree)?.into_iter().next()?;
+            match Name::of(&GeneralName::try_from(base).ok()?) {
+                Some(name) if name.is_valid_constraint() => bases.push(name),
+                Some(_) => return None,
+                None => self.has_unknown_kinds = true,
+            }
+        }
+        Some(bases)
+    }
+
+    /// The comparisons that [`Self::check`] makes at most.
+    pub(super) fn count(&self) -> usize {
+        self.permitted.len() + self.excluded.len()
+    }
+
+    /// Checks a name of a certificate below the CA. The error continues the sentence "the certificate NAME".
+    pub(super) fn check(&self, name: &Name) -> Result<(), String> {
+        let Some(domain) = name.domain() else {
+            return Err(format!("has name constraints, and {name} cannot be compared with them"));
+        };
+        let own = match name {
+            Name::Email(text) => mailbox(text).map(|(local, _)| local),
+            _ => None,
+        };
+        let covers = |base: &Name, is_excluded: bool| match (base, name) {
+            (Name::Address(network), Name::Address(bytes)) => is_in_network(bytes, network),
+            (Name::Email(base), _) if base.contains('@') => mailbox(base).is_some_and(|base| {
+                Some(&base.0) == own.as_ref() && base.1.eq_ignore_ascii_case(domain)
+            }),
+            (Name::Dns(base) | Name::Email(base) | Name::Uri(base), _) => {
+                is_within(domain, base) || (is_excluded && may_match(domain, base))
+            }
+            (Name::Address(_), _) => false,
+        };
+        let is_same_kind = |base: &&Name| discriminant(*base) == discriminant(name);
+        let mut permitted = self.permitted.iter().filter(is_same_kind).peekable();
+        if permitted.peek().is_some() && !permitted.any(|base| covers(base, false)) {
+            return Err(format!("has name constraints that do not permit {name}"));
+        }
+        if self.excluded.iter().filter(is_same_kind).any(|base| covers(base, true)) {
+            return Err(format!("has name constraints that exclude {name}"));
+        }
+        Ok(())
     }
 }
 
-fn is_known(extension: &X509Extension<'_>) -> bool {
-    let last = extension.oid.as_bytes().strip_prefix(&EXTENSION_ARC);
-    matches!(last, Some([number]) if KNOWN_EXTENSIONS.contains(number))
+pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-fn invalid(error: impl fmt::Display) -> String {
-    format!("has an invalid extension: {error}")
+fn is_in_network(address: &[u8], network: &[u8]) -> bool {
+    let (base, mask) = network.split_at(network.len() / 2);
+    address.len() == base.len()
+        && address.iter().zip(base).zip(mask).all(|((own, base), mask)| (own ^ base) & mask == 0)
+}
+
+/// Whether `domain` is `base` or below it. A base with a leading dot has only the names below it, and an empty one has all.
+fn is_within(domain: &str, base: &str) -> bool {
+    let split = domain.len().checked_sub(base.len()).and_then(|at| domain.split_at_checked(at));
+    split.is_some_and(|(labels, end)| {
+        end.eq_ignore_ascii_case(base)
+            && (base.is_empty()
+                || base.starts_with('.')
+                || labels.is_empty()
+                || labels.ends_with('.'))
+    })
+}
+
+/// Whether `pattern` is a wildcard that may match `host`.
+fn may_match(pattern: &str, host: &str) -> bool {
+    let parents = pattern.split_once('.').zip(host.split_once('.'));
+    pattern.starts_with('*') && parents.is_some_and(|(one, two)| one.1.eq_ignore_ascii_case(two.1))
+}
+
+/// Whether the text is empty, or has only labels of visible ASCII characters.
+fn is_domain(text: &str) -> bool {
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|it| it.is_ascii_graphic());
+    text.is_empty() || text.split('.').all(is_label)
+}
+
+/// The host of a URI with its port. Empty if it has none.
+fn authority(uri: &str) -> &str {
+    let is_scheme = |text: &str| !text.contains(['/', '?', '#']);
+    let rest = uri.split_once(':').filter(|(scheme, _)| is_scheme(scheme)).map_or(uri, |it| it.1);
+    let authority = rest.strip_prefix("//").and_then(|rest| rest.split(['/', '?', '#']).next());
+    authority.and_then(|authority| authority.rsplit('@').next()).unwrap_or_default()
+}
+
+/// The local part of an e-mail address without its quoting, and the domain.
+fn mailbox(text: &str) -> Option<(String, &str)> {
+    let (local, domain) = text.rsplit_once('@')?;
+    let is_atom = |atom: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"(),:;<>@[]".contains(&byte);
+        !atom.is_empty() && atom.bytes().all(is_allowed)
+    };
+    let quoted = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let local = quoted.or_else(|| local.split('.').all(is_atom).then_some(local))?;
+    is_domain(domain).then(|| (local.replace('\\', ""), domain))
 }

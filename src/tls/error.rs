@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
+use super::period::OutOfDate;
+use super::signature::SUPPORTED_KEYS;
 use crate::ownership;
 
 /// The use of a file.
@@ -57,20 +59,53 @@ pub enum Cause {
         found: String,
     },
     #[error("it is damaged: {0}")]
-    Damaged(String),
+    Damaged(&'static str),
+    /// A certificate cannot be read, or has a form that Go refuses.
+    #[error("{0}")]
+    Invalid(String),
     #[error(
         "the key is encrypted with a passphrase; `openssl pkey -in FILE -out NEW` writes it without"
     )]
     Encrypted,
     /// The kind or size of the key is not supported.
-    #[error("unsupported key ({0}); use ECDSA, Ed25519, or RSA with 2048 to 8192 bits")]
+    #[error("unsupported key ({0}); {SUPPORTED_KEYS}")]
     UnsupportedKey(String),
+    #[error("the key is damaged or of an unsupported kind; {SUPPORTED_KEYS}")]
+    UnreadableKey,
     #[error("the key does not match the certificate in {}", certificate.display())]
     OtherKey { certificate: PathBuf },
-    #[error("the certificate expired at {0}")]
-    Expired(String),
-    #[error("the certificate is not valid before {0}; the clock of this machine may be wrong")]
-    NotYetValid(String),
+    /// The file would replace one without this flaw.
+    #[error(transparent)]
+    Flawed(Flaw),
+}
+
+/// A fault that fails only the handshakes which depend on it. As in etcd, it does not prevent a start.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Flaw {
+    /// For a CA file: none of its certificates is valid now.
+    #[error("the certificate {0}")]
+    OutOfDate(OutOfDate),
+    /// A CA file has no certificate, so nobody is trusted.
+    #[error("{0}")]
+    Empty(String),
+    /// A part of the file is skipped, or the other side will refuse it.
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+}
+
+/// A file with a flaw.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("the {} {}: {flaw}", role.text(), path.display())]
+pub struct Warning {
+    pub role: Role,
+    pub path: PathBuf,
+    pub flaw: Flaw,
+}
+
+impl From<Warning> for Error {
+    fn from(Warning { role, path, flaw }: Warning) -> Self {
+        Self::File { role, path, cause: Cause::Flawed(flaw) }
+    }
 }
 
 impl Error {

@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::SystemTime;
+use std::mem::discriminant;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
@@ -15,12 +15,12 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 
 use super::ciphers::{Version, provider};
-use super::error::{Cause, Error, Role};
+use super::error::{Cause, Error, Flaw, Role, Warning};
 use super::pem;
+use super::period::{Period, Time};
 use super::rules::Rules;
 use super::settings::Settings;
-use super::trusted::Trusted;
-use super::verifier::{ClientVerifier, ServerVerifier, Servers};
+use super::verifier::{ClientVerifier, ServerVerifier, Servers, Trusted};
 
 /// The certificate of this side, and the rules for the other side's. All shards share it. When its files change,
 /// [`watch`](super::watch()) loads them again, and new connections use them.
@@ -32,6 +32,16 @@ pub struct Identity {
 struct Loaded {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    files: Vec<File>,
+}
+
+/// A file with certificates that is in use.
+struct File {
+    role: Role,
+    path: PathBuf,
+    /// When the first certificate of a chain is valid, or each certificate of a CA file.
+    periods: Vec<Period>,
+    flaw: Option<Flaw>,
 }
 
 impl fmt::Debug for Identity {
@@ -41,7 +51,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Reads all files. Blocks.
+    /// Reads all files. Blocks. Files with [flaws](Self::warnings) are used.
     pub fn load(settings: &Settings) -> Result<Arc<Self>, Error> {
         let loaded = ArcSwap::from_pointee(Loaded::read(settings)?);
         Ok(Arc::new(Self { settings: settings.clone(), loaded }))
@@ -62,9 +72,29 @@ impl Identity {
         &self.settings
     }
 
-    /// Reads all files again. After an error, the old ones stay in use.
+    /// The flaws that the files have now.
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.loaded.load().warnings()
+    }
+
+    /// Each file with certificates, and when it expires. A CA file expires with the last of its certificates.
+    pub(super) fn expiries(&self) -> Vec<(PathBuf, Time)> {
+        let loaded = self.loaded.load();
+        let expiry = |file: &File| file.periods.iter().map(|period| period.not_after).max();
+        loaded.files.iter().filter_map(|file| Some((file.path.clone(), expiry(file)?))).collect()
+    }
+
+    /// Reads all files again. After an error, the old ones stay in use. A flaw is an error unless the old file has it, too.
     pub fn reload(&self) -> Result<(), Error> {
-        self.loaded.store(Arc::new(Loaded::read(&self.settings)?));
+        let (old, new) = (self.warnings(), Loaded::read(&self.settings)?);
+        let is_known = |new: &Warning| {
+            let kind = discriminant(&new.flaw);
+            old.iter().any(|old| old.path == new.path && discriminant(&old.flaw) == kind)
+        };
+        if let Some(warning) = new.warnings().into_iter().find(|new| !is_known(new)) {
+            return Err(warning.into());
+        }
+        self.loaded.store(Arc::new(new));
         Ok(())
     }
 }
@@ -72,16 +102,33 @@ impl Identity {
 impl Loaded {
     fn read(settings: &Settings) -> Result<Self, Error> {
         let provider = Arc::new(provider(&settings.cipher_suites));
-        let own = pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &provider)?;
+        let mut files = Vec::new();
+        let own = pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &mut files)?;
         let client_files =
             (settings.client_cert_file.as_deref(), settings.client_key_file.as_deref());
-        let outgoing = pair(client_files.0, client_files.1, &provider)?.or_else(|| own.clone());
-        let trusted = settings.trusted_ca_file.as_deref().map(Trusted::read).transpose()?;
+        let outgoing = pair(client_files.0, client_files.1, &mut files)?.or_else(|| own.clone());
+        let ca_file = settings.trusted_ca_file.as_deref();
+        let trusted = ca_file.map(|path| authorities(path, &mut files)).transpose()?;
         let revoked = settings.crl_file.as_deref().map_or(Ok(HashSet::new()), pem::revocations)?;
         Ok(Self {
             server: Arc::new(server(settings, own, trusted.clone(), revoked, &provider)?),
             client: Arc::new(client(settings, outgoing, trusted, &provider)?),
+            files,
         })
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        let now = Time::now();
+        let mut warnings = Vec::new();
+        for File { role, path, periods, flaw } in &self.files {
+            let has_valid = periods.iter().any(|period| period.check(now).is_ok());
+            let last = periods.iter().max_by_key(|period| period.not_after).filter(|_| !has_valid);
+            let out_of_date = last.and_then(|period| period.check(now).err()).map(Flaw::OutOfDate);
+            for flaw in out_of_date.into_iter().chain(flaw.clone()) {
+                warnings.push(Warning { role: *role, path: path.clone(), flaw });
+            }
+        }
+        warnings
     }
 }
 
@@ -98,9 +145,7 @@ fn server(
         .map_err(setup)?;
     let builder = if settings.needs_client_certificate() {
         let rules = Rules { revoked, ..rules(settings) };
-        let trusted = trusted.unwrap_or_else(Trusted::of_system);
-        let verifier = ClientVerifier::new(trusted, rules, provider).map_err(Error::Setup)?;
-        builder.with_client_cert_verifier(Arc::new(verifier))
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(trusted, rules)))
     } else {
         builder.with_no_client_auth()
     };
@@ -122,16 +167,16 @@ fn client(
     let servers = match trusted {
         _ if settings.skip_server_verification => Servers::Any,
         Some(trusted) => Servers::IssuedBy(trusted),
-        None => Servers::IssuedBySystem,
+        None => Servers::IssuedBySystem(OnceLock::new()),
     };
     let domain = settings.server_domain.as_ref().map(|domain| {
         let name = domain.name.trim_end_matches('.').to_owned();
         let name = ServerName::try_from(name).map_err(|_| {
             Error::Setup(format!("{:?} is not a valid name in a certificate", domain.name))
         })?;
-        Ok((name, domain.is_required))
+        Ok::<_, Error>((name, domain.is_required))
     });
-    let verifier = ServerVerifier::new(servers, domain.transpose()?, rules(settings), provider);
+    let verifier = ServerVerifier { servers, domain: domain.transpose()?, rules: rules(settings) };
     let config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
         .map_err(setup)?
@@ -153,11 +198,19 @@ fn setup(error: impl fmt::Display) -> Error {
     Error::Setup(error.to_string())
 }
 
-/// A certificate chain with its key, if both files are given.
+/// Reads a CA file, and adds it to `files`.
+fn authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
+    let (certificates, flaw) = pem::authorities(path)?;
+    let periods = certificates.iter().map(|certificate| certificate.period).collect();
+    files.push(File { role: Role::Authorities, path: path.to_owned(), periods, flaw });
+    Ok(certificates.into())
+}
+
+/// A certificate chain with its key, if both files are given. Adds the chain's file to `files`.
 fn pair(
     certificate: Option<&Path>,
     key: Option<&Path>,
-    provider: &CryptoProvider,
+    files: &mut Vec<File>,
 ) -> Result<Option<Arc<CertifiedKey>>, Error> {
     let (certificate, key) = match (certificate, key) {
         (None, None) => return Ok(None),
@@ -170,24 +223,18 @@ fn pair(
             )));
         }
     };
-    let chain = pem::certificates(Role::Certificate, certificate)?;
-    let private = pem::key(key)?;
-    let private = provider
-        .key_provider
-        .load_private_key(private)
-        .map_err(|error| Error::file(Role::Key, key, Cause::UnsupportedKey(error.to_string())))?;
-    let damaged = |reason| Error::file(Role::Certificate, certificate, Cause::Damaged(reason));
-    if let Some(own) = chain.first() {
-        let parsed = pem::parse(own).map_err(damaged)?;
-        let public = private.public_key();
-        if public.is_some_and(|public| public.as_ref() != parsed.public_key().raw) {
-            let certificate = certificate.to_owned();
-            return Err(Error::file(Role::Key, key, Cause::OtherKey { certificate }));
-        }
-        pem::check_validity(parsed.validity(), SystemTime::now())
-            .map_err(|cause| Error::file(Role::Certificate, certificate, cause))?;
+    let pem::Chain { leaf, all, flaw } = pem::chain(certificate)?;
+    let path = certificate.to_owned();
+    if !leaf.key.is_supported() {
+        let cause = Cause::UnsupportedKey(leaf.key.kind.to_string());
+        return Err(Error::file(Role::Certificate, &path, cause));
     }
-    Ok(Some(Arc::new(CertifiedKey::new(chain, private))))
+    let private = pem::key(key)?;
+    if private.public_key().is_some_and(|public| public.as_ref() != leaf.key.info.as_slice()) {
+        return Err(Error::file(Role::Key, key, Cause::OtherKey { certificate: path }));
+    }
+    files.push(File { role: Role::Certificate, path, periods: vec![leaf.period], flaw });
+    Ok(Some(Arc::new(CertifiedKey::new(all.into_iter().map(Into::into).collect(), private))))
 }
 
 /// Sends the same certificate on all connections. `None`: sends none.

@@ -5,33 +5,45 @@
 //!                          └─ reads the files again when they change
 //! ```
 //!
-//! `rustls` does the cryptography, and `trusted` finds certificate chains. `constraints` has Go's rules for them, `rules` has
-//! etcd's (names, revocations), and `verifier` applies both. `pem` reads the files.
+//! `rustls` runs the protocol. `verifier` checks the other side with Go's rules (`chain`) and with etcd's (`rules`).
+//! `pem` reads the files, and `certificate` a certificate.
 //!
 //! A stream works on any [`AsyncRead`](futures_lite::io::AsyncRead) and [`AsyncWrite`](futures_lite::io::AsyncWrite).
 
 pub mod authority;
+mod certificate;
+mod chain;
 mod ciphers;
 mod constraints;
+mod der;
 mod error;
+mod extensions;
+mod failure;
 mod identity;
 mod names;
 mod pem;
+mod period;
+mod policies;
 mod remote;
 mod rules;
+mod server_name;
 mod settings;
+mod signature;
 mod stream;
+mod system;
 #[cfg(test)]
 mod tests;
-mod trusted;
 mod verifier;
 mod watch;
 
 pub use self::ciphers::{CipherSuite, Version};
-pub use self::error::{Cause, Error, Role};
+pub use self::error::{Cause, Error, Flaw, Role, Warning};
+pub use self::failure::{ALERT_RECEIVED, Failure};
 pub use self::identity::Identity;
 pub use self::names::Names;
+pub use self::period::{OutOfDate, Time};
 pub use self::remote::{Resolver, check_remote};
+pub use self::server_name::HANDSHAKE_RECORD;
 pub use self::settings::{ServerDomain, Settings};
-pub use self::stream::{Encrypted, HANDSHAKE_RECORD, Stream};
-pub use self::watch::watch;
+pub use self::stream::{Encrypted, Stream};
+pub use self::watch::{Expiry, expiries, watch};

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use x509_parser::prelude::{GeneralName, X509Certificate};
-
-use super::error::{Cause, Error, Role};
+use super::certificate::Certificate;
+use super::constraints::{Name, address};
+use super::error::Error;
 use super::pem;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,26 +24,25 @@ impl Names {
     /// # Errors
     /// The file has no certificate, or a damaged one.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let certificates = pem::certificates(Role::Certificate, path)?;
-        let first = certificates.first().map(pem::parse).transpose();
-        let damaged = |reason| Error::file(Role::Certificate, path, Cause::Damaged(reason));
-        Ok(first.map_err(damaged)?.as_ref().map(Self::of).unwrap_or_default())
+        Ok(Self::of(&pem::chain(path)?.leaf))
     }
 
-    pub(super) fn of(certificate: &X509Certificate<'_>) -> Self {
-        // The last one counts, as in Go.
-        let common_name = certificate.subject().iter_common_name().last();
-        let common_name = common_name.and_then(|name| name.as_str().ok()).unwrap_or_default();
-        let mut names = Self { common_name: common_name.to_owned(), ..Self::default() };
-        let alternative = certificate.subject_alternative_name().ok().flatten();
-        for name in alternative.iter().flat_map(|extension| &extension.value.general_names) {
+    pub(super) fn of(certificate: &Certificate) -> Self {
+        let mut names = Self { common_name: certificate.common_name.clone(), ..Self::default() };
+        for name in &certificate.extensions.names {
             match name {
-                GeneralName::DNSName(name) => names.dns.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => names.addresses.extend(address(bytes)),
-                _ => {}
+                Name::Dns(name) => names.dns.push(name.clone()),
+                Name::Address(bytes) => names.addresses.extend(address(bytes)),
+                Name::Email(_) | Name::Uri(_) => {}
             }
         }
         names
+    }
+
+    /// The host names and addresses, for an error text.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let names = self.dns.iter().map(|name| name.escape_debug().to_string());
+        names.chain(self.addresses.iter().map(ToString::to_string)).collect()
     }
 
     /// Whether the certificate is for `host`, a name or an address. The common name does not count.
@@ -58,24 +57,24 @@ impl Names {
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+/// A `*` matches exactly the first label, and the host may end with a dot. Unusual names match only as they are.
+fn is_match(pattern: &str, host: &str) -> bool {
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    let parent = pattern.strip_prefix("*.");
+    if !is_host_name(relative) || !is_host_name(parent.unwrap_or(pattern)) {
+        return !relative.is_empty() && pattern.eq_ignore_ascii_case(host);
+    }
+    match parent {
+        Some(parent) => {
+            relative.split_once('.').is_some_and(|it| it.1.eq_ignore_ascii_case(parent))
+        }
+        None => pattern.eq_ignore_ascii_case(relative),
+    }
 }
 
-/// A `*` matches exactly the first label.
-fn is_match(pattern: &str, host: &str) -> bool {
-    let host = host.strip_suffix('.').unwrap_or(host);
-    let pattern = pattern.strip_suffix('.').unwrap_or(pattern);
-    if host.is_empty() || pattern.is_empty() {
-        return false;
-    }
-    if let Some(rest) = pattern.strip_prefix("*.") {
-        let host = host.split_once('.');
-        return host
-            .is_some_and(|(first, host)| !first.is_empty() && rest.eq_ignore_ascii_case(host));
-    }
-    pattern.eq_ignore_ascii_case(host)
+fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    name.split('.').all(|it| !it.is_empty() && !it.starts_with('-') && it.bytes().all(is_allowed))
 }
 
 #[cfg(test)]

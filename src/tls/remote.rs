@@ -51,11 +51,9 @@ where
             }
         }
     }
-    let hosts = names.dns.iter().cloned().chain(names.addresses.iter().map(ToString::to_string));
-    let hosts: Vec<String> = hosts.collect();
     Err(format!(
         "the certificate is for {}, and its owner connects from {remote}{failures}",
-        hosts.join(", ")
+        names.hosts().join(", ")
     ))
 }
 

@@ -10,7 +10,6 @@ use std::io::{self, IoSlice, Read, Write};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::SystemTime;
 
 use futures_lite::future::poll_fn;
 use futures_lite::io::{AsyncRead, AsyncWrite};
@@ -19,8 +18,11 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, HandshakeKind, ServerConfig, ServerConnection,
 };
 
+use super::certificate::Certificate;
+use super::failure::Failure;
 use super::names::Names;
-use super::pem;
+use super::period::Time;
+use super::server_name::{self, HANDSHAKE_RECORD, Hello};
 
 const RECEIVE_BYTES: usize = 32 * 1024;
 /// Decrypted bytes that `rustls` may keep before they must be read.
@@ -28,8 +30,6 @@ const PLAINTEXT_BYTES_MAX: usize = 16 * 1024;
 /// Encrypted bytes that `rustls` may keep while the socket blocks.
 const UNSENT_BYTES_MAX: usize = 256 * 1024;
 
-/// The first byte of a TLS client.
-pub const HANDSHAKE_RECORD: u8 = 22;
 /// Go's error text for a client without TLS.
 const NOT_TLS: &str = "first record does not look like a TLS handshake";
 
@@ -53,6 +53,8 @@ pub struct Encrypted<S> {
     undecrypted: Vec<u8>,
     /// Whether a client's first byte is still to come.
     is_new: bool,
+    /// The part of a `ClientHello` that has arrived, while one is expected.
+    hello: Option<Vec<u8>>,
     names: Option<Names>,
 }
 
@@ -62,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
     /// # Errors
     /// The client does not use TLS, its certificate is refused, or it has disconnected.
     pub async fn accept(stream: S, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let tls = ServerConnection::new(config).map_err(invalid)?;
+        let tls = ServerConnection::new(config).map_err(failed)?;
         Self::handshake(stream, tls.into()).await
     }
 
@@ -75,24 +77,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> io::Result<Self> {
-        let tls = ClientConnection::new(config, name).map_err(invalid)?;
+        let tls = ClientConnection::new(config, name).map_err(failed)?;
         Self::handshake(stream, tls.into()).await
     }
 
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         let is_new = matches!(tls, Connection::Server(_));
+        let (undecrypted, hello) = (Vec::new(), is_new.then(Vec::new));
         let mut encrypted =
-            Box::new(Encrypted { stream, tls, undecrypted: Vec::new(), is_new, names: None });
+            Box::new(Encrypted { stream, tls, undecrypted, is_new, hello, names: None });
         poll_fn(|context| encrypted.poll_handshake(context)).await?;
         let certificate = encrypted.tls.peer_certificates().and_then(<[_]>::first);
         if let Some(certificate) = certificate {
-            let certificate = pem::parse(certificate).map_err(invalid)?;
+            let certificate = Certificate::parse(certificate).map_err(failed)?;
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
             if is_resumed && matches!(encrypted.tls, Connection::Server(_)) {
                 // `rustls` has checked the client's certificate when the session began.
-                let validity = certificate.validity();
-                pem::check_validity(validity, SystemTime::now()).map_err(invalid)?;
+                let checked = certificate.period.check(Time::now());
+                checked.map_err(|cause| failed(certificate.violation(cause.to_string())))?;
             }
             encrypted.names = Some(Names::of(&certificate));
         }
@@ -138,6 +141,10 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
+fn failed(error: impl Into<rustls::Error>) -> io::Error {
+    invalid(Failure(error.into()))
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
@@ -162,7 +169,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
                 // As in etcd, without an alert: the client would not understand it.
                 return Poll::Ready(Err(invalid(NOT_TLS)));
             }
-            self.decrypt(records)?;
+            match self.hello.take() {
+                Some(held) if received > 0 => self.receive_hello(held, records)?,
+                _ => self.decrypt(records)?,
+            }
             Poll::Ready(Ok(received))
         });
         // Send alerts and other messages of TLS at once.
@@ -174,11 +184,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         received
     }
 
+    /// Adds bytes to a `ClientHello`, and passes it to `rustls` once it is complete.
+    fn receive_hello(&mut self, mut held: Vec<u8>, received: &[u8]) -> io::Result<()> {
+        held.extend_from_slice(received);
+        let hello = server_name::hide(&mut held);
+        if hello == Hello::Incomplete {
+            self.hello = Some(held);
+            return Ok(());
+        }
+        let is_first = self.tls.handshake_kind().is_none();
+        self.decrypt(&held)?;
+        // A client that is asked for another key share sends the message again, with the same name.
+        let is_retried =
+            self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
+        self.hello = (hello == Hello::Hidden && is_first && is_retried).then(Vec::new);
+        Ok(())
+    }
+
     /// Decrypts received bytes while `rustls` has room. An empty slice means the end of the stream.
     fn decrypt(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         loop {
             self.tls.read_tls(&mut bytes)?;
-            let state = self.tls.process_new_packets().map_err(invalid)?;
+            let state = self.tls.process_new_packets().map_err(failed)?;
             if bytes.is_empty() {
                 return Ok(());
             }

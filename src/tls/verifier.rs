@@ -1,27 +1,27 @@
-//! Checks the other side's certificate during the handshake. [`Trusted`] checks the chain, and [`Rules`] the rest.
-//!
-//! Go, and so etcd, accepts two kinds of certificates that `rustls` does not: a trusted certificate that is marked as a CA
-//! (`openssl req -x509` makes such certificates), and clients' certificates of X.509's first version.
+//! Checks the other side's certificate and signature during the handshake. [`chain`] checks the chain, and [`Rules`] the rest.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
-};
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use x509_parser::prelude::X509Version;
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
+    SignatureScheme,
+};
 
-use super::constraints::Purpose;
+use super::certificate::{Certificate, Violation};
+use super::ciphers::Version;
+use super::extensions::Purpose;
 use super::names::Names;
-use super::pem;
 use super::rules::Rules;
-use super::trusted::Trusted;
+use super::signature::HANDSHAKE_SCHEMES;
+use super::{chain, server_name, system};
+
+/// The certificates of a CA file.
+pub(super) type Trusted = Arc<[Certificate]>;
 
 /// The methods that check the handshake's signature, for both verifiers.
 macro_rules! check_signatures {
@@ -32,7 +32,7 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signature, &self.algorithms)
+            check_signature(Version::Tls12, &Self::signed(message), certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -41,44 +41,59 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            let verified =
-                verify_tls13_signature(message, certificate, signature, &self.algorithms);
-            match pem::parse(certificate) {
-                // `rustls` reads only the key of such a certificate.
-                Ok(parsed) if verified.is_err() && parsed.version() == X509Version::V1 => {
-                    let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
-                    verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
-                }
-                _ => verified,
-            }
+            check_signature(Version::Tls13, message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.algorithms.supported_schemes()
+            HANDSHAKE_SCHEMES.iter().map(|(number, _)| *number).collect()
         }
     };
 }
 
+fn check_signature(
+    version: Version,
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let certificate = Certificate::parse(certificate)?;
+    certificate.check_key()?;
+    let offered = HANDSHAKE_SCHEMES.iter().find(|(number, _)| *number == signed.scheme);
+    let scheme = offered
+        .map(|(_, scheme)| *scheme)
+        .filter(|scheme| version == Version::Tls12 || certificate.key.suits_tls13(*scheme))
+        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    if !certificate.key.has_signed(scheme, message, signed.signature()) {
+        return Err(CertificateError::BadSignature.into());
+    }
+    Ok(HandshakeSignatureValid::assertion())
+}
+
+/// Reads the certificates that follow the leaf, each once. As in Go, also those that no chain needs must be readable.
+fn parse_all(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, Violation> {
+    let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
+    sent.iter().filter(|der| seen.insert(der)).map(|der| Certificate::parse(der)).collect()
+}
+
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
+    /// The names by which a client chooses its certificate. Empty: any.
     subjects: Vec<DistinguishedName>,
     trusted: Trusted,
     rules: Rules,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
-    pub(super) fn new(
-        trusted: Trusted,
-        rules: Rules,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
-        let subjects = trusted.subjects();
-        if subjects.is_empty() {
-            return Err("there is no trusted CA for the certificates of clients".to_owned());
-        }
-        let algorithms = provider.signature_verification_algorithms;
-        Ok(Self { subjects, trusted, rules, algorithms })
+    /// Without `trusted`, it reads the system's CAs. As in Go, their names are not sent to clients.
+    pub(super) fn new(trusted: Option<Trusted>, rules: Rules) -> Self {
+        let listed = trusted.iter().flat_map(|trusted| trusted.iter());
+        let subjects = listed.map(|certificate| certificate.subject.clone().into()).collect();
+        Self { subjects, trusted: trusted.unwrap_or_else(|| system::authorities().into()), rules }
+    }
+
+    /// In TLS 1.2 a client signs all messages so far, which begin with its `ClientHello`.
+    fn signed(message: &[u8]) -> Cow<'_, [u8]> {
+        server_name::restored(message)
     }
 }
 
@@ -93,8 +108,9 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trusted.verify(end_entity, intermediates, Purpose::Client, now, &self.algorithms)?;
-        self.rules.check(end_entity, intermediates)?;
+        let (leaf, sent) = (Certificate::parse(end_entity)?, parse_all(intermediates)?);
+        chain::verify(&leaf, &sent, &self.trusted, Purpose::Client, now)?;
+        self.rules.check(&leaf, &sent)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -103,66 +119,26 @@ impl ClientCertVerifier for ClientVerifier {
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    chain: Chain,
+    pub(super) servers: Servers,
     /// The domain that a certificate may name, and whether it must.
-    domain: Option<(ServerName<'static>, bool)>,
-    rules: Rules,
-    algorithms: WebPkiSupportedAlgorithms,
+    pub(super) domain: Option<(ServerName<'static>, bool)>,
+    pub(super) rules: Rules,
 }
 
+/// The servers that are accepted.
 #[derive(Debug)]
-enum Chain {
+pub(super) enum Servers {
     Any,
     /// A trusted CA must have issued the certificate to the server's name.
-    Issued(Trusted),
-    /// The same with the system's CAs. They are read for the first certificate, because most members never need them.
+    IssuedBy(Trusted),
+    /// The system's CAs are trusted. They are read for the first certificate, because most members never need them.
     IssuedBySystem(OnceLock<Trusted>),
 }
 
-/// The servers that are accepted: those with a certificate of the given or the system's CAs, or all.
-pub(super) enum Servers {
-    Any,
-    IssuedBy(Trusted),
-    IssuedBySystem,
-}
-
 impl ServerVerifier {
-    pub(super) fn new(
-        servers: Servers,
-        domain: Option<(ServerName<'static>, bool)>,
-        rules: Rules,
-        provider: &Arc<CryptoProvider>,
-    ) -> Self {
-        let algorithms = provider.signature_verification_algorithms;
-        let chain = match servers {
-            Servers::Any => Chain::Any,
-            Servers::IssuedBy(trusted) => Chain::Issued(trusted),
-            Servers::IssuedBySystem => Chain::IssuedBySystem(OnceLock::new()),
-        };
-        Self { chain, domain, rules, algorithms }
-    }
-
-    fn verify_name(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let trusted = match &self.chain {
-            Chain::Any => return Ok(()),
-            Chain::Issued(trusted) => trusted,
-            Chain::IssuedBySystem(trusted) => trusted.get_or_init(Trusted::of_system),
-        };
-        trusted.verify(end_entity, intermediates, Purpose::Server, now, &self.algorithms)?;
-        // `rustls` cannot read every certificate that may be in the trusted file.
-        let is_trusted_for_name = trusted.has(end_entity)
-            && pem::parse(end_entity)
-                .is_ok_and(|own| Names::of(&own).include(&server_name.to_str()));
-        if is_trusted_for_name {
-            return Ok(());
-        }
-        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)
+    /// In TLS 1.2 a server signs random bytes and its key share.
+    fn signed(message: &[u8]) -> Cow<'_, [u8]> {
+        Cow::Borrowed(message)
     }
 }
 
@@ -175,16 +151,29 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verify = |name: &ServerName<'_>| self.verify_name(end_entity, intermediates, name, now);
+        let trusted = match &self.servers {
+            Servers::Any => return Ok(ServerCertVerified::assertion()),
+            Servers::IssuedBy(trusted) => trusted,
+            Servers::IssuedBySystem(trusted) => {
+                trusted.get_or_init(|| system::authorities().into())
+            }
+        };
+        let (leaf, sent) = (Certificate::parse(end_entity)?, parse_all(intermediates)?);
+        chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
+        let names = Names::of(&leaf);
+        let check = |name: &ServerName<'_>| match names.include(&name.to_str()) {
+            true => Ok(()),
+            false => Err(CertificateError::NotValidForNameContext {
+                expected: name.to_owned(),
+                presented: names.hosts(),
+            }),
+        };
         match &self.domain {
-            Some((domain, true)) => verify(domain)?,
-            Some((domain, false)) => verify(server_name).or_else(|_| verify(domain))?,
-            None => verify(server_name)?,
+            Some((domain, true)) => check(domain)?,
+            Some((domain, false)) => check(server_name).or_else(|_| check(domain))?,
+            None => check(server_name)?,
         }
-        if let Chain::Any = self.chain {
-            return Ok(ServerCertVerified::assertion());
-        }
-        self.rules.check(end_entity, intermediates)?;
+        self.rules.check(&leaf, &sent)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -1,15 +1,18 @@
-//! Reloads certificates when their files change.
+//! Reloads certificates when their files change, and reports when they expire.
 //!
 //! A thread compares the files' metadata once a second. This also detects a symbolic link that is switched to another
 //! directory, as Kubernetes does for secrets, and it works on file systems without change events.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Weak};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
+use super::error::{Cause, Error, Flaw, Warning};
 use super::identity::Identity;
+use super::period::{OutOfDate, Time};
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,12 +20,40 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Device, inode, size, and the times of the last changes of content and metadata. `None` if the file is missing.
 type Stamp = Option<[u64; 6]>;
 
+/// The identities that this process watches, each with its purpose.
+static WATCHED: Mutex<Vec<(&str, Weak<Identity>)>> = Mutex::new(Vec::new());
+
+/// When the certificate in a file expires.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiry {
+    pub purpose: &'static str,
+    pub path: PathBuf,
+    pub time: Time,
+}
+
+/// The files of all watched identities, each once for a purpose.
+pub fn expiries() -> Vec<Expiry> {
+    let mut all = Vec::new();
+    for (purpose, identity) in &*WATCHED.lock().unwrap_or_else(PoisonError::into_inner) {
+        let files = identity.upgrade().map(|identity| identity.expiries()).unwrap_or_default();
+        all.extend(files.into_iter().map(|(path, time)| Expiry { purpose, path, time }));
+    }
+    all.sort();
+    all.dedup_by(|one, other| (one.purpose, &one.path) == (other.purpose, &other.path));
+    all
+}
+
 /// Watches the files of an identity until it is dropped. The log names its `purpose`, for example "client".
 pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;
     }
+    WATCHED
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push((purpose, Arc::downgrade(identity)));
     let mut watched = Watched::new(identity, purpose);
+    watched.warn(identity);
     let thread = thread::Builder::new().name("urd-certs".to_owned());
     let spawned = thread.spawn(move || {
         loop {
@@ -44,20 +75,36 @@ pub(super) struct Watched {
     settled: Vec<Stamp>,
     /// The files that failed at the last check.
     failed: Option<Vec<Stamp>>,
+    /// When the refused files become valid, if that is why they were refused.
+    retry_at: Option<Time>,
+    /// The flaws that have been logged.
+    warned: Vec<Warning>,
 }
 
 impl Watched {
     pub(super) fn new(identity: &Arc<Identity>, purpose: &'static str) -> Self {
         let settled = stamps(identity);
-        Self { identity: Arc::downgrade(identity), purpose, settled, failed: None }
+        let identity = Arc::downgrade(identity);
+        Self { identity, purpose, settled, failed: None, retry_at: None, warned: Vec::new() }
+    }
+
+    /// Logs each flaw once, also that a certificate has expired while it was in use.
+    fn warn(&mut self, identity: &Identity) {
+        let (purpose, warnings) = (self.purpose, identity.warnings());
+        for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
+            tracing::warn!(purpose, "{warning}; handshakes that need it fail until it is replaced");
+        }
+        self.warned = warnings;
     }
 
     /// Reloads the files if they have changed. Returns whether the identity is still in use.
     pub(super) fn check(&mut self) -> bool {
         let Some(identity) = self.identity.upgrade() else { return false };
+        self.warn(&identity);
         // Read before the content, so that the next check detects a change in between.
         let stamps = stamps(&identity);
-        if stamps == self.settled {
+        let is_due = self.retry_at.take_if(|time| Time::now() >= *time).is_some();
+        if stamps == self.settled && !is_due {
             self.failed = None;
             return true;
         }
@@ -72,6 +119,11 @@ impl Watched {
             Err(_) if self.failed.as_ref() != Some(&stamps) => self.failed = Some(stamps),
             Err(error) => {
                 tracing::warn!(purpose, %error, "cannot use the changed certificates; the old ones stay in use");
+                if let Error::File { cause: Cause::Flawed(flaw), .. } = error
+                    && let Flaw::OutOfDate(OutOfDate::NotYetValid(time)) = flaw
+                {
+                    self.retry_at = Some(time);
+                }
                 self.settled = stamps;
                 self.failed = None;
             }

@@ -16,7 +16,7 @@ use crate::tls::watch::Watched;
 use crate::tls::{Identity, Settings};
 
 /// A PEM block with CRLF, lines of 64 characters, and text before it.
-pub fn pem(label: &str, der: &[u8]) -> String {
+fn pem(label: &str, der: &[u8]) -> String {
     use base64::Engine;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     let lines: Vec<&str> =
@@ -94,14 +94,7 @@ fn several_authorities_may_be_in_one_file() {
 #[test]
 fn errors_name_the_file_and_the_cause() {
     let files = Files::new();
-    let now = SystemTime::now();
-    let day = Duration::from_secs(24 * 3600);
     let (good, other) = (files.issue("good"), files.issue("other"));
-    let dated = |from, to| {
-        let request = Request { not_before: from, not_after: to, ..Request::new("old", &[]) };
-        let issued = files.authority.issue(&request).unwrap();
-        files.settings(if from < now { "old" } else { "new" }, &issued)
-    };
     let settings = files.settings("good", &good);
     let count = Cell::new(0);
     let file = |text: &str| {
@@ -139,8 +132,6 @@ fn errors_name_the_file_and_the_cause() {
         (key(&other.key), ["key file", "does not match the certificate in"]),
         (key(encrypted), ["key file", "encrypted with a passphrase"]),
         (key(with_header), ["key file", "encrypted with a passphrase"]),
-        (dated(now - 2 * day, now - day), ["certificate file", "expired at"]),
-        (dated(now + day, now + 2 * day), ["certificate file", "not valid before"]),
         (
             Settings { crl_file: settings.cert_file.clone(), ..settings.clone() },
             ["CRL file", "has no PEM block \"X509 CRL\", only \"CERTIFICATE\""],
@@ -150,6 +141,38 @@ fn errors_name_the_file_and_the_cause() {
         let text = error.to_string();
         assert!(parts.iter().all(|part| text.contains(part)), "{parts:?}: {text}");
         assert!(!text.contains("AAAA") && text.contains(files.directory.path().to_str().unwrap()));
+    }
+}
+
+#[test]
+fn a_file_with_a_flaw_is_used_at_the_start_but_replaces_no_good_one() {
+    let files = Files::new();
+    let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3600));
+    let dated = |not_before, not_after| {
+        files.authority.issue(&Request { not_before, not_after, ..Request::new("a", &[]) }).unwrap()
+    };
+    let (good, ca) = (files.issue("a"), files.authority.certificate());
+    let mut cut = good.clone();
+    cut.certificate += &ca[..100];
+    for (issued, ca, expected) in [
+        (dated(now - 2 * day, now - day), &*ca, "a.pem: the certificate expired at 2"),
+        (dated(now + day, now + 2 * day), &*ca, "a.pem: the certificate is not valid before 2"),
+        (cut, &*ca, "a.pem: it is damaged: a PEM block has no end"),
+        (good.clone(), "", "ca.pem: it has no PEM block \"CERTIFICATE\": it is empty"),
+    ] {
+        let running = Identity::load(&files.settings("a", &good)).unwrap();
+        let settings = files.settings("a", &issued);
+        files.file("ca.pem", ca);
+        let error = running.reload().unwrap_err().to_string();
+        assert!(error.contains(expected) && running.warnings().is_empty(), "{error}");
+
+        let started = Identity::load(&settings).unwrap();
+        let [warning] = &started.warnings()[..] else { panic!("one warning for {expected}") };
+        assert!(warning.to_string().contains(expected), "{warning}");
+        started.reload().expect("the flaw is not new");
+        files.settings("a", &good);
+        started.reload().unwrap();
+        assert_eq!(started.warnings(), []);
     }
 }
 

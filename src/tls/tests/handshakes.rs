@@ -8,19 +8,20 @@ use futures_lite::future::{block_on, zip};
 use futures_lite::io::{AsyncReadExt, AsyncWriteExt};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SigningKey,
+    KeyUsagePurpose,
 };
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, HandshakeKind, ServerConfig};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConfig};
 
 use super::Files;
 use super::pipe::{End, pipe};
 use crate::tls::authority::{Authority, Issued, Request, self_signed};
-use crate::tls::constraints::Purpose;
-use crate::tls::trusted::Trusted;
-use crate::tls::{Identity, Settings, Stream, Version};
+use crate::tls::certificate::Certificate;
+use crate::tls::extensions::Purpose;
+use crate::tls::server_name::{self, Hello};
+use crate::tls::{Identity, Settings, Stream, Version, chain, pem};
 
 type Ends = (io::Result<Stream<End>>, io::Result<Stream<End>>);
 
@@ -109,13 +110,13 @@ fn clients_need_a_certificate_that_the_rules_allow() {
     let nobody =
         Settings { trusted_ca_file: server.trusted_ca_file.clone(), ..Settings::default() };
     let nobody = Identity::load(&nobody).unwrap();
-    assert!(refusal(&server, &unknown).contains("UnknownIssuer"));
-    assert!(refusal(&server, &nobody).contains("peer sent no certificates"));
+    assert!(refusal(&server, &unknown).contains("unknown authority"));
+    assert!(refusal(&server, &nobody).contains("has sent no certificate"));
 
     let revoked = files.authority.revoke(&[vec![1, 2, 3], alice.serial.clone()]).unwrap();
     let crl_file = Some(files.file("crl.pem", revoked));
     let with_crl = Settings { crl_file, ..server.clone() };
-    assert!(refusal(&with_crl, &client).contains("Revoked"));
+    assert!(refusal(&with_crl, &client).contains("is revoked"));
 
     let named = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let by_name = Settings { allowed_common_names: named(&["bob", "ali"]), ..server.clone() };
@@ -145,7 +146,7 @@ fn a_revoked_intermediate_revokes_its_certificates() {
 
     let revoked = files.authority.revoke(&[intermediate.serial().to_vec()]).unwrap();
     let crl_file = Some(files.file("crl.pem", revoked));
-    assert!(refusal(&Settings { crl_file, ..server }, &client).contains("Revoked"));
+    assert!(refusal(&Settings { crl_file, ..server }, &client).contains("is revoked"));
 }
 
 #[test]
@@ -184,7 +185,7 @@ fn certificate(
     Issued { certificate: certificate.unwrap().pem(), key: key.serialize_pem(), serial: Vec::new() }
 }
 
-/// The case `trusted-certificates` has more kinds of chains, for the certificates of clients.
+/// The case `certificate-shapes` has more kinds of chains.
 #[test]
 fn clients_obey_the_constraints_of_a_trusted_certificate() {
     const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -225,13 +226,13 @@ fn a_ca_counts_only_while_it_is_valid() {
     });
     let own = certificate("own", Some(&ca), |_| ());
     let own = CertificateDer::from_pem_slice(own.certificate.as_bytes()).unwrap();
+    let own = Certificate::parse(&own).unwrap();
     let both = files.authority.certificate() + &ca.certificate;
-    let trusted = Trusted::read(&files.file("both.pem", both)).unwrap();
-    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+    let (trusted, _) = pem::authorities(&files.file("both.pem", both)).unwrap();
     for (year, expected) in [(2999, false), (3005, true), (3011, false)] {
         let seconds = rcgen::date_time_ymd(year, 1, 1).unix_timestamp().unsigned_abs();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let verified = trusted.verify(&own, &[], Purpose::Client, now, &algorithms);
+        let verified = chain::verify(&own, &[], &trusted, Purpose::Client, now);
         assert_eq!(verified.is_ok(), expected, "{year}: {verified:?}");
     }
 }
@@ -304,69 +305,67 @@ fn other_protocols_get_no_response() {
     assert!(answer.is_empty());
 }
 
+/// Anybody can show a certificate, but only its owner can sign the handshake.
 #[test]
-fn certificates_of_the_first_version_are_accepted_from_clients() {
+fn a_certificate_without_its_key_is_refused() {
     let files = Files::new();
-    let mut issued = files.issue("old");
-    issued.certificate = version1(&issued.certificate, &files.authority.key());
-    let client = Identity::load(&files.settings("old", &issued)).unwrap();
-    let server = files.settings("server", &files.issue("server"));
-    let accepts = Identity::load(&server).unwrap();
-    assert_eq!(connect(accepts.server(), client.client()).0.unwrap().common_name(), Some("old"));
-
-    let other = Authority::new("test CA").unwrap();
-    let trusted_ca_file = Some(files.file("other.pem", other.certificate()));
-    let text = refusal(&Settings { trusted_ca_file, ..server }, &client);
-    assert!(text.contains("UnsupportedCertVersion"), "{text}");
-}
-
-/// The same certificate without extensions and without a version, as `openssl x509 -req` makes it.
-fn version1(certificate: &str, authority_key: &str) -> String {
-    const VERSION: u8 = 0xa0;
-    const EXTENSIONS: u8 = 0xa3;
-    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
-    let parts = elements(content(&der));
-    let (body, algorithm) = (parts[0], parts[1]);
-    let kept = elements(content(body)).into_iter();
-    let kept: Vec<&[u8]> = kept.filter(|part| ![VERSION, EXTENSIONS].contains(&part[0])).collect();
-    let body = wrapped(0x30, &kept.concat());
-    let signature = KeyPair::from_pem(authority_key).unwrap().sign(&body).unwrap();
-    let signature = wrapped(0x03, &[&[0], &signature[..]].concat());
-    let der = wrapped(0x30, &[&body, algorithm, &signature].concat());
-    super::files::pem("CERTIFICATE", &der)
-}
-
-/// A DER element with its tag and length.
-fn wrapped(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(content.len()).unwrap().to_be_bytes();
-    match content.len() {
-        short @ 0..128 => [&[tag, short as u8], content].concat(),
-        128..256 => [&[tag, 0x81, length[1]], content].concat(),
-        _ => [&[tag, 0x82, length[0], length[1]], content].concat(),
+    let (shown, other) = (files.issue("alice"), files.issue("mallory"));
+    let chain = vec![CertificateDer::from_pem_slice(shown.certificate.as_bytes()).unwrap()];
+    let key = pem::key(&files.file("other.key", &other.key)).unwrap();
+    let wrong = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+    for max_version in [Version::Tls12, Version::Tls13] {
+        let settings = Settings { max_version, ..files.settings("good", &files.issue("good")) };
+        let good = Identity::load(&settings).unwrap();
+        let (mut server, mut client) = ((*good.server()).clone(), (*good.client()).clone());
+        server.cert_resolver = wrong.clone();
+        client.client_auth_cert_resolver = wrong.clone();
+        let of_server = connect(good.server(), Arc::new(client)).0.err();
+        let of_client = connect(Arc::new(server), good.client()).1.err();
+        for error in [of_server, of_client] {
+            let text = error.expect("a refusal").to_string();
+            assert_eq!(text, "the handshake is not signed with the key of the certificate");
+        }
     }
 }
 
-/// Lengths of an element's head and content.
-fn lengths(element: &[u8]) -> (usize, usize) {
-    match element[1] {
-        0x81 => (3, element[2].into()),
-        0x82 => (4, u16::from_be_bytes([element[2], element[3]]).into()),
-        short => (2, short.into()),
+#[test]
+fn a_certificate_with_a_changed_byte_is_refused() {
+    let files = Files::new();
+    let (trusted, _) = pem::authorities(&files.file("ca", files.authority.certificate())).unwrap();
+    let der = CertificateDer::from_pem_slice(files.issue("alice").certificate.as_bytes()).unwrap();
+    let is_accepted = |der: &[u8]| {
+        let verify = |own| chain::verify(&own, &[], &trusted, Purpose::Client, UnixTime::now());
+        Certificate::parse(der).is_ok_and(|own| verify(own).is_ok())
+    };
+    assert!(is_accepted(&der));
+    for position in 0..der.len() {
+        assert!(!is_accepted(&der[..position]), "{position} bytes");
+        for bit in [0x01, 0x20, 0x80] {
+            let mut changed = der.to_vec();
+            changed[position] ^= bit;
+            assert!(!is_accepted(&changed), "bit {bit:#x} of byte {position}");
+        }
     }
 }
 
-fn content(element: &[u8]) -> &[u8] {
-    let (head, length) = lengths(element);
-    &element[head..head + length]
-}
-
-fn elements(mut content: &[u8]) -> Vec<&[u8]> {
-    let mut found = Vec::new();
-    while !content.is_empty() {
-        let (head, length) = lengths(content);
-        let (element, rest) = content.split_at(head + length);
-        found.push(element);
-        content = rest;
+#[test]
+fn an_invalid_server_name_is_hidden_in_records_of_any_size() {
+    let name = ServerName::try_from("a.example-1x").unwrap();
+    let mut client = ClientConnection::new(Files::new().identity("a").client(), name).unwrap();
+    let mut valid = Vec::new();
+    client.write_tls(&mut valid).unwrap();
+    assert_eq!(server_name::hide(&mut valid), Hello::Unchanged);
+    let mut message = valid[5..].to_vec();
+    let hyphen = message.windows(10).position(|it| it == b"example-1x").unwrap() + 7;
+    message[hyphen] = b':';
+    for size in [3, 100, 255] {
+        let record = |part: &[u8]| [&[22, 3, 1, 0, part.len() as u8], part].concat();
+        let mut records: Vec<u8> = message.chunks(size).flat_map(record).collect();
+        for end in (0..records.len()).step_by(97) {
+            assert_eq!(server_name::hide(&mut records[..end]), Hello::Incomplete);
+        }
+        assert_eq!(server_name::hide(&mut records), Hello::Hidden);
+        let hidden: Vec<u8> = records.chunks(5 + size).flat_map(|it| it[5..].to_vec()).collect();
+        assert!(hidden != message && *server_name::restored(&hidden) == *message);
     }
-    found
 }

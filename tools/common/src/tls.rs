@@ -12,7 +12,7 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use urd::client::connect::NO_HANDSHAKE;
-use urd::tls::{Error, Identity, ServerDomain, Settings, Stream};
+use urd::tls::{ALERT_RECEIVED, Error, Failure, Flaw, Identity, ServerDomain, Settings, Stream};
 
 use crate::target::{Security, Target};
 
@@ -104,6 +104,11 @@ impl TlsFlags {
             ..Settings::default()
         };
         let identity = Identity::load(&settings)?;
+        // No server would be accepted, and the handshake's error would not name the file.
+        let empty = identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
+        if let Some(warning) = empty.filter(|_| !self.skip_verification) {
+            return Err(Error::from(warning).into());
+        }
         let mut config = (*identity.client()).clone();
         config.alpn_protocols = vec![protocol.to_vec()];
         Ok(Arc::new(config))
@@ -150,42 +155,33 @@ impl ClientTls {
 
 /// An error of TLS with its remedy. `None` for other errors.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-    let inner = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let Some(error) = error.downcast_ref::<rustls::Error>().or(inner) else {
+    let Some(failure) = Failure::of(error) else {
         // h2 keeps only the text of an error.
-        let text = error.to_string();
-        return text.contains("received fatal alert: ").then(|| refused(&text));
+        return refused(&error.to_string());
     };
-    Some(match error {
+    Some(match &failure.0 {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the server's certificate is from a CA that is not trusted; --cacert names the file of one that is".into()
         }
-        rustls::Error::InvalidCertificate(CertificateError::Other(cause)) => {
-            format!("the server's certificate is not accepted: {}", cause.0)
+        rustls::Error::InvalidCertificate(_) => {
+            format!("the server's certificate is not accepted: {failure}")
         }
-        rustls::Error::InvalidCertificate(reason) => {
-            format!("the server's certificate is not accepted: {reason}")
-        }
-        rustls::Error::AlertReceived(_) => refused(&error.to_string()),
         rustls::Error::InvalidMessage(_) => NO_TLS.into(),
-        error => format!("TLS: {error}"),
+        _ => refused(&failure.to_string()).unwrap_or_else(|| format!("TLS: {failure}")),
     })
 }
 
 const NO_TLS: &str = "the server does not speak TLS at this address";
 
-/// The server has refused the handshake with the alert in `text`.
-fn refused(text: &str) -> String {
-    let alert = text.rsplit(": ").next().unwrap_or_default();
-    let is_about_certificate =
-        ["CertificateRequired", "BadCertificate", "UnknownCA", "CertificateUnknown"];
-    match is_about_certificate.contains(&alert) {
+/// The error for a server that has refused the handshake. `None` unless `text` is that of a received alert.
+fn refused(text: &str) -> Option<String> {
+    let (_, alert) = text.split_once(ALERT_RECEIVED)?;
+    Some(match alert.contains("certificate") {
         true => format!(
             "the server wants a certificate that it accepts, which --cert and --key name ({alert})"
         ),
         false => format!("the server has ended the handshake of TLS ({alert})"),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -186,6 +186,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "published",
             "runtime",
             "store",
+            "tls",
             "traces",
             "urd_proto",
             "version",

@@ -1,6 +1,6 @@
 #!/bin/bash
-# The constraints of trusted certificates and of intermediate CAs hold on the client port and on the peer port. etcd must give the
-# same verdicts. A certificate for root also opens the v2 API.
+# A trusted certificate without CA:TRUE proves itself and issues no others, on the client port and on the peer port. etcd must give
+# the same verdicts. A certificate for root also opens the v2 API. `certificate-shapes` has the other constraints.
 . "$(dirname "$0")/preamble.sh"
 cd "$T" || exit 1
 # issue NAME ISSUER [EXTENSION...]. Without extensions, the certificate has version 1. NAME.pem has the chain.
@@ -21,35 +21,10 @@ issue() {
 CA=basicConstraints=critical,CA:TRUE LEAF=basicConstraints=critical,CA:FALSE HOST=subjectAltName=IP:127.0.0.1
 issue ca ca $CA keyUsage=keyCertSign
 issue leaf leaf $LEAF
-issue server-leaf server-leaf $LEAF extendedKeyUsage=serverAuth
-issue unconstrained unconstrained keyUsage=digitalSignature,keyCertSign
-issue version-1 version-1
-issue not-signing not-signing $CA keyUsage=digitalSignature
-issue for-servers for-servers $CA extendedKeyUsage=serverAuth
-issue for-any for-any $CA extendedKeyUsage=anyExtendedKeyUsage
-issue critical critical $CA 1.2.3.4=critical,ASN1:NULL
-issue for-loopback for-loopback $CA 'nameConstraints=permitted;IP:127.0.0.0/255.0.0.0'
-issue for-others for-others $CA 'nameConstraints=permitted;IP:10.0.0.0/255.0.0.0'
-issue length-0 length-0 $CA,pathlen:0
-issue length-1 length-1 $CA,pathlen:1
-issue below-0 length-0 $CA
-issue below-1 length-1 $CA
-issue far-below-1 below-1 $CA
-issue not-signing-below ca $CA keyUsage=digitalSignature
+issue by-leaf leaf $LEAF $HOST
 issue server ca $HOST
 issue root ca $LEAF
-issue old-by-ca ca
-issue old-by-servers for-servers
-issue old-by-unconstrained unconstrained
-accepted=(leaf ca root old-by-ca) refused=(server-leaf critical old-by-servers old-by-unconstrained)
-for issuer in version-1 for-any for-loopback length-0 below-1; do
-    issue "by-$issuer" $issuer $LEAF $HOST
-    accepted+=("by-$issuer")
-done
-for issuer in leaf unconstrained not-signing for-servers critical for-others below-0 far-below-1 not-signing-below; do
-    issue "by-$issuer" $issuer $LEAF $HOST
-    refused+=("by-$issuer")
-done
+accepted=(leaf ca root) refused=(by-leaf)
 
 # as NAME PORT/PATH [ARGUMENT OF CURL...]
 as() { curl -fsm 30 --http1.1 --cacert ca.crt --cert "$1.pem" --key "$1.key" "https://127.0.0.1:$2" "${@:3}" >/dev/null; }

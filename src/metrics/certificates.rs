@@ -1,0 +1,13 @@
+//! When the certificates of this process expire.
+
+use super::page::Page;
+use crate::tls;
+
+pub(super) fn show(page: &mut Page) {
+    let name = "urd_certificate_expiry_timestamp_seconds";
+    let help = "Unix time at which the certificate in a file expires. For a CA file: the last of its certificates.";
+    page.head(name, help, "gauge");
+    for tls::Expiry { purpose, path, time } in tls::expiries() {
+        page.series(name, &[("file", &path.display()), ("purpose", &purpose)], time.0);
+    }
+}

@@ -1,0 +1,131 @@
+//! The errors of TLS connections, in words. `rustls` prints most of its errors as the names of their types.
+
+use std::{error, fmt, io};
+
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+
+use super::period::OutOfDate;
+
+/// The start of the text for an alert from the other side. The alert's meaning follows.
+pub const ALERT_RECEIVED: &str = "the other side has ended the TLS connection: ";
+
+/// Why a TLS connection has failed. The errors of a [`Stream`](super::Stream) contain it.
+#[derive(Debug)]
+pub struct Failure(pub Error);
+
+impl Failure {
+    /// The failure that `error` is, or that it contains as an [`io::Error`].
+    pub fn of<'a>(error: &'a (dyn error::Error + 'static)) -> Option<&'a Self> {
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        error.downcast_ref().or_else(|| inner?.downcast_ref())
+    }
+}
+
+impl error::Error for Failure {}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Error::InvalidCertificate(cause) => f.write_str(&certificate(cause)),
+            Error::NoCertificatesPresented => f.write_str("the other side has sent no certificate"),
+            Error::AlertReceived(description) => {
+                write!(f, "{ALERT_RECEIVED}{}", alert(*description))
+            }
+            Error::PeerIncompatible(cause) => f.write_str(&incompatible(cause)),
+            Error::PeerMisbehaved(cause) => {
+                write!(f, "the other side violates the TLS protocol: {}", words(cause))
+            }
+            Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+                f.write_str("the other side does not speak TLS")
+            }
+            Error::InvalidMessage(cause) => {
+                write!(f, "the other side has sent an invalid TLS message: {}", words(cause))
+            }
+            Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
+                f.write_str("the other side has sent an unexpected TLS message")
+            }
+            other => write!(f, "{other}"),
+        }
+    }
+}
+
+fn certificate(cause: &CertificateError) -> String {
+    match cause {
+        CertificateError::Other(cause) => cause.0.to_string(),
+        CertificateError::UnknownIssuer => {
+            "the certificate is signed by an unknown authority, or an intermediate CA is missing"
+                .to_owned()
+        }
+        CertificateError::BadSignature => {
+            "the handshake is not signed with the key of the certificate".to_owned()
+        }
+        CertificateError::Revoked => "the certificate or one of its CAs is revoked".to_owned(),
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("the certificate {}", OutOfDate::Expired((*not_after).into()))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!("the certificate {}", OutOfDate::NotYetValid((*not_before).into()))
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            let hosts = match presented.as_slice() {
+                [] => "it has no subject alternative names, and its common name does not count"
+                    .to_owned(),
+                hosts => format!("it is for {}", hosts.join(", ")),
+            };
+            format!("the certificate is not valid for name {:?}: {hosts}", expected.to_str())
+        }
+        other => format!("the certificate is invalid: {}", words(other)),
+    }
+}
+
+fn alert(description: AlertDescription) -> String {
+    let text = match description {
+        AlertDescription::UnknownCA => "it does not trust the CA of this side's certificate",
+        AlertDescription::CertificateRequired => "it requires a certificate",
+        AlertDescription::CertificateExpired => {
+            "this side's certificate is expired or not yet valid"
+        }
+        AlertDescription::CertificateRevoked => "this side's certificate is revoked",
+        AlertDescription::BadCertificate
+        | AlertDescription::CertificateUnknown
+        | AlertDescription::UnsupportedCertificate => {
+            "it refuses this side's certificate, and its log has the reason"
+        }
+        AlertDescription::ProtocolVersion => "there is no TLS version in common",
+        AlertDescription::Unknown(number) => return format!("alert {number}"),
+        other => return words(&other),
+    };
+    text.to_owned()
+}
+
+fn incompatible(cause: &PeerIncompatible) -> String {
+    match cause {
+        // Clients before TLS 1.2 do not send their signature algorithms.
+        PeerIncompatible::SignatureAlgorithmsExtensionRequired
+        | PeerIncompatible::ServerDoesNotSupportTls12Or13
+        | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig
+        | PeerIncompatible::SupportedVersionsExtensionRequired
+        | PeerIncompatible::Tls12NotOffered
+        | PeerIncompatible::Tls12NotOfferedOrEnabled => {
+            "there is no TLS version in common".to_owned()
+        }
+        PeerIncompatible::NoKxGroupsInCommon => {
+            "there is no curve for the key exchange in common".to_owned()
+        }
+        other => format!("the other side is incompatible: {}", words(other)),
+    }
+}
+
+/// The name of a variant as words: `NoCipherSuitesInCommon` becomes "no cipher suites in common".
+fn words(variant: &dyn fmt::Debug) -> String {
+    let mut words = String::new();
+    let mut previous = 'A';
+    for letter in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {
+        if letter.is_ascii_uppercase() && !previous.is_ascii_uppercase() {
+            words.push(' ');
+        }
+        words.push(letter.to_ascii_lowercase());
+        previous = letter;
+    }
+    words
+}

@@ -1,0 +1,89 @@
+//! Certificate policies (RFC 5280, 6.1), as Go evaluates them for TLS.
+//!
+//! TLS asks for no particular policy. So a chain fails only if one of its certificates requires a policy, and none is valid
+//! for the whole chain. For that answer the last level of the RFC's tree of policies is enough.
+
+use std::collections::BTreeSet;
+
+use super::der;
+
+/// The encoded identifier of `anyPolicy`.
+const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
+
+/// The extensions about policies in one certificate. The numbers say after how many more certificates a rule begins.
+#[derive(Debug, Default)]
+pub(super) struct Policies {
+    asserted: BTreeSet<Vec<u8>>,
+    /// Pairs of the issuer's policy and the subject's.
+    pub(super) mappings: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(super) require_explicit: Option<u32>,
+    pub(super) inhibit_mapping: Option<u32>,
+    pub(super) inhibit_any: Option<u32>,
+}
+
+impl Policies {
+    /// Reads the value of the extension `certificatePolicies`. `None` if it is invalid or has a policy twice.
+    pub(super) fn set_asserted(&mut self, value: &[u8]) -> Option<()> {
+        for policy in der::sequence(value)? {
+            let id = der::identifier(der::elements(&policy)?.first()?)?;
+            self.asserted.insert(id.to_vec()).then_some(())?;
+        }
+        Some(())
+    }
+
+    /// The policies that are valid at this certificate, if those above it lead to `expected`.
+    fn narrow<'a>(&'a self, expected: &BTreeSet<&'a [u8]>, allows_any: bool) -> BTreeSet<&'a [u8]> {
+        let is_expected =
+            |id: &&[u8]| *id != ANY && (expected.contains(id) || expected.contains(ANY));
+        let mut valid: BTreeSet<&[u8]> =
+            self.asserted.iter().map(Vec::as_slice).filter(is_expected).collect();
+        if allows_any && self.asserted.contains(ANY) {
+            valid.extend(expected);
+        }
+        valid
+    }
+
+    /// The policies that the next certificate may have, if `valid` are valid at this one.
+    fn map<'a>(&'a self, valid: &BTreeSet<&'a [u8]>, allows_mapping: bool) -> BTreeSet<&'a [u8]> {
+        let mut expected = valid.clone();
+        for (from, _) in &self.mappings {
+            expected.remove(from.as_slice());
+        }
+        for (from, to) in &self.mappings {
+            if allows_mapping && (valid.contains(from.as_slice()) || valid.contains(ANY)) {
+                expected.insert(to);
+            }
+        }
+        expected
+    }
+}
+
+/// Checks the policies of a chain. `intermediates` begin below the trusted certificate, whose own policies do not count.
+/// Each comes with whether its subject is its issuer.
+pub(super) fn are_valid<'a>(
+    intermediates: impl Iterator<Item = (&'a Policies, bool)>,
+    leaf: &'a Policies,
+) -> bool {
+    // Certificates that may still follow until a policy is required, mappings are ignored, and `anyPolicy` is ignored.
+    let (mut explicit, mut mapping, mut any) = (u32::MAX, u32::MAX, u32::MAX);
+    let mut expected = BTreeSet::from([ANY]);
+    let mut all_have_policies = true;
+    for (policies, is_self_issued) in intermediates {
+        all_have_policies &= !policies.asserted.is_empty();
+        let maps_any = policies.mappings.iter().any(|(from, to)| from == ANY || to == ANY);
+        if all_have_policies && mapping > 0 && maps_any {
+            return false;
+        }
+        let valid = policies.narrow(&expected, any > 0 || is_self_issued);
+        expected = policies.map(&valid, mapping > 0);
+        for (left, limit) in [
+            (&mut explicit, policies.require_explicit),
+            (&mut mapping, policies.inhibit_mapping),
+            (&mut any, policies.inhibit_any),
+        ] {
+            *left = left.saturating_sub(u32::from(!is_self_issued)).min(limit.unwrap_or(u32::MAX));
+        }
+    }
+    let is_required = explicit <= 1 || leaf.require_explicit == Some(0);
+    !is_required || !leaf.narrow(&expected, any > 0).is_empty()
+}
