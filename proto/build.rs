@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use prost::Message;
 
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 9] = [
     "rpc.proto",
     "kv.proto",
     "auth.proto",
@@ -18,6 +18,8 @@ const SOURCES: [&str; 7] = [
     "election.proto",
     "health.proto",
     "migration.proto",
+    "reflection.proto",
+    "reflection_v1alpha.proto",
 ];
 
 /// Packages whose messages get a JSON form.

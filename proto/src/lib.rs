@@ -51,6 +51,10 @@ package! {
     /// gRPC's health service, `grpc.health.v1`.
     grpc_health_v1, "grpc.health.v1"
 }
+package! {
+    /// gRPC's reflection service, `grpc.reflection.v1`.
+    grpc_reflection_v1, "grpc.reflection.v1"
+}
 
 /// All of the above as an encoded `google.protobuf.FileDescriptorSet`, without source positions.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

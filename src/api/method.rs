@@ -102,6 +102,8 @@ methods! {
     HealthCheck Unary "/grpc.health.v1.Health/Check"
     HealthList Unary "/grpc.health.v1.Health/List"
     HealthWatch Answers "/grpc.health.v1.Health/Watch"
+    Reflection Both "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+    ReflectionAlpha Both "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
 }
 
 impl Method {
@@ -112,6 +114,10 @@ impl Method {
 
     pub fn streams_requests(self) -> bool {
         self.streaming() == Streaming::Both
+    }
+
+    pub fn is_reflection(self) -> bool {
+        matches!(self, Self::Reflection | Self::ReflectionAlpha)
     }
 
     /// Whether some method of `service`, such as `etcdserverpb.KV`, is served.

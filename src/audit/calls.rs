@@ -75,7 +75,9 @@ fn is_change(method: Method) -> bool {
         | Method::MigrationStatus
         | Method::HealthCheck
         | Method::HealthList
-        | Method::HealthWatch => false,
+        | Method::HealthWatch
+        | Method::Reflection
+        | Method::ReflectionAlpha => false,
     }
 }
 

@@ -51,9 +51,12 @@ enum Need {
 /// etcd's rules.
 fn need(method: Method, message: &Bytes) -> Need {
     match method {
-        Method::Authenticate | Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
-            Need::Nobody
-        }
+        Method::Authenticate
+        | Method::HealthCheck
+        | Method::HealthList
+        | Method::HealthWatch
+        | Method::Reflection
+        | Method::ReflectionAlpha => Need::Nobody,
         Method::Lock
         | Method::Unlock
         | Method::Campaign

@@ -16,6 +16,7 @@ pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod migration;
 mod queue;
+pub(crate) mod reflection;
 mod snapshot;
 pub mod txn;
 pub mod watch;
@@ -42,6 +43,10 @@ use crate::version::Feature;
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
     if let Some(sampler) = &node.state().sampler {
         sampler.note(&call);
+    }
+    if call.method.is_reflection() {
+        // It needs no user, no leader and no data.
+        return serve_here(node, call);
     }
     if node.is_learner() && !is_allowed_on_learner(call.method, &call.message) {
         return call.reply.fail(Unavailable::Learner.into());
@@ -138,6 +143,9 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::HealthCheck => health::check(&**node, &message, reply),
         Method::HealthList => health::list(&**node, &message, reply),
         Method::HealthWatch => health::watch(node, &message, reply),
+        Method::Reflection | Method::ReflectionAlpha => {
+            node.spawn(reflection::serve(reply.stream(), node.drained()));
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use super::lease::keep_alive;
 use super::proxy::Proxy;
 use super::{pages, passing, registration, watch as watching};
 use crate::api::method::Streaming;
+use crate::api::v3::reflection;
 use crate::api::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 use crate::client::Metadata;
 use crate::runtime;
@@ -77,6 +78,10 @@ impl Service for Proxy {
                 runtime::spawn_local(async move {
                     keep_alive(&proxy, metadata, reply.stream()).await;
                 })
+            }
+            // The members may be etcd, which has no reflection.
+            Streaming::Both if method.is_reflection() => {
+                runtime::spawn_local(reflection::serve(reply.stream(), proxy.drained()))
             }
             Streaming::Answers | Streaming::Both => runtime::spawn_local(async move {
                 passing::stream(&proxy, method, metadata, message, reply.stream()).await;

@@ -66,7 +66,7 @@ fn wire_equals_that_of_the_client() {
 fn no_package_is_left_out() {
     let mut packages = PACKAGES.to_vec();
     assert_eq!(packages_of(&reference_pool(), &OPTION_PACKAGES), packages);
-    packages.extend(["grpc.health.v1", "urdpb"]);
+    packages.extend(["grpc.health.v1", "grpc.reflection.v1", "grpc.reflection.v1alpha", "urdpb"]);
     packages.sort_unstable();
     assert_eq!(packages_of(&our_pool(), &[]), packages);
 }

@@ -92,6 +92,8 @@ fn of(method: Method) -> Vec<Asked> {
         | Method::MigrationFinish
         | Method::MigrationAbort
         | Method::MigrationRelease => Vec::new(),
+        // etcd has no reflection. The case `reflection` tests it.
+        Method::Reflection | Method::ReflectionAlpha => Vec::new(),
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
             vec![("the whole server", Raw::default())]
         }

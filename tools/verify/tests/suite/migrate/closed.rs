@@ -30,7 +30,7 @@ async fn assert_not_ready(urd: &Server) {
 /// Calls every method with an empty request. `refusals` are the errors that are not about the request.
 async fn assert_refused(client: &mut Client, refusals: &[&str]) {
     for method in Method::ALL {
-        if method.path().contains("Health") || *method == Method::Authenticate {
+        if method.path().starts_with("/grpc.") || *method == Method::Authenticate {
             continue;
         }
         let response = match method.streaming() {
