@@ -91,8 +91,8 @@ impl<'a> Fields<'a> {
             None => 0,
         };
         let (serial, _) = fields.next()?;
-        let tags = [whole.tag(), body.tag(), serial.tag(), signature.tag()];
-        if tags != [Tag::Sequence, Tag::Sequence, Tag::Integer, Tag::BitString] {
+        let tags = [&whole, &body, &serial, &signature].map(der::kind);
+        if tags != [Tag::Sequence, Tag::Sequence, Tag::Integer, Tag::BitString].map(Some) {
             return None;
         }
         let mut next = || fields.next().map(|(_, encoded)| encoded);

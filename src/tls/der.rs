@@ -1,6 +1,14 @@
 //! Reads the DER values of certificates for which `x509-parser` has no reader, or one with other rules than Go's.
 
-use x509_parser::asn1_rs::{Any, FromDer, Oid, Tag};
+use x509_parser::asn1_rs::{Any, Class, FromDer, Oid, Tag};
+
+/// The type of a value. `None` unless it is a universal type in the form that DER requires.
+pub(super) fn kind(value: &Any<'_>) -> Option<Tag> {
+    let is_constructed = matches!(value.tag(), Tag::Sequence | Tag::Set);
+    let is_plain =
+        value.class() == Class::Universal && value.header.is_constructed() == is_constructed;
+    is_plain.then(|| value.tag())
+}
 
 /// The values that follow each other in `bytes`, each with its whole encoding. `None` if one is invalid.
 pub(super) fn encoded_values(mut bytes: &[u8]) -> Option<Vec<(Any<'_>, &[u8])>> {
@@ -26,12 +34,12 @@ pub(super) fn sequence(bytes: &[u8]) -> Option<Vec<Any<'_>>> {
 
 /// The elements of a value that must be a sequence.
 pub(super) fn elements<'a>(value: &Any<'a>) -> Option<Vec<Any<'a>>> {
-    (value.tag() == Tag::Sequence).then(|| values(value.data))?
+    (kind(value)? == Tag::Sequence).then(|| values(value.data))?
 }
 
 /// The encoded numbers of a value that must be an object identifier.
 pub(super) fn identifier<'a>(value: &Any<'a>) -> Option<&'a [u8]> {
-    (value.tag() == Tag::Oid && !value.data.is_empty()).then_some(value.data)
+    (kind(value)? == Tag::Oid && !value.data.is_empty()).then_some(value.data)
 }
 
 /// An object identifier as text, such as `2.5.29.17`. As in Go, each number must fit into 31 bits.
@@ -49,7 +57,7 @@ pub(super) fn text(value: &Any<'_>) -> Option<String> {
     let ascii = |is_allowed: fn(&u8) -> bool| {
         bytes.iter().all(is_allowed).then(|| String::from_utf8_lossy(bytes).into_owned())
     };
-    match value.tag() {
+    match kind(value)? {
         Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
         Tag::PrintableString => {
             ascii(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte))

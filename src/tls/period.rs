@@ -22,7 +22,7 @@ impl Time {
         let text = str::from_utf8(value.data).ok()?;
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
         let century = if digits < "50" { "20" } else { "19" };
-        let whole = match (value.tag(), digits.len()) {
+        let whole = match (der::kind(value)?, digits.len()) {
             (Tag::UtcTime, 10) => format!("{century}{digits}00"),
             (Tag::UtcTime, 12) => format!("{century}{digits}"),
             (Tag::GeneralizedTime, 14) => digits.to_owned(),
