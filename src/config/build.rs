@@ -78,11 +78,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
             "" => None,
             _ => Some(settings.read("cpus", values::cpus)?),
         },
-        io: match settings.text("io") {
-            "uring" => Some(Io::Uring),
-            "epoll" => Some(Io::Epoll),
-            _ => None,
-        },
+        io: io(settings),
         memory_limit: memory_limit(settings)?,
         log: logging::build(settings, warnings)?,
         network: network::build(settings)?,
@@ -354,6 +350,15 @@ fn memory_limit(settings: &Settings) -> Result<Option<u64>, Failure> {
             false => Ok(Some(bytes)),
         }
     })
+}
+
+/// `None` for `auto`.
+fn io(settings: &Settings) -> Option<Io> {
+    match settings.text("io") {
+        "uring" => Some(Io::Uring),
+        "epoll" => Some(Io::Epoll),
+        _ => None,
+    }
 }
 
 fn shards(settings: &Settings) -> Result<Option<NonZeroUsize>, Failure> {

@@ -39,7 +39,7 @@ pub(super) fn timers() -> Option<Rc<Timers>> {
     EPOLL.with_borrow(Clone::clone)
 }
 
-/// Runs tasks on the thread that made it. Dropping it ends the tasks that are left.
+/// Runs tasks on the thread that made it.
 pub struct Executor(Kind);
 
 enum Kind {

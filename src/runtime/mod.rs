@@ -6,8 +6,8 @@
 //!
 //! # What the server relies on
 //!
-//! glommio's API promises none of this. It was checked against glommio 0.9.0, the epoll side is built to match, and the tests show
-//! it for both.
+//! glommio's API promises none of this. It was checked against glommio 0.9.0, the epoll side is built to match, and the tests
+//! show it for both.
 //!
 //! - A new task runs at once, until it waits. A task that yields runs after all runnable tasks. So a shard yields before it sends
 //!   its batch, and the log shard before each pass: both then include what these tasks add. The log shard also yields before it
