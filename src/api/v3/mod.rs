@@ -131,9 +131,7 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {
             election::call(node, method, credentials, &message, reply);
         }
-        Method::Observe => {
-            election::observe(node, needs_leader, credentials, &message, reply);
-        }
+        Method::Observe => election::observe(node, needs_leader, credentials, &message, reply),
         Method::MigrationStatus
         | Method::MigrationFinish
         | Method::MigrationAbort
