@@ -12,6 +12,7 @@ use clap::{Command, FromArgMatches, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
+use crate::config::command_line::is_called;
 use crate::{config, proxy};
 
 /// The commands for manual pages and completion scripts.
@@ -53,7 +54,9 @@ impl Request {
     fn write(&self, mut program: Command) -> io::Result<()> {
         match self {
             Request::Completion { shell } => {
-                let (name, mut script) = (program.get_name().to_owned(), Vec::new());
+                let (own, mut script) = (program.get_name(), Vec::new());
+                let of_etcd = own.replace("urd", "etcd");
+                let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);
                 io::stdout().write_all(&script)
             }

@@ -13,6 +13,7 @@
 mod archive;
 mod build;
 mod command;
+pub mod command_line;
 mod decimal;
 pub(crate) mod discovery;
 mod encoding;
@@ -299,14 +300,19 @@ impl Config {
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
+    /// The directory with the member's files.
+    pub fn state_dir(&self) -> PathBuf {
+        state_dir(&self.data_dir)
+    }
+
     /// The directory of the write-ahead log.
     pub fn log_dir(&self) -> PathBuf {
-        log_dir(&self.data_dir, self.wal_dir.as_deref())
+        log_dir(&self.state_dir(), self.wal_dir.as_deref())
     }
 
     /// The directory of the checkpoint file.
     pub fn tree_dir(&self) -> PathBuf {
-        tree_dir(&self.data_dir)
+        tree_dir(&self.state_dir())
     }
 
     /// Computes the ids of this member and its cluster for the first start.
@@ -371,14 +377,22 @@ impl fmt::Display for InitialCluster {
     }
 }
 
-/// The directory of the write-ahead log, for the values of `--data-dir` and `--wal-dir`.
-pub fn log_dir(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
-    wal_dir.map_or_else(|| data_dir.join("wal"), Path::to_owned)
+/// The directory in `--data-dir` with the whole state of a member, as in etcd.
+pub const MEMBER: &str = "member";
+
+/// The directory with a member's files, for the value of `--data-dir`.
+pub fn state_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(MEMBER).join("urd")
 }
 
-/// The directory of the checkpoint file, for the value of `--data-dir`.
-pub fn tree_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("tree")
+/// The directory of the write-ahead log, for a [`state_dir`] and the value of `--wal-dir`.
+pub fn log_dir(state_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
+    wal_dir.map_or_else(|| state_dir.join("wal"), Path::to_owned)
+}
+
+/// The directory of the checkpoint file, for a [`state_dir`].
+pub fn tree_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join("tree")
 }
 
 fn config_file(settings: &Settings, environment: &mut Environment) -> Option<PathBuf> {

@@ -61,6 +61,20 @@ struct Measured {
     leaves: Vec<Leaf>,
 }
 
+/// The whole snapshot of `view`, in memory.
+pub fn to_bytes(view: View) -> BytesMut {
+    let mut plan = Plan::new(view);
+    while !plan.step(1 << 16) {}
+    let mut export = plan.finish();
+    let (mut whole, mut piece) = (BytesMut::new(), BytesMut::new());
+    while export.next_bytes().is_some() {
+        export.write_next(&mut piece);
+        whole.extend_from_slice(&piece);
+        piece.clear();
+    }
+    whole
+}
+
 /// A snapshot whose length is not yet known.
 #[derive(Debug)]
 pub struct Plan {

@@ -1,8 +1,8 @@
 //! The identity of this member, from its data directory. A first start derives it from the flags and from the members that
 //! run already.
 //!
-//! `identity.json` never changes. So a first start writes it only after it has opened its ports ([`Claim::store`]): if a port is
-//! in use, the next start is a first one again.
+//! `identity.json` never changes. So a first start writes it only after it has opened its ports (`contents::create`): if a port
+//! is in use, the next start is a first one again.
 
 use std::sync::Arc;
 
@@ -86,14 +86,6 @@ impl Claim {
     pub fn begins_cluster(&self) -> bool {
         self.is_first && self.running.is_none()
     }
-
-    /// Makes a first start's identity durable.
-    pub fn store(&self, data_dir: &DataDir) -> Result<(), RunError> {
-        if self.is_first {
-            data_dir.claim(&self.identity)?;
-        }
-        Ok(())
-    }
 }
 
 fn of_new_cluster(
@@ -114,6 +106,11 @@ fn of_new_cluster(
     match discovery::members(config, certificates, stop) {
         Ok(running) if running.cluster.0 == fresh.cluster_id && running.has_started(own) => {
             Err(RunError::AlreadyBootstrapped(own))
+        }
+        Err(error @ RunError::MemberIsEtcd { .. }) => {
+            // That member's program may be exchanged next.
+            tracing::warn!("{error}");
+            Ok(fresh)
         }
         Err(RunError::Stopped) => Err(RunError::Stopped),
         _ => Ok(fresh),

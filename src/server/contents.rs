@@ -1,8 +1,7 @@
-//! Checks whether a start may use its directories.
+//! Finds out what a data directory holds, and prepares it for a start.
 //!
-//! If a first start ignored existing data, they would seem to be lost. So it needs empty directories. It
-//! ignores the traces of file systems and tools, and those of a first start that was cut off: the lock file, empty
-//! directories, `identity.json.new`, and certificates that the member has made.
+//! As in etcd, `member` is the whole state of a member, and other files in the data directory do not count. A start never
+//! ignores data in `member`: they would seem to be lost, or a restore would have no effect.
 //!
 //! A later start must find the log. Without the `--wal-dir` of before, or before its disk is mounted, the directory is empty,
 //! and a new log there would forget every write since the last checkpoint, and the member's votes. Segments show that the
@@ -11,104 +10,217 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::certificates;
 use super::data_dir::{
-    CHECKPOINT_FILE, DataDirError, IDENTITY, IDENTITY_NEW, LOCK, OfEtcd, io_error,
+    CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, OfEtcd, StoredIdentity,
+    etcd_paths, flat, has_log, io_error, is_of_log, log_owner, make_private, names,
 };
-use crate::config::{self, Config};
+use crate::config::{self, Config, MEMBER, command_line};
 
-/// Refuses a first start if its directories have other files, and a later one if the log is missing. Writes nothing.
-pub fn check(config: &Config) -> Result<(), DataDirError> {
-    match config.data_dir.join(IDENTITY).try_exists() {
-        Ok(true) => return find_log(config),
-        Ok(false) => {}
-        // Opening the directory returns the error.
-        Err(_) => return Ok(()),
+/// The configuration with the data directory to use. Without `--data-dir` that is etcd's default, if it exists or this program
+/// is called `etcd`, unless Urd's default has a member.
+pub fn with_data_dir(config: &Config) -> Config {
+    let mut config = config.clone();
+    if config.is_data_dir_given {
+        return config;
     }
-    // The defaults of the two servers differ, so that etcd's data would seem to be gone.
     let of_etcd = PathBuf::from(format!("{}.etcd", config.name));
-    if !config.is_data_dir_given && of_etcd.join("member").exists() {
-        return Err(of_etcd_error(&of_etcd, config));
-    }
-    let (log, tree) = (config.log_dir(), config.tree_dir());
-    let own = Own::new(config);
-    let data = entries(&config.data_dir, &own)?;
-    if data.iter().any(|name| is_of_etcd(name)) {
-        return Err(of_etcd_error(&config.data_dir, config));
-    }
-    for directory in [log, tree] {
-        let found = entries(&directory, &own)?;
-        if found.iter().any(|name| is_of_urd(name)) {
-            return Err(DataDirError::LogWithoutIdentity(directory));
+    if [MEMBER, IDENTITY].iter().any(|name| config.data_dir.join(name).exists()) {
+        if of_etcd.join(MEMBER).exists() {
+            let (used, ignored) = (config.data_dir.display(), of_etcd.display());
+            tracing::warn!("using {used}, and ignoring {ignored}: choose one with --data-dir");
         }
-        if found.iter().any(|name| is_of_etcd(name)) {
-            // etcd's data directory is known only if the log is in --data-dir.
-            let is_within = directory.starts_with(&config.data_dir);
-            let data_dir = is_within.then(|| config.data_dir.clone());
-            let wal_dir = Some(directory.clone());
-            return Err(DataDirError::OfEtcd(OfEtcd { directory, data_dir, wal_dir }));
-        }
-        refuse_any(&directory, found)?;
+    } else if of_etcd.is_dir() || command_line::is_called("etcd") {
+        config.data_dir = of_etcd;
     }
-    refuse_any(&config.data_dir, data)
+    config
 }
 
-/// The error for a data directory of etcd, whose log may be in `--wal-dir`.
-fn of_etcd_error(data_dir: &Path, config: &Config) -> DataDirError {
-    let has_log = |directory: &PathBuf| {
-        let listed = fs::read_dir(directory).into_iter().flatten().flatten();
-        let mut names = listed.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        names.any(|name| is_of_etcd(&name))
-    };
-    let (directory, data_dir) = (data_dir.to_owned(), Some(data_dir.to_owned()));
-    let wal_dir = config.wal_dir.clone().filter(has_log);
-    DataDirError::OfEtcd(OfEtcd { directory, data_dir, wal_dir })
+/// Checks the directories, and moves the files of an earlier release. A refusal changes nothing.
+pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
+    if data_dir.layout() != Layout::Current {
+        if let Some(other) = data_in_member(config)? {
+            return Err(DataDirError::BesideFlat { data_dir: config.data_dir.clone(), other });
+        }
+        if data_dir.layout() == Layout::Flat {
+            data_dir.stored_identity()?;
+            find_log(config, &config.data_dir)?;
+        }
+        data_dir.move_to_member(config.wal_dir.as_deref())?;
+    }
+    if let Some(found) = of_etcd(config) {
+        return Err(DataDirError::OfEtcd(found));
+    }
+    data_dir.link_flat();
+    match data_dir.stored_identity()? {
+        Some(_) => check_later_start(config),
+        None => check_first_start(config),
+    }
 }
 
-fn find_log(config: &Config) -> Result<(), DataDirError> {
-    let has_log = |directory: &Path| {
-        let listed = fs::read_dir(directory).into_iter().flatten().flatten();
-        let mut names = listed.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        names.any(|name| is_of_urd(&name))
+/// Creates and locks the member's directories. `fresh` is the identity of a first start: after an error, such a start leaves no
+/// `member`.
+pub fn create(
+    config: &Config,
+    data_dir: &mut DataDir,
+    fresh: Option<&StoredIdentity>,
+) -> Result<(), DataDirError> {
+    if fresh.is_some() {
+        // The other members may have taken long to respond.
+        check_first_start(config)?;
+    }
+    let created = create_directories(config, data_dir, fresh);
+    if fresh.is_some() && !matches!(created, Ok(()) | Err(DataDirError::InUse(_))) {
+        fs::remove_dir_all(config.state_dir()).ok();
+        fs::remove_dir(config.data_dir.join(MEMBER)).ok();
+    }
+    created?;
+    data_dir.link_flat();
+    if let Err(error) = etcd_paths::fill(&config.data_dir, config.wal_dir.as_deref()) {
+        tracing::warn!(%error, "cannot create the links member/snap/db and member/wal for scripts");
+    }
+    Ok(())
+}
+
+fn create_directories(
+    config: &Config,
+    data_dir: &mut DataDir,
+    fresh: Option<&StoredIdentity>,
+) -> Result<(), DataDirError> {
+    let state = config.state_dir();
+    make_private(&config.log_dir())?;
+    make_private(&config.tree_dir())?;
+    data_dir.lock_member()?;
+    if let Some(log) = outside_log(config) {
+        data_dir.lock_directory(log)?;
+        if fresh.is_some() {
+            log_owner::set_aside(log)?;
+        } else if log_owner::brings_log(&state) {
+            log_owner::adopt(&state, log, &config.data_dir)?;
+        }
+        log_owner::bind(&state, log, &config.data_dir)?;
+    } else {
+        log_owner::mark_started(&state)?;
+    }
+    fresh.map_or(Ok(()), |identity| data_dir.claim(identity))
+}
+
+/// `--wal-dir`, unless it names the default directory.
+fn outside_log(config: &Config) -> Option<&Path> {
+    let default = config::log_dir(&config.state_dir(), None);
+    // A link at the default place leads out of `member`, so it is not followed.
+    let is_default = |log: &Path| match (fs::metadata(log), fs::symlink_metadata(&default)) {
+        (Ok(log), Ok(default)) => (log.dev(), log.ino()) == (default.dev(), default.ino()),
+        _ => false,
     };
-    let directory = config.log_dir();
+    config.wal_dir.as_deref().filter(|log| !is_default(log))
+}
+
+/// The data of an etcd, if there is no member of Urd.
+fn of_etcd(config: &Config) -> Option<OfEtcd> {
+    if config.state_dir().join(IDENTITY).exists() {
+        return None;
+    }
+    let data_dir = etcd_paths::data(&config.data_dir).map(|_| config.data_dir.clone());
+    let wal_dir = config.wal_dir.clone().filter(|log| etcd_paths::has_log(log));
+    let directory = data_dir.as_ref().map(|path| path.join(MEMBER)).or(wal_dir.clone())?;
+    Some(OfEtcd { directory, data_dir, wal_dir })
+}
+
+/// A path in `member` that has data, of whichever program. A log of Urd in `--wal-dir` does not count.
+fn data_in_member(config: &Config) -> Result<Option<PathBuf>, DataDirError> {
+    let (member, state) = (config.data_dir.join(MEMBER), config.state_dir());
+    let of_urd = Some(state).filter(|state| names(state).next().is_some());
+    let unknown = unknown_in_member(config)?.first().map(|name| member.join(name));
+    Ok(etcd_paths::data(&config.data_dir).or(of_urd).or(unknown))
+}
+
+/// Names in `member` that neither Urd nor etcd uses.
+fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
+    let member = config.data_dir.join(MEMBER);
+    let mut found = entries(&member)?;
+    found.retain(|name| {
+        !["urd", "snap", "wal"].contains(&name.as_str())
+            && !flat::contains(&member.join(name), config.wal_dir.as_deref())
+    });
+    Ok(found)
+}
+
+fn check_first_start(config: &Config) -> Result<(), DataDirError> {
+    let (data_dir, state) = (&config.data_dir, config.state_dir());
+    let (log, tree) = (config::log_dir(&state, None), config.tree_dir());
+    let own = Some(tree).filter(|tree| tree.join(CHECKPOINT_FILE).exists());
+    let own = own.or(Some(log).filter(|log| has_log(log)));
+    // A move may have left a mount point with files of a member that was removed later.
+    let flat = flat::data(data_dir, config.wal_dir.as_deref());
+    if let Some(directory) = own.or(flat.filter(|_| !flat::was_moved(data_dir))) {
+        return Err(DataDirError::LogWithoutIdentity(directory));
+    }
+    let names = unknown_in_member(config)?;
+    if !names.is_empty() {
+        return Err(DataDirError::NotEmpty { directory: data_dir.join(MEMBER), names });
+    }
+    // etcd starts a proxy for its v2 API in such a directory, not a member.
+    if data_dir.join("proxy/cluster").exists() {
+        let names = vec!["proxy".to_owned()];
+        return Err(DataDirError::NotEmpty { directory: data_dir.clone(), names });
+    }
+    outside_log(config).map_or(Ok(()), |log| log_owner::check_free(log, data_dir))
+}
+
+fn check_later_start(config: &Config) -> Result<(), DataDirError> {
+    let state = config.state_dir();
+    // `mv restored/member DATA/member` makes this if `DATA/member` exists.
+    let nested = Some(config.data_dir.join(MEMBER).join(MEMBER)).filter(|path| path.exists());
+    if let Some(other) = etcd_paths::data(&config.data_dir).or(nested) {
+        return Err(DataDirError::BesideMember { state, other });
+    }
+    match outside_log(config) {
+        Some(log) if log_owner::brings_log(&state) => log_owner::check_free(log, &config.data_dir),
+        Some(log) => find_log(config, &state).and_then(|()| log_owner::check(&state, log)),
+        None => find_log(config, &state),
+    }
+}
+
+/// Checks that the member whose files are in `state` has a log.
+fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
+    let directory = config::log_dir(state, config.wal_dir.as_deref());
     // If the directory cannot be read, opening the log returns the error.
     let is_readable = match fs::read_dir(&directory) {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    let has_served = config.tree_dir().join(CHECKPOINT_FILE).exists();
+    let has_served = config::tree_dir(state).join(CHECKPOINT_FILE).exists();
     if !is_readable || !has_served || has_log(&directory) {
         return Ok(());
     }
-    let default = config::log_dir(&config.data_dir, None);
-    let other = Some(default).filter(|default| has_log(default));
+    let other = Some(config::log_dir(state, None)).filter(|default| has_log(default));
     Err(DataDirError::NoLog { directory, other })
 }
 
-/// Names in the directory of a new member, ascending, without those that a first start ignores.
-pub(super) fn of_target(directory: &Path) -> Result<Vec<String>, DataDirError> {
-    entries(directory, &Own(Vec::new()))
+/// Names that keep a restore from using `data_dir`, ascending. What stays after `member` is removed does not count.
+pub(super) fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
+    let mut found = entries(data_dir)?;
+    let has_member = !entries(&data_dir.join(MEMBER)).is_ok_and(|names| names.is_empty());
+    found.retain(|name| match name.as_str() {
+        MEMBER => has_member,
+        LOCK | certificates::DIRECTORY => false,
+        IDENTITY => !flat::was_moved(data_dir),
+        name => !flat::is_left(data_dir, name),
+    });
+    Ok(found)
 }
 
-fn refuse_any(directory: &Path, names: Vec<String>) -> Result<(), DataDirError> {
-    if names.is_empty() {
-        return Ok(());
+/// Names that keep a restore to `data_dir` from using `wal_dir`, ascending. The log of a former member there does not count.
+pub(super) fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, DataDirError> {
+    let mut found = entries(wal_dir)?;
+    if log_owner::is_from(wal_dir, data_dir) {
+        found.retain(|name| !is_of_log(name));
     }
-    Err(DataDirError::NotEmpty { directory: directory.to_owned(), names })
-}
-
-/// Whether this is a name of etcd's directories, or of its log's files.
-fn is_of_etcd(name: &str) -> bool {
-    ["member", "proxy"].contains(&name) || name.ends_with(".wal")
-}
-
-/// Files of the log and of the checkpoint.
-pub(super) fn is_of_urd(name: &str) -> bool {
-    let (stem, suffix) = name.rsplit_once('.').unwrap_or((name, ""));
-    stem == "checkpoint" || ["segment", "spare", "fill"].contains(&suffix)
+    Ok(found)
 }
 
 /// Names that file systems, volumes, network storage, editors and backup tools leave anywhere.
@@ -118,157 +230,18 @@ fn is_trace(name: &str) -> bool {
         || ["lost+found", "aquota.user", "aquota.group", "@eaDir"].contains(&name)
 }
 
-/// Paths that this start uses itself, which may lie in the directories.
-struct Own(Vec<PathBuf>);
-
-impl Own {
-    fn new(config: &Config) -> Self {
-        let directories = [config.data_dir.clone(), config.log_dir(), config.tree_dir()];
-        // Log files, and files that the standard streams were redirected to.
-        let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-        let open = open.map(|descriptor| descriptor.path());
-        let certificates = config.tls.client.files().chain(config.tls.peer.files()).cloned();
-        let paths = directories.into_iter().chain(config.config_file.clone()).chain(certificates);
-        let paths = paths.chain(open);
-        Self(paths.filter_map(|path| fs::canonicalize(path).ok()).collect())
-    }
-
-    /// Whether `path` is one of them, or a directory above one.
-    fn has(&self, path: &Path) -> bool {
-        fs::canonicalize(path).is_ok_and(|path| self.0.iter().any(|own| own.starts_with(&path)))
-    }
-}
-
-/// Names in a directory, ascending, without those that a first start ignores.
-fn entries(directory: &Path, own: &Own) -> Result<Vec<String>, DataDirError> {
-    let listed = match fs::read_dir(directory) {
-        Ok(listed) => listed,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(source) => return Err(io_error("list", directory, source)),
-    };
-    let mut names = Vec::new();
-    for entry in listed {
-        let entry = entry.map_err(|source| io_error("list", directory, source))?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let is_own = || {
-            [LOCK, IDENTITY_NEW, certificates::DIRECTORY].contains(&&*name)
-                || own.has(&entry.path())
-        };
-        if is_of_etcd(&name) || !is_trace(&name) && !is_own() {
-            names.push(name);
+/// Names in a directory, ascending, without traces.
+fn entries(directory: &Path) -> Result<Vec<String>, DataDirError> {
+    match fs::read_dir(directory) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            return Err(io_error("list", directory, source));
         }
+        _ => {}
     }
-    names.sort_unstable();
-    Ok(names)
+    let mut found: Vec<String> = names(directory).filter(|name| !is_trace(name)).collect();
+    found.sort_unstable();
+    Ok(found)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A first start with a data directory that has these files, and directories whose names end in a slash.
-    fn first_start(names: &[&str]) -> Result<(), DataDirError> {
-        let directory = tempfile::tempdir().unwrap();
-        for name in names {
-            let path = directory.path().join(name);
-            if name.ends_with('/') {
-                fs::create_dir_all(path).unwrap();
-            } else {
-                fs::create_dir_all(path.parent().unwrap()).unwrap();
-                fs::write(path, "x").unwrap();
-            }
-        }
-        let config = Config { data_dir: directory.path().to_owned(), ..Config::default() };
-        check(&config)
-    }
-
-    #[test]
-    fn a_first_start_ignores_traces_and_its_own_files() {
-        let missing = Config { data_dir: "/nowhere/at/all".into(), ..Config::default() };
-        check(&missing).unwrap();
-        for names in [
-            &[][..],
-            &["lost+found/", ".snapshot/", ".nfs0000000000a1b2c3", "..data", "aquota.user"],
-            &["notes~", "#notes#", ".notes.swp", "wal/lost+found/", "tree/.keep"],
-            &["LOCK", "wal/", "tree/", "identity.json.new", "fixtures/client/key.pem"],
-        ] {
-            first_start(names).unwrap_or_else(|error| panic!("{names:?}: {error}"));
-        }
-    }
-
-    #[test]
-    fn other_data_are_refused_with_a_remedy() {
-        for names in [
-            &["member/snap/db", "member/wal/0000000000000000-0000000000000000.wal"][..],
-            &["member/", "lost+found/"],
-            &["proxy/"],
-            &["wal/0000000000000000-0000000000000000.wal", "wal/0.tmp"],
-        ] {
-            let error = first_start(names).unwrap_err();
-            assert!(matches!(error, DataDirError::OfEtcd(_)), "{names:?}: {error}");
-            assert!(error.to_string().contains("`urdutl import --from "), "{error}");
-        }
-        for names in [&["wal/0000000000000001.segment"][..], &["tree/checkpoint"]] {
-            let error = first_start(names).unwrap_err();
-            assert!(matches!(error, DataDirError::LogWithoutIdentity(_)), "{names:?}: {error}");
-        }
-        let error = first_start(&["postgresql.conf", "base/1/2"]).unwrap_err().to_string();
-        assert!(error.contains("base, postgresql.conf"), "{error}");
-    }
-
-    #[test]
-    fn etcds_default_directory_is_found() {
-        let directory = tempfile::tempdir().unwrap();
-        fs::create_dir_all(directory.path().join("m.etcd/member")).unwrap();
-        let name = directory.path().join("m").display().to_string();
-        let data_dir = PathBuf::from(format!("{name}.urd"));
-        let config = Config { name, data_dir, ..Config::default() };
-        assert!(matches!(check(&config), Err(DataDirError::OfEtcd(_))));
-        check(&Config { is_data_dir_given: true, ..config }).unwrap();
-    }
-
-    #[test]
-    fn a_later_start_needs_the_log() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = |name: &str| directory.path().join(name);
-        let started = |wal_dir: Option<&str>| {
-            let (data_dir, wal_dir) = (path("data"), wal_dir.map(path));
-            check(&Config { data_dir, wal_dir, ..Config::default() })
-        };
-        for name in ["data/wal", "data/tree", "disk"] {
-            fs::create_dir_all(path(name)).unwrap();
-        }
-        fs::write(path("data/identity.json"), "").unwrap();
-        // The first release leaves this if its port is in use.
-        started(None).unwrap();
-        fs::write(path("data/tree/checkpoint"), "").unwrap();
-        for wal_dir in [None, Some("disk"), Some("missing")] {
-            let error = started(wal_dir).unwrap_err().to_string();
-            assert!(error.contains("holds no log") && !error.contains("leave out"), "{error}");
-        }
-        // The log is where it is by default.
-        fs::write(path("data/wal/0000000000000001.segment"), "").unwrap();
-        started(None).unwrap();
-        let error = started(Some("missing")).unwrap_err().to_string();
-        assert!(error.contains("leave out --wal-dir"), "{error}");
-    }
-
-    #[test]
-    fn a_first_start_ignores_files_that_it_uses() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = |name: &str| directory.path().join(name);
-        fs::write(file("urd.yml"), "").unwrap();
-        fs::create_dir_all(file("logs/today")).unwrap();
-        let log = fs::File::create(file("logs/urd.log")).unwrap();
-        let mut config = Config {
-            data_dir: directory.path().to_owned(),
-            wal_dir: Some(file("logs/today")),
-            config_file: Some(file("urd.yml")),
-            ..Config::default()
-        };
-        check(&config).unwrap();
-        config.config_file = None;
-        check(&config).unwrap_err();
-        drop(log);
-    }
-}
+mod tests;

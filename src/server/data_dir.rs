@@ -1,15 +1,29 @@
-//! The data directory: its lock, the member's identity, and the known end of its log ([`log_end`]).
+//! The data directory: its locks, the member's identity, and the known end of its log ([`log_end`]).
 //!
-//! A running server locks the file `LOCK` (flock), and the kernel unlocks it when the process ends. `identity.json` is written
-//! once, before the log. Later starts use its ids, not the flags, since the log belongs to these ids. In a new cluster it also
-//! has the first members, with which the store begins ([`bootstrap`](super::bootstrap)).
+//! All files of a member are in `member/urd`, except for a log in `--wal-dir` (`log_owner`). Earlier releases have them in the
+//! data directory itself (`flat`). Beside `urd`, `member` has the paths that scripts know from etcd (`etcd_paths`).
+//!
+//! A running server holds these locks (flock), which the kernel releases when the process ends:
+//!
+//! | lock | excludes |
+//! |---|---|
+//! | the data directory, and `--wal-dir` | other servers, also before `member` exists |
+//! | `member/urd/LOCK` | servers on other machines: NFS locks directories only locally |
+//! | `LOCK`, if it exists | earlier releases |
+//!
+//! `identity.json` is written once, before the log. Later starts use its ids, not the flags, since the log belongs to these ids.
+//! In a new cluster it also has the first members, with which the store begins ([`bootstrap`](super::bootstrap)).
 
 mod error;
+pub(super) mod etcd_paths;
+pub(super) mod flat;
 mod identity;
 pub mod log_end;
+pub(super) mod log_owner;
 
-use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -17,71 +31,187 @@ use urd_wal::disk::make_directory;
 
 pub use self::error::{DataDirError, OfEtcd};
 pub(super) use self::error::{io_error, listed};
+pub use self::flat::Layout;
+pub(super) use self::identity::IDENTITY;
 use self::identity::store;
-pub(super) use self::identity::{IDENTITY, IDENTITY_NEW};
 pub use self::identity::{StoredIdentity, refuse_first_release};
+use crate::config::state_dir;
 pub use crate::member::snapshots::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
+/// An empty file of a member that has begun a migration.
+pub(super) const MIGRATED: &str = "migrated";
 
 /// A data directory that this process holds.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// Closing the file unlocks it.
-    _lock: Option<File>,
+    layout: Layout,
+    /// Whether other readers may hold the directory too.
+    is_shared: bool,
+    /// Closing a file unlocks it.
+    locks: Vec<File>,
 }
 
 impl DataDir {
-    /// Creates the directory if necessary, and locks it.
+    /// Creates the directory if necessary, and locks it. Does not create `member`.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         make_private(path)?;
-        let lock_path = path.join(LOCK);
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&lock_path)
-            .map_err(|source| io_error("open the lock file in", path, source))?;
-        Self::locked(path, lock, FlockOperation::NonBlockingLockExclusive)
+        Self::locked(path, false)
     }
 
-    /// Keeps servers, but not other readers, from using an existing directory. Writes nothing. A copy of a data directory may
-    /// have no lock file, and is then not locked.
+    /// Keeps servers, but not other readers, from using an existing directory of either layout. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
+        Self::existing(path, true)
+    }
+
+    /// Locks an existing directory of either layout, for a tool that changes its files.
+    pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
+        Self::existing(path, false)
+    }
+
+    fn existing(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
-        match File::open(path.join(LOCK)) {
-            Ok(lock) => Self::locked(path, lock, FlockOperation::NonBlockingLockShared),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(Self { path: path.to_owned(), _lock: None })
-            }
-            Err(source) => Err(io_error("open", &path.join(LOCK), source)),
+        let data_dir = Self::locked(path, is_shared)?;
+        match data_dir.layout {
+            Layout::Moving => Err(DataDirError::Moving(path.to_owned())),
+            Layout::Current | Layout::Flat => Ok(data_dir),
         }
     }
 
-    fn locked(path: &Path, lock: File, operation: FlockOperation) -> Result<Self, DataDirError> {
-        match flock(&lock, operation) {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(lock) }),
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::InUse(path.to_owned())),
-            Err(errno) => Err(io_error("lock", &path.join(LOCK), errno.into())),
+    fn locked(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
+        let (layout, locks) = (Layout::Current, Vec::new());
+        let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
+        data_dir.lock_directory(path)?;
+        // A copy of a data directory may have no lock files.
+        for directory in [path, &state_dir(path)] {
+            if directory.join(LOCK).is_file() {
+                data_dir.lock_file(directory)?;
+            }
+        }
+        data_dir.layout = Layout::of(path)?;
+        Ok(data_dir)
+    }
+
+    /// Also locks `directory`, if it exists and its file system can.
+    pub(super) fn lock_directory(&mut self, directory: &Path) -> Result<(), DataDirError> {
+        match File::open(directory).and_then(|file| self.hold(file)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(DataDirError::InUse(directory.to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Also locks `member/urd`, which has been created since the data directory was opened.
+    pub(super) fn lock_member(&mut self) -> Result<(), DataDirError> {
+        self.lock_file(&state_dir(&self.path))
+    }
+
+    fn lock_file(&mut self, directory: &Path) -> Result<(), DataDirError> {
+        let (path, writes) = (directory.join(LOCK), !self.is_shared);
+        let file =
+            File::options().read(true).write(writes).create(writes).truncate(false).open(&path);
+        let file = file.map_err(|source| io_error("open the lock file in", directory, source))?;
+        self.hold(file).map_err(|source| match source.kind() {
+            io::ErrorKind::WouldBlock => DataDirError::InUse(self.path.clone()),
+            _ => io_error("lock", &path, source),
+        })
+    }
+
+    /// Locks `file`, unless it is locked already under another name.
+    fn hold(&mut self, file: File) -> io::Result<()> {
+        let id = |file: &File| file.metadata().map(|found| (found.dev(), found.ino()));
+        let new = id(&file)?;
+        if self.locks.iter().any(|held| id(held).is_ok_and(|held| held == new)) {
+            return Ok(());
+        }
+        let operation = match self.is_shared {
+            true => FlockOperation::NonBlockingLockShared,
+            false => FlockOperation::NonBlockingLockExclusive,
+        };
+        flock(&file, operation)?;
+        self.locks.push(file);
+        Ok(())
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        self.layout
+    }
+
+    /// The directory with the member's identity, `tree`, and `wal`.
+    pub fn state_dir(&self) -> PathBuf {
+        if self.layout == Layout::Flat { self.path.clone() } else { state_dir(&self.path) }
+    }
+
+    /// Moves the files of an earlier release to `member/urd`, or continues an interrupted move.
+    pub(super) fn move_to_member(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        let path = self.path.clone();
+        self.lock_file(&path)?;
+        flat::move_files(&path, wal_dir)?;
+        self.layout = Layout::Current;
+        tracing::info!(to = ?self.state_dir(), "moved the files of an earlier release");
+        self.lock_member()
+    }
+
+    /// Lets earlier releases use a moved directory.
+    pub(super) fn link_flat(&self) {
+        if let Err(error) = flat::link(&self.path) {
+            let path = self.path.display();
+            tracing::warn!(%error, "cannot create links in {path}: earlier releases refuse it");
         }
     }
 
     /// Stores the identity of a first start.
     pub fn claim(&self, fresh: &StoredIdentity) -> Result<(), DataDirError> {
-        store(&self.path, fresh)
-            .map_err(|source| io_error("write identity.json in", &self.path, source))
+        make_private(&self.state_dir())?;
+        store(&self.state_dir(), fresh)
     }
 
     /// The identity on disk, if a member was started here before.
     pub fn stored_identity(&self) -> Result<Option<StoredIdentity>, DataDirError> {
-        let path = self.path.join(IDENTITY);
+        let path = self.state_dir().join(IDENTITY);
         match fs::read(&path) {
             Ok(bytes) => identity::parse(&path, &bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(io_error("read", &path, source)),
         }
     }
+}
+
+/// The names in a directory. One that cannot be listed has none.
+pub(super) fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    let listed = fs::read_dir(directory).into_iter().flatten().flatten();
+    listed.map(|entry| entry.file_name().to_string_lossy().into_owned())
+}
+
+/// Whether this is the name of a file of Urd's log.
+pub(super) fn is_of_log(name: &str) -> bool {
+    [".segment", ".spare", ".fill"].iter().any(|suffix| name.ends_with(suffix))
+}
+
+/// Whether a directory has files of Urd's log.
+pub(super) fn has_log(directory: &Path) -> bool {
+    names(directory).any(|name| is_of_log(&name))
+}
+
+/// Writes `NAME.new` and renames it, so that the file is never incomplete.
+fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+    let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
+    let write = || {
+        let mut file = File::create(&new)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&new, &path)
+    };
+    write().map_err(|source| io_error("write", &path, source))?;
+    sync(directory)
+}
+
+/// Makes the names in a directory durable.
+pub(super) fn sync(directory: &Path) -> Result<(), DataDirError> {
+    let synced = File::open(directory).and_then(|directory| directory.sync_all());
+    synced.map_err(|source| io_error("sync", directory, source))
 }
 
 /// Creates a directory and its parents, durably. Only the owner can enter it, as in etcd.
@@ -103,6 +233,11 @@ mod tests {
 
     fn fresh() -> StoredIdentity {
         StoredIdentity::new(1, 2, vec![first_member(2)])
+    }
+
+    fn write_identity(data_dir: &DataDir, content: &str) {
+        make_private(&data_dir.state_dir()).unwrap();
+        fs::write(data_dir.state_dir().join(IDENTITY), content).unwrap();
     }
 
     #[test]
@@ -149,10 +284,10 @@ mod tests {
     fn the_format_for_newer_versions_has_the_same_content() {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(directory.path()).unwrap();
-        assert!(refuse_first_release(directory.path()).is_err());
+        assert!(refuse_first_release(&data_dir.state_dir()).is_err());
         data_dir.claim(&fresh()).unwrap();
         for _ in 0..2 {
-            refuse_first_release(directory.path()).unwrap();
+            refuse_first_release(&data_dir.state_dir()).unwrap();
             let stored = data_dir.stored_identity().unwrap().unwrap();
             assert_eq!(stored, StoredIdentity { format: 3, ..fresh() });
         }
@@ -200,7 +335,7 @@ mod tests {
             r#"{"cluster_id":1,"member_id":2,"first_members":[]}"#,
             r#"{"format":1,"cluster_id":1,"member_id":2,"voters":[3]}"#,
         ] {
-            fs::write(directory.path().join(IDENTITY), content).unwrap();
+            write_identity(&data_dir, content);
             let found = data_dir.stored_identity();
             assert!(matches!(found, Err(DataDirError::Identity { .. })), "{content}");
         }
@@ -210,9 +345,9 @@ mod tests {
     fn a_newer_format_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(directory.path()).unwrap();
-        fs::write(directory.path().join(IDENTITY), r#"{"format":4,"other":"layout"}"#).unwrap();
+        write_identity(&data_dir, r#"{"format":5,"other":"layout"}"#);
         let error = data_dir.stored_identity().unwrap_err().to_string();
-        assert!(error.contains("format 4") && error.ends_with("delete nothing"), "{error}");
+        assert!(error.contains("format 5") && error.ends_with("delete nothing"), "{error}");
     }
 
     #[test]
@@ -220,7 +355,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(directory.path()).unwrap();
         let content = r#"{"format":1,"cluster_id":1,"member_id":2,"voters":[2]}"#;
-        fs::write(directory.path().join(IDENTITY), content).unwrap();
+        write_identity(&data_dir, content);
         let mut stored = data_dir.stored_identity().unwrap().unwrap();
         let expected = fresh();
         let [own] = &expected.initial_members[..] else { panic!("one member") };

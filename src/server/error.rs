@@ -42,6 +42,12 @@ pub enum RunError {
     )]
     NothingToJoin { reasons: String },
     #[error(
+        "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. Either stop all \
+         members and start Urd on their data directories, or let a new cluster follow etcd with --migrate-from: see \
+         docs/migration.md. Remove this member from etcd's cluster if it was added there"
+    )]
+    MemberIsEtcd { url: String, version: String },
+    #[error(
         "error validating peerURLs {cluster}: {reason} (--initial-cluster must name all members of the running cluster with \
          their peer URLs, this one as it was added with `member add`)"
     )]

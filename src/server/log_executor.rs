@@ -98,11 +98,12 @@ impl LogExecutor {
         ports.extend(connect_shards(&inbox, log_ends).await);
 
         let Data { mut driver, checkpoint, disk } = self.open_data().await?;
-        migration::begin(&local, &driver.publish(), &self.config.data_dir)?;
+        migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
         self.warn_of_flags(&driver);
         self.report(Report::Opened);
 
-        let recorder = EndRecorder::start(&self.config.data_dir, driver.durable_end(), &self.cpus);
+        let recorder =
+            EndRecorder::start(&self.config.state_dir(), driver.durable_end(), &self.cpus);
         let hasher = Rc::new(Hasher::new(&self.cpus));
         let (transport, peer_ports) = self.connect_peers(&inbox, disk, &frontend, &driver, &hasher);
         corruption::start(&local, &transport, &hasher, self.corruption_checks());
@@ -160,7 +161,7 @@ impl LogExecutor {
             shared: Arc::clone(&self.shared),
             ports: ports.to_vec(),
             transport,
-            data_dir: self.config.data_dir.clone(),
+            data_dir: self.config.state_dir(),
             last: Cell::default(),
             learners: RefCell::new(world::learners(driver.members())),
         }

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::rc::Rc;
 
+use super::data_dir::MIGRATED;
 use super::error::RunError;
 use super::follower;
 use super::shard::Shard;
@@ -19,9 +20,6 @@ use crate::runtime;
 use crate::store::View;
 use crate::store::mirror::Phase;
 
-/// An empty file.
-const MARK: &str = "migrated";
-
 /// Sets up the connection to the etcd of `--migrate-from`.
 ///
 /// # Errors
@@ -31,7 +29,7 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
     let Some(source) = &config.migrate_from else { return Ok(None) };
     match Client::start(source) {
         Ok(client) => Ok(Some(client)),
-        Err(error) if config.data_dir.join(MARK).exists() => {
+        Err(error) if config.state_dir().join(MIGRATED).exists() => {
             tracing::warn!(%error, "ignoring --migrate-from");
             Ok(None)
         }
@@ -57,7 +55,7 @@ pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunE
 
 fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunError> {
     migration.note(view);
-    let mark = data_dir.join(MARK);
+    let mark = data_dir.join(MIGRATED);
     let Some(mirror) = view.mirror() else {
         if view.hold().is_some() {
             warn_of_hold(migration, view);

@@ -9,10 +9,10 @@
 //! `start` has the steps in their order. A signal ends each of their waits.
 //!
 //! 1. The system: limits and processors (`resources`, `cpus`), and io_uring or epoll ([`runtime`](crate::runtime)).
-//! 2. The data directory: whether this start may use it (`contents`), and its lock (`data_dir`).
+//! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
 //! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
-//! 5. The other listeners (`listen`). After that a first start stores the identity.
+//! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!
 //! Then the executors start (`executor`). The log shard's (`log_executor`) opens the data (`open_data`). When this member knows
 //! a leader and has compared its data (`initial_check`), it accepts clients. The main thread waits, and notifies the service

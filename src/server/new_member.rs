@@ -1,8 +1,8 @@
 //! Makes the data directory of a member that begins with existing data, for example with those of a backup.
 //!
 //! The directory is built as `NAME.incomplete`, synced and then renamed, so that `NAME` is never incomplete. An empty directory
-//! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it, and moved
-//! at the end, `identity.json` last: a server does not start without that file.
+//! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it, and
+//! `member/urd` is moved at the end.
 //!
 //! All first members of the cluster begin with the same data at the same raft index and term, and their logs continue from
 //! there. A first member without these data begins at index 1, and gets a snapshot from the others.
@@ -23,10 +23,11 @@ use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use super::data_dir::{
-    self, CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, StoredIdentity, io_error, listed,
+    self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
+    log_owner, sync,
 };
 use super::{bootstrap, contents};
-use crate::config::{log_dir, tree_dir};
+use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 use crate::limits;
 use crate::member::raft::entry::encode_hard_state;
 use crate::random;
@@ -37,8 +38,6 @@ use crate::tree::{Format, checkpoint};
 /// Chunks of a checkpoint that are built, but not written.
 const CHUNKS_WAITING: usize = 16;
 const FLUSH_BYTES: usize = 64 << 20;
-/// Marks a log outside of the data directory until the member is complete. The file has the path of the data directory.
-const LOG_MARK: &str = ".incomplete";
 
 /// The place and identity of a new member.
 #[derive(Clone, Debug)]
@@ -77,26 +76,14 @@ pub enum Error {
 /// # Errors
 /// One of the directories has files, or cannot be listed.
 pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
-    // A process that was killed may have left an incomplete log.
-    let wal_dir = wal_dir.filter(|wal_dir| !is_log_left(data_dir, wal_dir));
-    for directory in std::iter::once(data_dir).chain(wal_dir) {
-        let names = contents::of_target(directory)?;
+    let log = wal_dir.map(|wal_dir| (wal_dir, contents::of_target_log(data_dir, wal_dir)));
+    for (directory, names) in [(data_dir, contents::of_target(data_dir))].into_iter().chain(log) {
+        let names = names?;
         if !names.is_empty() {
             return Err(Error::NotEmpty { directory: directory.to_owned(), names });
         }
     }
     Ok(())
-}
-
-/// Whether `wal_dir` has the log of an incomplete member for the same data directory.
-fn is_log_left(data_dir: &Path, wal_dir: &Path) -> bool {
-    fs::read(wal_dir.join(LOG_MARK)).is_ok_and(|mark| mark == log_mark(data_dir))
-}
-
-fn log_mark(data_dir: &Path) -> Vec<u8> {
-    let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    // `components` removes a slash at the end.
-    path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes()
 }
 
 /// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files are removed.
@@ -115,27 +102,23 @@ impl NewMember {
     /// One of the directories has files, or another process is building there.
     pub fn begin(target: Target) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
-        let building = match target.data_dir.exists() {
-            true => target.data_dir.join(".incomplete"),
-            false => {
+        let place = &target.data_dir;
+        // Either directory may be a mount point.
+        let building = match [&place.join(MEMBER), place].into_iter().find(|path| path.exists()) {
+            Some(existing) => existing.join(".incomplete"),
+            None => {
                 // `components` removes a slash at the end.
-                let path: PathBuf = target.data_dir.components().collect();
-                let mut name = path.into_os_string();
+                let mut name = place.components().collect::<PathBuf>().into_os_string();
                 name.push(".incomplete");
                 PathBuf::from(name)
             }
         };
         let lock = DataDir::open(&building)?;
-        // Files of an earlier attempt.
-        let leftovers = [log_dir(&building, None), tree_dir(&building)];
-        for directory in leftovers.iter().filter(|directory| directory.exists()) {
-            fs::remove_dir_all(directory)
-                .map_err(|source| io_error("remove", directory, source))?;
-        }
-        if let Some(wal_dir) = &target.wal_dir
-            && is_log_left(&target.data_dir, wal_dir)
-        {
-            remove_log(wal_dir);
+        for name in data_dir::names(&building) {
+            // Files of an earlier attempt.
+            let path = building.join(name);
+            let removed = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
+            removed.map_err(|source| io_error("remove", &path, source))?;
         }
         let member = Self { target, building, lock };
         data_dir::make_private(&member.tree_dir())?;
@@ -144,7 +127,7 @@ impl NewMember {
 
     /// The directory of the future checkpoint file.
     pub fn tree_dir(&self) -> PathBuf {
-        tree_dir(&self.building)
+        tree_dir(&self.lock.state_dir())
     }
 
     /// Builds the checkpoint file. `build` gets a function that writes pages in their order, and returns the meta page. Another
@@ -188,25 +171,23 @@ impl NewMember {
         store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>());
         let built_log = self.log_directory();
         data_dir::make_private(&built_log)?;
-        let outside = self.target.wal_dir.as_ref().filter(|wal_dir| **wal_dir == built_log);
-        if let Some(wal_dir) = outside {
-            let path = wal_dir.join(LOG_MARK);
-            let marked = fs::write(&path, log_mark(&self.target.data_dir));
-            marked.map_err(|source| io_error("write", &path, source))?;
-            sync(wal_dir)?;
-        }
+        log_owner::set_aside(&built_log)?;
+        log_owner::bind(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
         let written = block_on(self.write(store, &built_log)).and_then(|()| self.install());
-        match (&written, outside) {
-            (Ok(()), Some(wal_dir)) => drop(fs::remove_file(wal_dir.join(LOG_MARK))),
-            (Err(_), Some(wal_dir)) => remove_log(wal_dir),
-            _ => {}
+        if written.is_err() && !state_dir(&self.target.data_dir).exists() {
+            log_owner::remove(&built_log);
         }
-        written
+        written?;
+        // The first start tries again, and warns.
+        etcd_paths::fill(&self.target.data_dir, self.target.wal_dir.as_deref()).ok();
+        Ok(())
     }
 
     /// Where to write the log: in `building` if it will be in the data directory, otherwise in its final directory.
     fn log_directory(&self) -> PathBuf {
-        let Some(wal_dir) = &self.target.wal_dir else { return log_dir(&self.building, None) };
+        let Some(wal_dir) = &self.target.wal_dir else {
+            return log_dir(&self.lock.state_dir(), None);
+        };
         match wal_dir.strip_prefix(&self.target.data_dir) {
             Ok(inner) if !self.is_within() => self.building.join(inner),
             _ => wal_dir.clone(),
@@ -235,7 +216,7 @@ impl NewMember {
         })?;
         self.lock.claim(&self.target.identity)?;
         if is_for_newer {
-            data_dir::refuse_first_release(&self.building)?;
+            data_dir::refuse_first_release(&self.lock.state_dir())?;
         }
         Ok(())
     }
@@ -246,24 +227,20 @@ impl NewMember {
         let rename = |from: &Path, to: &Path| {
             fs::rename(from, to).map_err(|source| io_error("move to its place", to, source))
         };
-        if !self.is_within() {
-            rename(&self.building, place)?;
-        } else {
-            let identity = self.building.join(IDENTITY);
-            let directories = [log_dir(&self.building, None), tree_dir(&self.building)];
-            for part in directories.into_iter().filter(|part| part.exists()).chain([identity]) {
-                if let Some(name) = part.file_name() {
-                    rename(&part, &place.join(name))?;
-                }
-            }
-            sync(place)?;
+        if self.is_within() {
+            let member = place.join(MEMBER);
+            data_dir::make_private(&member)?;
+            rename(&self.lock.state_dir(), &state_dir(place))?;
+            return Ok(sync(&member)?);
         }
-        sync(place.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")))
+        rename(&self.building, place)?;
+        let parent = place.parent().filter(|parent| *parent != Path::new(""));
+        Ok(sync(parent.unwrap_or(Path::new(".")))?)
     }
 }
 
 impl Drop for NewMember {
-    /// After [`NewMember::finish`], only the lock file can be left there.
+    /// After [`NewMember::finish`], only empty directories can be left there.
     fn drop(&mut self) {
         fs::remove_dir_all(&self.building).ok();
     }
@@ -299,20 +276,6 @@ async fn write_log(directory: &Path, hard_state: &HardState) -> Result<(), Strin
     log.close().await.map_err(|error| text(&error))
 }
 
-fn sync(directory: &Path) -> Result<(), Error> {
-    let synced = fs::File::open(directory).and_then(|directory| directory.sync_all());
-    Ok(synced.map_err(|source| io_error("sync", directory, source))?)
-}
-
-/// Removes the files of an incomplete log, and its mark last.
-fn remove_log(directory: &Path) {
-    let listed = fs::read_dir(directory).into_iter().flatten().flatten();
-    for file in listed.filter(|file| contents::is_of_urd(&file.file_name().to_string_lossy())) {
-        fs::remove_file(file.path()).ok();
-    }
-    fs::remove_file(directory.join(LOG_MARK)).ok();
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -345,7 +308,7 @@ mod tests {
     fn assert_made(data_dir: &Path, log: &Path) {
         let stored = DataDir::open_read_only(data_dir).unwrap().stored_identity().unwrap();
         assert_eq!(stored, Some(target(data_dir).identity));
-        let disk = ReadOnlyDisk::new(tree_dir(data_dir));
+        let disk = ReadOnlyDisk::new(tree_dir(&state_dir(data_dir)));
         let found = block_on(checkpoint::read(&disk, CHECKPOINT_FILE)).unwrap();
         let store = Store::open_at(found.tree, found.checkpoint.unwrap().stamp).unwrap();
         assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![MemberId(7)]));
@@ -361,8 +324,8 @@ mod tests {
         fs::create_dir(&empty).unwrap();
         for data_dir in [&new, &empty] {
             NewMember::begin(target(data_dir)).unwrap().finish(store()).unwrap();
-            assert_made(data_dir, &log_dir(data_dir, None));
-            assert_eq!(names(data_dir).last().unwrap(), "wal");
+            assert_made(data_dir, &log_dir(&state_dir(data_dir), None));
+            assert_eq!(names(data_dir), ["member"]);
             assert!(matches!(NewMember::begin(target(data_dir)), Err(Error::NotEmpty { .. })));
         }
         assert_eq!(names(directory.path()), ["empty", "new"]);
@@ -377,26 +340,21 @@ mod tests {
             let target = Target { wal_dir: Some(wal_dir.clone()), ..target(data_dir) };
             NewMember::begin(target).unwrap().finish(store()).unwrap();
             assert_made(data_dir, &wal_dir);
-            assert!(!wal_dir.join(LOG_MARK).exists());
         }
     }
 
     #[test]
-    fn the_log_of_a_killed_process_is_replaced() {
+    fn the_log_of_a_former_member_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let (data_dir, wal_dir) = (directory.path().join("data"), directory.path().join("log"));
         let target = Target { wal_dir: Some(wal_dir.clone()), ..target(&data_dir) };
         NewMember::begin(target.clone()).unwrap().finish(store()).unwrap();
-        // As if the process was killed before it renamed the data directory.
-        fs::remove_dir_all(&data_dir).unwrap();
-        assert!(matches!(NewMember::begin(target.clone()), Err(Error::NotEmpty { .. })));
-        fs::write(wal_dir.join(LOG_MARK), log_mark(&directory.path().join("other"))).unwrap();
-        assert!(matches!(check_place(&data_dir, Some(&wal_dir)), Err(Error::NotEmpty { .. })));
-        fs::write(wal_dir.join(LOG_MARK), log_mark(&data_dir)).unwrap();
+        fs::remove_dir_all(data_dir.join(MEMBER)).unwrap();
+        let other = check_place(&directory.path().join("other"), Some(&wal_dir));
+        assert!(matches!(other, Err(Error::NotEmpty { .. })));
         check_place(&data_dir, Some(&wal_dir)).unwrap();
         NewMember::begin(target).unwrap().finish(store()).unwrap();
         assert_made(&data_dir, &wal_dir);
-        assert!(!wal_dir.join(LOG_MARK).exists());
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl Data {
             Some(stamp) => Store::open_at(opened.tree, stamp)?,
             None => Store::open(opened.tree)?,
         };
-        let (log, recovered) = open_log(&config.log_dir(), &config.data_dir, cpus).await?;
+        let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
         for warning in opened.warnings.iter().chain(&recovered.warnings) {
             tracing::warn!("{warning}");
         }
@@ -90,11 +90,11 @@ impl Data {
 
 async fn open_log(
     path: &Path,
-    data_dir: &Path,
+    state_dir: &Path,
     cpus: &[usize],
 ) -> Result<(Log<runtime::Disk>, Recovered), RunError> {
     let directory = || path.display().to_string();
-    let known_end = log_end::read(data_dir);
+    let known_end = log_end::read(state_dir);
     let known_end =
         known_end.inspect_err(|warning| tracing::warn!("{warning}")).unwrap_or_default();
     let mut attempts = 1;
@@ -109,7 +109,7 @@ async fn open_log(
             ..urd_wal::Options::new(salt)
         };
         match Log::open_reaching(disk, options, known_end).await {
-            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(data_dir, lost).into()),
+            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(state_dir, lost).into()),
             Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {
                 attempts += 1;
                 runtime::sleep(LOG_OPEN_RETRY).await;

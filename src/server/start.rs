@@ -11,7 +11,7 @@ use futures_lite::future::zip;
 use super::certificates::Certificates;
 use super::claim::Claim;
 use super::cpus;
-use super::data_dir::{self, DataDir, DataDirError};
+use super::data_dir::{DataDir, DataDirError};
 use super::early_probes::EarlyProbes;
 use super::error::RunError;
 use super::executor::{join, spawn};
@@ -63,9 +63,10 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     runtime::choose(config.io, cpus.len() + 1)?;
 
     // 2. The data directory. Its lock is held until the end of this function.
-    contents::check(config)?;
+    let config = &contents::with_data_dir(config);
     manager.starting("waiting for another process that uses the data directory");
-    let data_dir = lock(config, stop)?;
+    let mut data_dir = lock(config, stop)?;
+    contents::prepare(config, &mut data_dir)?;
 
     // 3. The certificates, and the listeners for metrics.
     let is_first_start = data_dir.stored_identity()?.is_none();
@@ -84,9 +85,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
 
     // 5. The other listeners.
     let listeners = Listeners::open(config, metrics, &certificates, stop)?;
-    data_dir::make_private(&config.log_dir())?;
-    data_dir::make_private(&config.tree_dir())?;
-    claim.store(&data_dir)?;
+    contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
 
     let peer_identity = certificates.peer;
     let config = config.clone();
@@ -105,7 +104,12 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
 /// Opens the data directory. If another process has it, waits for a while, since a killed process takes some time to end.
 fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     let mut waits = false;
-    let opened = stop.retry(limits::LOCK_TIMEOUT, || match DataDir::open(&config.data_dir) {
+    let open = || {
+        let mut data_dir = DataDir::open(&config.data_dir)?;
+        config.wal_dir.iter().try_for_each(|log| data_dir.lock_directory(log))?;
+        Ok(data_dir)
+    };
+    let opened = stop.retry(limits::LOCK_TIMEOUT, || match open() {
         Err(DataDirError::InUse(path)) => {
             if !std::mem::replace(&mut waits, true) {
                 tracing::info!(

@@ -67,7 +67,7 @@ pub mod checkpoint;
 mod cursor;
 mod damage;
 mod directory;
-pub(crate) mod export;
+pub mod export;
 mod file;
 mod freelist;
 pub mod import;

@@ -27,8 +27,8 @@ pub enum DataDirError {
     #[error("{0} is not a directory: move it away, or choose another --data-dir or --wal-dir")]
     NotADirectory(PathBuf),
     #[error(
-        "{0} holds a member's log or checkpoint, but the data directory has no identity.json: restore it from a backup, or \
-         begin with empty directories"
+        "{0} holds a member's log or checkpoint, but the data directory has no identity.json for it: restore that from a \
+         backup, or move these files away"
     )]
     LogWithoutIdentity(PathBuf),
     #[error(
@@ -38,6 +38,31 @@ pub enum DataDirError {
         where_else(other)
     )]
     NoLog { directory: PathBuf, other: Option<PathBuf> },
+    #[error(
+        "{} marks the log of another member than the one in {}: give the --wal-dir of that member, or put its log back (a \
+         start without `member` moves it to .replaced-TIME there). If the log is the right one, remove this file",
+        owner.display(),
+        state.display()
+    )]
+    OtherLog { owner: PathBuf, state: PathBuf },
+    #[error(
+        "{at} has the data of two members: those of an earlier release of Urd ({at}/identity.json, {at}/tree and {at}/wal), \
+         and {}. Move away either these three or the data in {at}/member",
+        other.display(),
+        at = data_dir.display()
+    )]
+    BesideFlat { data_dir: PathBuf, other: PathBuf },
+    #[error(
+        "{} has the data of a member of Urd, and {} has other data. To restore a backup, replace the whole directory `member`; \
+         to keep the member, move the other data away",
+        state.display(),
+        other.display()
+    )]
+    BesideMember { state: PathBuf, other: PathBuf },
+    #[error(
+        "a server was interrupted while it moved the files in {0} to member/urd: start it again"
+    )]
+    Moving(PathBuf),
     #[error(
         "the end of the log is lost: {lost}. A file of the log was removed, overwritten or replaced by an older copy, and \
          acknowledged writes are missing. Put the file back, or remove the member from its cluster and add it again with empty \

@@ -1,7 +1,6 @@
 //! The file `identity.json`.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +9,7 @@ use super::error::{DataDirError, io_error};
 use crate::identity::InitialMember;
 
 pub(in crate::server) const IDENTITY: &str = "identity.json";
-pub(in crate::server) const IDENTITY_NEW: &str = "identity.json.new";
+pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
 /// The same, for a member whose checkpoint the first release cannot read. That program would report a damaged checkpoint, but
 /// for this format it reports that a newer version is needed.
@@ -52,14 +51,10 @@ impl StoredIdentity {
     }
 }
 
-/// Writes another file and renames it, so that the identity is never incomplete.
-pub(super) fn store(directory: &Path, identity: &StoredIdentity) -> io::Result<()> {
-    let new = directory.join(IDENTITY_NEW);
-    let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec_pretty(identity)?)?;
-    file.sync_all()?;
-    fs::rename(&new, directory.join(IDENTITY))?;
-    File::open(directory)?.sync_all()
+pub(super) fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirError> {
+    let json =
+        serde_json::to_vec_pretty(identity).expect("invariant: strings and numbers are JSON");
+    super::replace(directory, IDENTITY, &json)
 }
 
 /// Changes the format in a member's identity, so that the first release does not start with its checkpoint.
@@ -74,7 +69,6 @@ pub fn refuse_first_release(directory: &Path) -> Result<(), DataDirError> {
         return Ok(());
     }
     store(directory, &StoredIdentity { format: FORMAT_NEWER, ..identity })
-        .map_err(|source| io_error("write identity.json in", directory, source))
 }
 
 pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDirError> {

@@ -11,7 +11,7 @@ use urd_wal::{LostEnd, Position, SegmentId};
 
 use super::error::DataDirError;
 
-const LOG_END: &str = "log-end";
+pub(super) const LOG_END: &str = "log-end";
 /// The beginning of the file: its kind, and the number of its format.
 const PREFIX: &str = "urd-log-end 1";
 
@@ -29,12 +29,12 @@ fn decode(bytes: &[u8]) -> Option<Position> {
     (encode(end) == text).then_some(end)
 }
 
-/// The position that the log of this data directory must reach. Without a file, every log reaches it.
+/// The position that the log of the member in `state_dir` must reach. Without a file, every log reaches it.
 ///
 /// # Errors
 /// A warning for the operator: the file cannot be used.
-pub fn read(data_dir: &Path) -> Result<Position, String> {
-    let path = data_dir.join(LOG_END);
+pub fn read(state_dir: &Path) -> Result<Position, String> {
+    let path = state_dir.join(LOG_END);
     let reason = match fs::read(&path).map(|bytes| decode(&bytes)) {
         Ok(Some(end)) => return Ok(end),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Position::default()),
@@ -44,9 +44,9 @@ pub fn read(data_dir: &Path) -> Result<Position, String> {
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
 }
 
-/// The error for a log that ends before the position in the file of `data_dir`.
-pub fn lost(data_dir: &Path, lost: LostEnd) -> DataDirError {
-    DataDirError::LostLogEnd { record: data_dir.join(LOG_END), lost }
+/// The error for a log that ends before the position in the file of `state_dir`.
+pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
+    DataDirError::LostLogEnd { record: state_dir.join(LOG_END), lost }
 }
 
 /// The file, open for writing.
@@ -54,9 +54,9 @@ pub(in crate::server) struct LogEndFile(File);
 
 impl LogEndFile {
     /// Creates the file if necessary, and writes `end`.
-    pub(in crate::server) fn create(data_dir: &Path, end: Position) -> io::Result<Self> {
+    pub(in crate::server) fn create(state_dir: &Path, end: Position) -> io::Result<Self> {
         let file =
-            File::options().write(true).create(true).truncate(false).open(data_dir.join(LOG_END));
+            File::options().write(true).create(true).truncate(false).open(state_dir.join(LOG_END));
         let file = Self(file?);
         file.write(end)?;
         file.0.set_len(encode(end).len() as u64)?;
@@ -80,16 +80,16 @@ mod tests {
     #[test]
     fn only_a_whole_record_is_read() {
         let directory = tempfile::tempdir().unwrap();
-        let data_dir = directory.path();
-        assert_eq!(read(data_dir), Ok(Position::default()));
+        let state_dir = directory.path();
+        assert_eq!(read(state_dir), Ok(Position::default()));
         let end = Position { segment: SegmentId(3), offset: 0x21000 };
         let line = encode(end);
         assert!(line.starts_with("urd-log-end 1 0000000000000003 00021000 "), "{line}");
         for damaged in [String::new(), line.replace("021000", "031000"), line.repeat(2)] {
-            fs::write(data_dir.join(LOG_END), damaged).unwrap();
-            assert!(read(data_dir).unwrap_err().contains("unknown content"));
-            LogEndFile::create(data_dir, end).unwrap();
-            assert_eq!(read(data_dir), Ok(end));
+            fs::write(state_dir.join(LOG_END), damaged).unwrap();
+            assert!(read(state_dir).unwrap_err().contains("unknown content"));
+            LogEndFile::create(state_dir, end).unwrap();
+            assert_eq!(read(state_dir), Ok(end));
         }
     }
 }

@@ -2,12 +2,13 @@
 //! form.
 
 use std::error::Error as _;
+use std::ffi::OsString;
 use std::num::ParseIntError;
 use std::process::{ExitCode, exit};
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{FromArgMatches, Parser};
+use clap::{Command, FromArgMatches, Parser};
 pub use urd::config::values::duration;
 use urd::config::values::unsigned;
 use urd::manual::Request;
@@ -16,19 +17,27 @@ use urd::manual::Request;
 ///
 /// A program with commands also gets those of [`Request`]. They are served here.
 pub fn parse<C: Parser>() -> C {
+    try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
+}
+
+/// As [`parse`], for `line` and for the grammar that `adapt` makes. Returns the error or the help.
+pub fn try_parse<C: Parser>(
+    line: Vec<OsString>,
+    adapt: fn(Command) -> Command,
+) -> Result<C, clap::Error> {
     let program = || {
-        let command = C::command();
+        let command = adapt(C::command());
         if command.has_subcommands() { Request::add_to(command) } else { command }
     };
     let mut command = program();
-    let parsed = command.try_get_matches_from_mut(std::env::args_os()).and_then(|matches| {
+    let parsed = command.try_get_matches_from_mut(line).and_then(|matches| {
         if let Ok(request) = Request::from_arg_matches(&matches) {
             let is_served = request.serve(program()) == ExitCode::SUCCESS;
             exit(if is_served { 0 } else { 1 });
         }
         C::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     });
-    parsed.unwrap_or_else(|error| with_the_right_form(error).exit())
+    parsed.map_err(with_the_right_form)
 }
 
 /// A duration, or a number of seconds.

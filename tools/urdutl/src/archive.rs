@@ -35,9 +35,6 @@ pub(crate) struct ListArgs {
     /// The archive: a member's --archive-dir
     #[arg(value_name = "DIR")]
     archive: PathBuf,
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
-    write_out: Format,
 }
 
 /// Create a member's data directory from an archive, as of any revision or time
@@ -85,9 +82,9 @@ impl Listed {
     }
 }
 
-pub(crate) fn run(command: &Command, out: &mut impl Write) -> Result<(), Failure> {
+pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::List(args) => list(&args.archive, args.write_out, out),
+        Command::List(args) => list(&args.archive, format, out),
     }
 }
 

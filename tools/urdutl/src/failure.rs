@@ -1,5 +1,7 @@
-//! Errors and their exit codes: damaged data, or data that could not be read.
+//! Errors and their exit codes: damaged data, or data that could not be read. Under the name `etcdutl` the codes are
+//! those of etcdutl.
 
+use crate::is_etcdutl;
 use std::io;
 use std::process::ExitCode;
 use urd::error::Rejected;
@@ -15,6 +17,12 @@ pub(crate) enum Failure {
     Damaged(Vec<String>),
     /// The data could not be read.
     Unusable(String),
+    /// A server has the data locked.
+    InUse(String),
+    /// Flags or arguments do not fit together.
+    Arguments(String),
+    /// The command does not have the format of `--write-out`.
+    Format(String),
 }
 
 impl Failure {
@@ -25,14 +33,20 @@ impl Failure {
     pub(crate) fn lines(&self) -> &[String] {
         match self {
             Failure::Damaged(lines) => lines,
-            Failure::Unusable(line) => std::slice::from_ref(line),
+            Failure::Unusable(line)
+            | Failure::InUse(line)
+            | Failure::Arguments(line)
+            | Failure::Format(line) => std::slice::from_ref(line),
         }
     }
 
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Damaged(_) => 1,
-            Failure::Unusable(_) => 2,
+            _ if !is_etcdutl() => 2,
+            Failure::Unusable(_) | Failure::InUse(_) => 1,
+            Failure::Format(_) => 4,
+            Failure::Arguments(_) => 128,
         })
     }
 }
@@ -47,16 +61,11 @@ impl From<io::Error> for Failure {
 impl From<DataDirError> for Failure {
     fn from(error: DataDirError) -> Failure {
         match error {
-            DataDirError::InUse(_)
-            | DataDirError::Io { .. }
-            | DataDirError::NotADirectory(_)
-            | DataDirError::NoLog { .. }
-            | DataDirError::OfEtcd(_)
-            | DataDirError::NotEmpty { .. }
-            | DataDirError::Newer { .. } => Failure::Unusable(error.to_string()),
+            DataDirError::InUse(_) => Failure::InUse(error.to_string()),
             DataDirError::Identity { .. }
             | DataDirError::LogWithoutIdentity(_)
             | DataDirError::LostLogEnd { .. } => Failure::damaged(error),
+            _ => Failure::Unusable(error.to_string()),
         }
     }
 }

@@ -1,27 +1,34 @@
 //! `urdutl hashkv`: the hash by which members compare their data.
 
+use crate::backup;
 use crate::failure::Failure;
 use crate::member::{Member, Place, check_store};
-use crate::output::{self, Format};
+use crate::output::{self, Format, Row};
 use serde::Serialize;
 use std::io::Write;
+use std::path::{Path, PathBuf};
+use urd::etcd::restore;
 
-/// Print HashKV of checkpoint and log, as a server returns it after its start
+/// Print HashKV of a backup, or of checkpoint and log as a server returns it after its start
 ///
-/// All durable entries of the log count as applied, which is right for the only member of a cluster.
+/// With --data-dir, all durable entries of the log count as applied, which is right for the only member of a cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    #[command(flatten)]
-    place: Place,
+    /// A backup, or member/snap/db of a stopped member
+    #[arg(required_unless_present = "data_dir", conflicts_with_all = ["data_dir", "wal_dir", "checkpoint_only"])]
+    file: Option<PathBuf>,
+    /// The data directory, as the server's --data-dir
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The log's directory, if the server has --wal-dir [default: in the data directory]
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
     /// Highest revision to include; 0 means the newest
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
     rev: i64,
     /// Ignore the log, and hash only the checkpoint
     #[arg(long)]
     checkpoint_only: bool,
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
-    write_out: Format,
 }
 
 /// The names are those of etcd's JSON.
@@ -32,8 +39,13 @@ struct Hash {
     compact_revision: i64,
 }
 
-pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.place)?;
+pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    if let Some(file) = &args.file {
+        return Ok(of_file(file, args.rev)?.print(format, out)?);
+    }
+    let format = format.of_document()?;
+    let data_dir = args.data_dir.clone().expect("invariant: clap requires it without a file");
+    let member = Member::open(&Place { data_dir, wal_dir: args.wal_dir.clone() })?;
     let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
     check_store(&store)?;
     let found = store.view().hash_kv(args.rev)?;
@@ -42,5 +54,22 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         hash_revision: found.revision,
         compact_revision: found.compact_revision,
     };
-    Ok(output::print(&hash, args.write_out, out)?)
+    Ok(output::print(&hash, format, out)?)
+}
+
+fn of_file(file: &Path, rev: i64) -> Result<Row, Failure> {
+    let store = restore::read(&backup::open(file, false)?, 0);
+    let found = store.map_err(|error| backup::failure(file, error))?.view().hash_kv(rev)?;
+    let (hash, revision, compacted) = (found.hash, found.revision, found.compact_revision);
+    let named = |names: [&'static str; 3]| {
+        let values = [hash.to_string(), revision.to_string(), compacted.to_string()];
+        names.into_iter().zip(values).collect()
+    };
+    Ok(Row {
+        columns: named(["HASH", "HASH REVISION", "COMPACT REVISION"]),
+        fields: named(["Hash", "Hash revision", "Compact revision"]),
+        json: format!(
+            r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compacted}}}"#
+        ),
+    })
 }

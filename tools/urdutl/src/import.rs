@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// The data directory to create. It must be new or empty
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The directory for the new log [default: wal in the data directory]
+    /// The directory for the new log [default: in the data directory]
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// The member's name [default: that of etcd, if it was the only member]

@@ -1,18 +1,18 @@
-//! `urdutl`: reads a member's data directory that no server uses, and creates one from a backup.
+//! `urdutl`: reads a member's data directory that no server uses, and creates one from a backup. It has the commands and
+//! the grammar of etcdutl, and under that name also its exit codes.
 //!
-//! Each command has a file: [`status`], [`check`], [`export`], [`hashkv`], [`import`], [`snapshot`], [`wal_dump`],
-//! [`tree_dump`], and two in [`archive`]. [`member`] opens the data, [`failure`] has the exit codes, [`show`] prints
-//! requests, [`output`] prints documents. Commands that create a directory get its flags from [`target`].
+//! Each command has a file: [`status`], [`check`], [`defrag`], [`export`], [`hashkv`], [`import`], [`snapshot`],
+//! [`wal_dump`], [`tree_dump`], and two in [`archive`]. [`member`] and [`backup`] open the data, [`failure`] has the exit
+//! codes, [`show`] prints requests, [`output`] prints documents. Commands that create a directory get its flags from
+//! [`target`].
 //!
-//! An existing directory is never changed. It is locked against a server while a command runs, and opened read-only. A
-//! server ends when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it
-//! reads one.
-//!
-//! Exit codes: 0, success; 1, data is damaged; 2, the command line is wrong, or the directory cannot be read, for
-//! example because a newer version has written it.
+//! Only `defrag` changes existing data. A directory is locked against a server while a command runs. A server ends when it
+//! reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
+mod backup;
 mod check;
+mod defrag;
 mod export;
 mod failure;
 mod hashkv;
@@ -26,18 +26,36 @@ mod target;
 mod tree_dump;
 mod wal_dump;
 
-use clap::{Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand};
 use failure::Failure;
+use output::Format;
+use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
-use std::process::ExitCode;
+use std::path::PathBuf;
+use std::process::{ExitCode, exit};
+use std::time::{Duration, Instant};
+use urd::config::command_line::{accept_go_flags, commands_first, is_called};
+use urd::version::ETCD_VERSION;
+use urd_tools::flags;
+
+/// The default of `--timeout` in etcdutl.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const LOCK_RETRY: Duration = Duration::from_millis(50);
 
 /// Reads a data directory of Urd that no server uses, and restores backups.
 ///
-/// Never changes an existing directory. Exit codes: 0, success; 1, data is damaged; 2, the command line is wrong, or
-/// the directory cannot be read (it is missing, or a server uses it).
+/// Only defrag changes existing data. Exit codes: 0, success; 1, data is damaged; 2, the command line is wrong, or
+/// the directory cannot be read (it is missing, or a server uses it). Under the name etcdutl they are those of etcdutl.
 #[derive(Debug, Parser)]
-#[command(name = "urdutl", version)]
+#[command(name = "urdutl", version, infer_subcommands = true)]
 struct Cli {
+    /// Output format. Only `snapshot status` and `hashkv FILE` have table and fields
+    #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
+    write_out: Format,
+    /// How long to wait for data that a server has locked; 0 means for ever [default: not at all; as etcdutl, 10s]
+    #[arg(long, global = true, value_name = "TIME", value_parser = flags::duration)]
+    timeout: Option<Duration>,
     #[command(subcommand)]
     command: Command,
 }
@@ -46,6 +64,7 @@ struct Cli {
 enum Command {
     Status(status::Args),
     Check(check::Args),
+    Defrag(defrag::Args),
     Export(export::Args),
     Hashkv(hashkv::Args),
     Import(import::Args),
@@ -62,6 +81,23 @@ enum Command {
     /// Print the checkpoint
     #[command(subcommand)]
     Tree(TreeCommand),
+    Migrate(MigrateArgs),
+    /// Print the version
+    Version,
+}
+
+/// Refuses: Urd has no storage version of etcd to change. `export` creates a data directory for any etcd from 3.4 on
+#[derive(Debug, clap::Args)]
+struct MigrateArgs {
+    /// The data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The version of etcd, like 3.6
+    #[arg(long, value_name = "VERSION")]
+    target_version: String,
+    /// Without effect: etcdutl has this flag
+    #[arg(long = "force")]
+    _force: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -75,9 +111,9 @@ enum TreeCommand {
 }
 
 fn main() -> ExitCode {
-    let cli = urd_tools::flags::parse::<Cli>();
+    let cli = parse();
     let mut out = BufWriter::new(io::stdout().lock());
-    let ran = run(&cli.command, &mut out);
+    let ran = run_when_unlocked(&cli, &mut out);
     match ran.and_then(|()| Ok(out.flush()?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -91,22 +127,87 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: &Command, out: &mut impl Write) -> Result<(), Failure> {
+fn is_etcdutl() -> bool {
+    is_called("etcdutl")
+}
+
+/// Parses the command line, or exits.
+fn parse() -> Cli {
+    let line = commands_first(&accept_go_flags(Cli::command()), std::env::args_os().collect());
+    flags::try_parse(line.clone(), accept_go_flags).unwrap_or_else(|error| {
+        if !is_etcdutl() || !error.use_stderr() {
+            error.exit();
+        }
+        if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+            write!(io::stdout(), "{}", error.render()).ok();
+            exit(0);
+        }
+        error.print().ok();
+        exit(code_of_etcdutl(&error, &line))
+    })
+}
+
+/// etcdutl's exit code for a wrong command line.
+fn code_of_etcdutl(error: &clap::Error, line: &[OsString]) -> i32 {
+    let named = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
+    let named = named.unwrap_or_default();
+    let is_snapshot = line.get(1).is_some_and(|word| word.as_encoded_bytes().starts_with(b"sn"));
+    match error.kind() {
+        ErrorKind::InvalidValue if named.starts_with("--write-out") => 4,
+        ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument
+            if is_snapshot && !named.starts_with('-') =>
+        {
+            128
+        }
+        _ => 1,
+    }
+}
+
+/// Repeats the command while a server has its data locked, until `--timeout`.
+fn run_when_unlocked(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
+    let timeout = cli.timeout.or(is_etcdutl().then_some(LOCK_TIMEOUT));
+    let begun = Instant::now();
+    let may_wait = || timeout.is_some_and(|limit| limit.is_zero() || begun.elapsed() < limit);
+    loop {
+        match run(&cli.command, cli.write_out, out) {
+            Err(Failure::InUse(_)) if may_wait() => std::thread::sleep(LOCK_RETRY),
+            ran => return ran,
+        }
+    }
+}
+
+fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::Status(args) => status::run(args, out),
+        Command::Status(args) => status::run(args, format.of_document()?, out),
         Command::Check(args) => check::run(args, out),
+        Command::Defrag(args) => defrag::run(args),
         Command::Export(args) => export::run(args, out),
-        Command::Hashkv(args) => hashkv::run(args, out),
+        Command::Hashkv(args) => hashkv::run(args, format, out),
         Command::Import(args) => import::run(args, out),
-        Command::Snapshot(command) => snapshot::run(command, out),
+        Command::Snapshot(command) => snapshot::run(command, format, out),
         Command::Restore(args) => archive::run_restore(args, out),
-        Command::Archive(command) => archive::run(command, out),
+        Command::Archive(command) => archive::run(command, format.of_document()?, out),
         Command::Wal(WalCommand::Dump(args)) => wal_dump::run(args, out),
         Command::Tree(TreeCommand::Dump(args)) => tree_dump::run(args, out),
+        Command::Migrate(MigrateArgs { data_dir, target_version, .. }) => {
+            let place = data_dir.display();
+            Err(Failure::Unusable(format!(
+                "{place} is unchanged: Urd has no storage version of etcd. For etcd {target_version}, create a data directory \
+                 with `urdutl export --data-dir {place} --to NEW`. For data of etcd, use etcd's own etcdutl"
+            )))
+        }
+        Command::Version => {
+            let (name, version) = match is_etcdutl() {
+                true => ("etcdutl", ETCD_VERSION),
+                false => ("urdutl", env!("CARGO_PKG_VERSION")),
+            };
+            Ok(writeln!(out, "{name} version: {version}\nAPI version: 3.7")?)
+        }
     }
 }
 
 fn complain(text: &str) {
+    let name = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
     // If this fails, the exit code still reports the error.
-    writeln!(io::stderr(), "urdutl: {text}").ok();
+    writeln!(io::stderr(), "{name}: {text}").ok();
 }

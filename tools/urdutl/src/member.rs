@@ -4,7 +4,7 @@ use crate::complain;
 use crate::failure::Failure;
 use clap::Args;
 use futures_lite::future::block_on;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use urd::config;
 use urd::ids::MemberId;
 use urd::member::raft::replay;
@@ -22,7 +22,7 @@ pub(crate) struct Place {
     /// The data directory, as the server's --data-dir
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// The log's directory, if the server has --wal-dir [default: wal in the data directory]
+    /// The log's directory, if the server has --wal-dir [default: in the data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) wal_dir: Option<PathBuf>,
 }
@@ -32,19 +32,21 @@ pub(crate) type Log = Offline<ReadOnlyDisk>;
 /// A data directory. No server can open it until this is dropped.
 pub(crate) struct Member {
     data_dir: DataDir,
+    /// The directory with the identity.
     path: PathBuf,
-    log_dir: PathBuf,
-    tree_dir: PathBuf,
+    pub(crate) log_dir: PathBuf,
+    pub(crate) tree_dir: PathBuf,
 }
 
 impl Member {
     pub(crate) fn open(place: &Place) -> Result<Member, Failure> {
-        Ok(Member {
-            data_dir: DataDir::open_read_only(&place.data_dir)?,
-            path: place.data_dir.clone(),
-            log_dir: config::log_dir(&place.data_dir, place.wal_dir.as_deref()),
-            tree_dir: config::tree_dir(&place.data_dir),
-        })
+        Ok(Member::of(DataDir::open_read_only(&place.data_dir)?, place.wal_dir.as_deref()))
+    }
+
+    pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> Member {
+        let path = data_dir.state_dir();
+        let (log_dir, tree_dir) = (config::log_dir(&path, wal_dir), config::tree_dir(&path));
+        Member { data_dir, path, log_dir, tree_dir }
     }
 
     /// The member's identity, if it was ever started.

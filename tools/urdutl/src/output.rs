@@ -1,5 +1,6 @@
-//! Prints a document as text, with one field per line, or as JSON.
+//! The formats of `--write-out`: for documents of any shape, and for the rows that etcdutl prints.
 
+use crate::failure::Failure;
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::Value;
@@ -9,8 +10,63 @@ use std::io::{self, Write};
 pub(crate) enum Format {
     Simple,
     Json,
+    Table,
+    Fields,
 }
 
+impl Format {
+    /// Fails for a format that only a [`Row`] has.
+    pub(crate) fn of_document(self) -> Result<Self, Failure> {
+        match self {
+            Format::Simple | Format::Json => Ok(self),
+            Format::Table | Format::Fields => {
+                Err(Failure::Format("--write-out: this command has simple and json".to_owned()))
+            }
+        }
+    }
+}
+
+/// A result as etcdutl prints it.
+pub(crate) struct Row {
+    /// The heading and the cell of each column, for `simple` and `table`.
+    pub(crate) columns: Vec<(&'static str, String)>,
+    /// The name and the value of each line, for `fields`.
+    pub(crate) fields: Vec<(&'static str, String)>,
+    pub(crate) json: String,
+}
+
+impl Row {
+    pub(crate) fn print(&self, format: Format, out: &mut impl Write) -> io::Result<()> {
+        let cells = self.columns.iter().map(|(_, cell)| cell.as_str());
+        let mut fields = self.fields.iter();
+        match format {
+            Format::Simple => writeln!(out, "{}", cells.collect::<Vec<_>>().join(", ")),
+            Format::Json => writeln!(out, "{}", self.json),
+            Format::Table => out.write_all(self.table().as_bytes()),
+            Format::Fields => {
+                fields.try_for_each(|(name, value)| writeln!(out, "\"{name}\" : {value}"))
+            }
+        }
+    }
+
+    /// A table with centred headings, and cells aligned to the right.
+    fn table(&self) -> String {
+        let width = |head: &str, cell: &str| head.len().max(cell.chars().count());
+        let columns = || self.columns.iter().map(|(head, cell)| (head, cell, width(head, cell)));
+        let rule = |[left, middle, right]: [&str; 3]| {
+            let lines: Vec<String> = columns().map(|(_, _, width)| "─".repeat(width + 2)).collect();
+            format!("{left}{}{right}\n", lines.join(middle))
+        };
+        let heads: String =
+            columns().map(|(head, _, width)| format!("│ {head:^width$} ")).collect();
+        let cells: String =
+            columns().map(|(_, cell, width)| format!("│ {cell:>width$} ")).collect();
+        let (top, below) = (rule(["┌", "┬", "┐"]), rule(["├", "┼", "┤"]));
+        format!("{top}{heads}│\n{below}{cells}│\n{}", rule(["└", "┴", "┘"]))
+    }
+}
+
+/// Prints a document as JSON, or as text with one field per line.
 pub(crate) fn print(
     document: &impl Serialize,
     format: Format,
@@ -19,7 +75,7 @@ pub(crate) fn print(
     let value = serde_json::to_value(document)?;
     match format {
         Format::Json => writeln!(out, "{value}"),
-        Format::Simple => print_fields("", &value, out),
+        _ => print_fields("", &value, out),
     }
 }
 

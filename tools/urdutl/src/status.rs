@@ -19,12 +19,9 @@ use urd::version::Version;
 pub(crate) struct Args {
     #[command(flatten)]
     place: Place,
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
-    write_out: Format,
 }
 
-pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let member = Member::open(&args.place)?;
     let identity = member.identity()?.as_ref().map(Identity::of);
     let found = member.checkpoint()?;
@@ -41,7 +38,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         store: StoreNumbers::of(&view),
         log: LogNumbers::of(&log)?,
     };
-    Ok(output::print(&status, args.write_out, out)?)
+    Ok(output::print(&status, format, out)?)
 }
 
 #[derive(Debug, Serialize)]

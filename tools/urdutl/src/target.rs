@@ -1,6 +1,8 @@
 //! Flags of commands that create a data directory: its path, and the first members of its cluster.
 
 use crate::failure::Failure;
+use crate::is_etcdutl;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use urd::config::{Config, Loaded};
@@ -11,11 +13,11 @@ use urd::url;
 // Names and defaults are those of etcdutl. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Target {
-    /// The data directory to create. It must be new or empty [default: the name with `.urd`]
-    #[arg(long, value_name = "DIR")]
+    /// The data directory to create. It must be new or empty [default: the name with `.urd`; as etcdutl, with `.etcd`]
+    #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The directory for the log [default: wal in the data directory]
-    #[arg(long, value_name = "DIR")]
+    /// The directory for the log [default: in the data directory]
+    #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) wal_dir: Option<PathBuf>,
     /// The member's name
     #[arg(long, default_value = "default")]
@@ -45,7 +47,9 @@ impl Target {
             flag("initial-cluster-token", &self.initial_cluster_token),
             flag("initial-advertise-peer-urls", &self.initial_advertise_peer_urls),
         ];
-        arguments.extend(self.data_dir.iter().map(|directory| flag("data-dir", directory)));
+        let given = self.data_dir.clone().filter(|directory| !directory.as_os_str().is_empty());
+        let data_dir = given.or_else(|| is_etcdutl().then(|| format!("{}.etcd", self.name).into()));
+        arguments.extend(data_dir.iter().map(|directory| flag("data-dir", directory)));
         arguments.extend(self.wal_dir.iter().map(|directory| flag("wal-dir", directory)));
         let unusable = |error: &dyn ToString| Failure::Unusable(error.to_string());
         let Loaded::Run { config, .. } =

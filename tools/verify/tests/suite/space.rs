@@ -393,7 +393,7 @@ async fn a_defragmentation_frees_space_during_puts() {
     client.defragment(pb::DefragmentRequest {}).await.expect("defragmentation");
     let after = status(client.status(pb::StatusRequest::default()).await.expect("status"));
     assert!(after.0 < before.0 / 2, "{before:?}, {after:?}");
-    let file = server.data_directory().join("tree/checkpoint");
+    let file = server.data_directory().join("member/urd/tree/checkpoint");
     let file = std::fs::metadata(file).expect("the checkpoint file").len();
     assert!(file <= after.0 as u64 && file >= after.1 as u64, "{file} bytes, {after:?}");
     let again = client.hash_kv(pb::HashKvRequest { revision }).await.expect("HashKV").hash;

@@ -84,6 +84,9 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(directory).expect("list a directory of ours") {
         let path = entry.expect("list a directory of ours").path();
+        if path.is_symlink() {
+            continue;
+        }
         if path.is_dir() {
             found.extend(files(&path));
         } else {
@@ -232,7 +235,7 @@ async fn a_damaged_page_is_reported_and_ends_the_server() {
     let data = server.data_directory();
     let root =
         json(&["status", "-w", "json"], data)["checkpoint"]["root"].as_u64().expect("a page");
-    let path = data.join("tree").join("checkpoint");
+    let path = data.join("member/urd/tree/checkpoint");
     flip_bit(&path, root * PAGE_BYTES + 1000);
     let (offset, path) = (root * PAGE_BYTES, path.display());
     let named = format!("{path}: damaged at offset {offset}: page {root}: expected checksum");
@@ -267,7 +270,7 @@ async fn damaged_meta_pages_are_named() {
     let number = |status: &Value| status["checkpoint"]["number"].as_u64().expect("a number");
     let newest = number(&json(&["status", "-w", "json"], data));
     assert!(newest >= 2);
-    let path = data.join("tree").join("checkpoint");
+    let path = data.join("member/urd/tree/checkpoint");
     let (first, second) = (newest % 2, (newest + 1) % 2);
     let named = |page: u64| {
         let (path, offset) = (path.display(), page * PAGE_BYTES);
@@ -291,7 +294,7 @@ async fn every_damaged_page_is_reported() {
     let Filled { mut server, .. } = filled().await;
     server.kill();
     let data = server.data_directory();
-    let path = data.join("tree").join("checkpoint");
+    let path = data.join("member/urd/tree/checkpoint");
     let status = json(&["status", "-w", "json"], data);
     let (root, pages) = (&status["checkpoint"]["root"], &status["checkpoint"]["pages"]);
     let pages = pages.as_u64().expect("a number");
@@ -333,7 +336,7 @@ async fn damage_in_the_log_is_named() {
     let data = server.data_directory();
     // A value with later writes after it: it was acknowledged.
     let needle = format!("value {}", PUTS - 5).into_bytes();
-    let log = files(&data.join("wal"));
+    let log = files(&data.join("member/urd/wal"));
     let place = log.iter().find_map(|(path, bytes)| {
         let at = bytes.windows(needle.len()).position(|window| window == needle)?;
         path.extension().is_some_and(|it| it == "segment").then_some((path, at as u64))
@@ -363,7 +366,7 @@ async fn a_missing_checkpoint_is_reported() {
     let Filled { mut server, .. } = filled().await;
     server.kill();
     let data = server.data_directory().to_owned();
-    let log = data.join("wal");
+    let log = data.join("member/urd/wal");
     let before: Vec<PathBuf> = files(&log).into_keys().collect();
     // The next start uses new segments. The old ones are removed after a checkpoint.
     server.restart();
@@ -376,16 +379,16 @@ async fn a_missing_checkpoint_is_reported() {
     });
     server.kill();
     well(&["check"], &data);
-    std::fs::write(data.join("tree").join("checkpoint"), b"").expect("write a file of ours");
+    std::fs::write(data.join("member/urd/tree/checkpoint"), b"").expect("write a file of ours");
     complains(&["check"], &data, 1, &["the log holds entries ", "the last applied entry is 1"]);
     complains(&["hashkv"], &data, 1, &["the last applied entry is 1"]);
 
     std::fs::remove_dir_all(&log).expect("remove a directory of ours");
     std::fs::create_dir(&log).expect("make a directory of ours");
     complains(&["check"], &data, 1, &["the end of the log is lost"]);
-    std::fs::remove_file(data.join("log-end")).expect("remove a file of ours");
+    std::fs::remove_file(data.join("member/urd/log-end")).expect("remove a file of ours");
     assert!(well(&["check"], &data).starts_with("checkpoint: none\n"), "nothing is sound");
-    std::fs::remove_file(data.join("identity.json")).expect("remove a file of ours");
+    std::fs::remove_file(data.join("member/urd/identity.json")).expect("remove a file of ours");
     complains(&["check"], &data, 1, &["no identity.json"]);
 }
 

@@ -380,6 +380,9 @@ fn files(directory: &Path) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory).expect("read a directory of the server") {
         let path = entry.expect("an entry").path();
+        if path.is_symlink() {
+            continue;
+        }
         if path.is_dir() {
             files.extend(self::files(&path));
         } else {

@@ -45,12 +45,13 @@ fn page_of_the_checkpoint(data: &Path) -> (PathBuf, u64) {
         .expect("run urdutl");
     let status: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let root = status["checkpoint"]["root"].as_u64().expect("a page");
-    (data.join("tree").join("checkpoint"), root * PAGE_BYTES)
+    (data.join("member/urd/tree/checkpoint"), root * PAGE_BYTES)
 }
 
 /// The offset of a value in a member's log, with other entries after it.
 fn place_in_the_log(data: &Path, value: &[u8]) -> (PathBuf, u64) {
-    let segments = std::fs::read_dir(data.join("wal")).expect("list a directory of ours");
+    let segments =
+        std::fs::read_dir(data.join("member/urd/wal")).expect("list a directory of ours");
     let segments = segments.map(|entry| entry.expect("an entry").path());
     let mut found = segments.filter(|path| path.extension().is_some_and(|it| it == "segment"));
     let place = found.find_map(|path| {
@@ -72,7 +73,7 @@ async fn replace_the_damaged(arguments: &[&str], damage: impl FnOnce(&Path) -> (
     client.put(put_request("before", b"the value to be hurt")).await.expect("put");
     load.wait_for_progress(200).await;
     if !arguments.is_empty() {
-        let checkpoint = data.join("tree").join("checkpoint");
+        let checkpoint = data.join("member/urd/tree/checkpoint");
         wait_for("a checkpoint", CHECKPOINT_TIMEOUT, || {
             let bytes = std::fs::metadata(&checkpoint).ok()?.len();
             (bytes > 4 * PAGE_BYTES).then_some(())

@@ -31,7 +31,8 @@ fn a_directory_with_other_data_is_refused() {
     let left: Vec<_> = fs::read_dir(directory.path()).expect("list it").flatten().collect();
     assert_eq!(left.len(), 1, "nothing was written there: {left:?}");
 
-    fs::rename(directory.path().join("member"), directory.path().join("notes")).expect("rename");
+    let member = directory.path().join("member");
+    fs::rename(member.join("snap"), member.join("notes")).expect("rename");
     refuses_to_start(start(), &["not empty", "notes"]);
 }
 
@@ -122,7 +123,7 @@ fn a_start_waits_for_the_lock_of_an_ending_process() {
     }
     let mut server = Server::start_fresh(Program::Subject);
     server.kill();
-    let lock = File::open(server.data_directory().join("LOCK")).expect("the lock file");
+    let lock = File::open(server.data_directory().join("member/urd/LOCK")).expect("the lock file");
     flock(&lock, FlockOperation::LockExclusive).expect("lock it");
     let held = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_secs(2));

@@ -40,7 +40,7 @@ async fn a_failed_checkpoint_frees_its_space() {
 /// If the disk is filled before this, the server removes the unfinished segment, and its space is free again.
 fn wait_for_next_segment(data: &Path) {
     wait_for("the log's next segment", READY_TIMEOUT, || {
-        data.join("wal/0000000000000002.segment").exists().then_some(())
+        data.join("member/urd/wal/0000000000000002.segment").exists().then_some(())
     });
 }
 

@@ -1,0 +1,69 @@
+//! etcd's paths in `member`: finds data of etcd there, and fills them for scripts that expect etcd.
+//!
+//! | path | in a member of Urd | reason |
+//! |---|---|---|
+//! | `snap/db` | a link to the checkpoint | scripts test for it, measure it, and pass it to `etcdutl` |
+//! | `wal` | a link to the log, without `--wal-dir` | installers take it for the sign of a member with data |
+//! | `snap/.touch` | a directory | etcd writes a file of this name before it opens its data, and ends if it cannot |
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use super::{CHECKPOINT_FILE, names};
+use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
+
+/// Length of a checkpoint's two meta pages, which differ for different checkpoints.
+const HEAD_BYTES: u64 = 8192;
+
+/// Whether a directory has files of etcd's log.
+pub(in crate::server) fn has_log(directory: &Path) -> bool {
+    names(directory).any(|name| name.ends_with(".wal"))
+}
+
+/// The directory in `member` that has data of etcd, if there is one.
+pub(in crate::server) fn data(data_dir: &Path) -> Option<PathBuf> {
+    let member = data_dir.join(MEMBER);
+    let (snap, log) = (member.join("snap"), member.join("wal"));
+    let database = snap.join("db");
+    let has_database = database.exists() && !is_checkpoint(&database, data_dir);
+    if has_database || names(&snap).any(|name| name.ends_with(".snap")) {
+        return Some(snap);
+    }
+    Some(log).filter(|log| has_log(log))
+}
+
+/// Whether `database` is the member's checkpoint, or the copy of it that `scp -r` makes of the link.
+fn is_checkpoint(database: &Path, data_dir: &Path) -> bool {
+    let head = |path: &Path| {
+        let mut bytes = Vec::new();
+        File::open(path)?.take(HEAD_BYTES).read_to_end(&mut bytes).map(|_| bytes)
+    };
+    let checkpoint = tree_dir(&state_dir(data_dir)).join(CHECKPOINT_FILE);
+    fs::read_link(database).is_ok_and(|target| target == to_checkpoint())
+        || head(database).is_ok_and(|bytes| head(&checkpoint).is_ok_and(|own| own == bytes))
+}
+
+fn to_checkpoint() -> PathBuf {
+    tree_dir(Path::new("../urd")).join(CHECKPOINT_FILE)
+}
+
+/// Creates the paths that are missing. They are not synced, since each start does this.
+pub(in crate::server) fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+    if data(data_dir).is_some() {
+        return Ok(());
+    }
+    let member = data_dir.join(MEMBER);
+    fs::create_dir_all(member.join("snap/.touch"))?;
+    let (database, log) = (member.join("snap/db"), member.join("wal"));
+    if !database.is_symlink() {
+        // A copy of the checkpoint, if it exists.
+        fs::remove_file(&database).ok();
+        symlink(to_checkpoint(), database)?;
+    }
+    if wal_dir.is_none() && log.symlink_metadata().is_err() {
+        symlink(log_dir(Path::new("urd"), None), log)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! Moves the files of earlier releases, which lie directly in the data directory, to `member/urd`.
+//!
+//! 1. `member.moving` is created, with a copy of `identity.json`.
+//! 2. [`MARKER`] replaces `identity.json`. Earlier releases refuse the directory from now on, and a start continues the move.
+//! 3. The other files are renamed into `member.moving`, which then becomes `member/urd`.
+//! 4. Symbolic links take the former places. The link for `identity.json` comes last, and replaces the marker.
+//!
+//! An earlier release runs on the moved directory through the links, so a member goes back without another step. The caller
+//! holds the lock of earlier releases, which stays in the data directory.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use super::error::{DataDirError, io_error};
+use super::identity::{self, IDENTITY, IDENTITY_NEW};
+use super::log_end::LOG_END;
+use super::{CHECKPOINT_FILE, MIGRATED, has_log, make_private, replace, sync};
+use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
+
+const STAGING: &str = "member.moving";
+/// Earlier releases read this as the identity of a newer release. No identity may use format 4.
+const MARKER: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
+/// The names that move, except for the identity.
+const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
+
+/// Where a data directory has the files of its member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// In `member/urd`, or there is no member.
+    Current,
+    /// In the data directory itself.
+    Flat,
+    /// A move was interrupted.
+    Moving,
+}
+
+impl Layout {
+    pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
+        let path = data_dir.join(IDENTITY);
+        // An earlier release replaces the link by a file when it changes the identity's format.
+        if path.is_symlink() || !path.is_file() || is_linked(data_dir) {
+            return Ok(Self::Current);
+        }
+        let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
+        if bytes == MARKER {
+            return Ok(if data_dir.join(STAGING).exists() { Self::Moving } else { Self::Current });
+        }
+        // The file may belong to another program.
+        let is_ours = identity::parse(&path, &bytes).is_ok() || data(data_dir, None).is_some();
+        Ok(if is_ours { Self::Flat } else { Self::Current })
+    }
+}
+
+/// The directory with a checkpoint or a log in the flat layout. A log in `wal_dir` does not count.
+pub(in crate::server) fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
+    let (tree, log) = (tree_dir(data_dir), log_dir(data_dir, None));
+    if tree.join(CHECKPOINT_FILE).exists() {
+        return Some(tree);
+    }
+    Some(log).filter(|log| has_log(log) && !contains(log, wal_dir))
+}
+
+/// Whether `name` is a link or the marker that a move has left in `data_dir`.
+pub(in crate::server) fn is_left(data_dir: &Path, name: &str) -> bool {
+    let path = data_dir.join(name);
+    match fs::read_link(&path) {
+        Ok(target) => target == inward(name),
+        Err(_) => name == IDENTITY && fs::read(&path).is_ok_and(|bytes| bytes == MARKER),
+    }
+}
+
+/// Whether the data directory has been moved, even if `member` was removed later.
+pub(in crate::server) fn was_moved(data_dir: &Path) -> bool {
+    is_left(data_dir, IDENTITY) || is_linked(data_dir)
+}
+
+/// Whether both layouts lead to the same checkpoint.
+fn is_linked(data_dir: &Path) -> bool {
+    let target = fs::read_link(tree_dir(&state_dir(data_dir)));
+    is_left(data_dir, "tree") || target.is_ok_and(|target| target == outward("tree"))
+}
+
+/// The target of a link in the data directory.
+fn inward(name: &str) -> PathBuf {
+    state_dir(Path::new("")).join(name)
+}
+
+/// The target of a link in `member/urd`, for a part that stays in the data directory.
+fn outward(name: &str) -> PathBuf {
+    Path::new("../..").join(name)
+}
+
+/// Whether `inner` is `path`, or lies in it.
+pub(in crate::server) fn contains(path: &Path, inner: Option<&Path>) -> bool {
+    let inner = inner.and_then(|inner| fs::canonicalize(inner).ok());
+    inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
+}
+
+/// Steps 1 to 3, or the rest of them. `member/urd` must be missing or empty.
+pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+    let (staging, state) = (data_dir.join(STAGING), state_dir(data_dir));
+    if !is_left(data_dir, IDENTITY) {
+        let path = data_dir.join(IDENTITY);
+        let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
+        make_private(&staging)?;
+        replace(&staging, IDENTITY, &bytes)?;
+        replace(data_dir, IDENTITY, MARKER)?;
+    }
+    for name in PARTS {
+        let from = data_dir.join(name);
+        move_part(&from, &staging, name, wal_dir)
+            .map_err(|source| io_error("move", &from, source))?;
+    }
+    // An earlier release must not create these beside the links.
+    for directory in [tree_dir(&staging), log_dir(&staging, None)] {
+        if !directory.is_symlink() {
+            make_private(&directory)?;
+        }
+    }
+    sync(&staging)?;
+    let member = data_dir.join(MEMBER);
+    make_private(&member)?;
+    fs::rename(&staging, &state).map_err(|source| io_error("move the data to", &state, source))?;
+    sync(&member)?;
+    sync(data_dir)
+}
+
+/// A mount point, a link of the operator and the directory of `--wal-dir` stay where they are, and get a link.
+fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) -> io::Result<()> {
+    let to = staging.join(name);
+    if to.symlink_metadata().is_ok() || from.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    if !from.is_symlink() && !contains(from, wal_dir) {
+        let is_mounted = |kind| matches!(kind, ErrorKind::ResourceBusy | ErrorKind::CrossesDevices);
+        match fs::rename(from, &to) {
+            Err(error) if is_mounted(error.kind()) => {}
+            moved => return moved,
+        }
+    }
+    symlink(outward(name), to)
+}
+
+/// Step 4, for a moved directory that has a member. After an error the marker stays.
+pub(super) fn link(data_dir: &Path) -> io::Result<()> {
+    let state = state_dir(data_dir);
+    if !was_moved(data_dir) || !state.join(IDENTITY).exists() {
+        return Ok(());
+    }
+    for name in PARTS.into_iter().filter(|name| state.join(name).exists()) {
+        let path = data_dir.join(name);
+        if path.symlink_metadata().is_err() {
+            symlink(inward(name), path)?;
+        }
+    }
+    let (path, new) = (data_dir.join(IDENTITY), data_dir.join(IDENTITY_NEW));
+    if path.is_symlink() {
+        return Ok(());
+    }
+    let directory = fs::File::open(data_dir)?;
+    directory.sync_all()?;
+    // Left by a killed process, if it exists.
+    fs::remove_file(&new).ok();
+    symlink(inward(IDENTITY), &new)?;
+    fs::rename(new, path)?;
+    directory.sync_all()
+}

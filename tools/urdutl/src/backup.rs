@@ -1,0 +1,68 @@
+//! Opens a backup: a file of `etcdctl snapshot save`, or `member/snap/db` of a stopped member.
+//!
+//! In a member of Urd, `member/snap/db` is a link to the checkpoint. The checkpoint and the log are converted to
+//! a snapshot in memory. A copy of that file alone lacks the log.
+
+use crate::complain;
+use crate::failure::Failure;
+use crate::member::{Member, Place, check_store, check_tree};
+use futures_lite::future::block_on;
+use std::path::Path;
+use urd::config::state_dir;
+use urd::etcd::bolt::read::Database;
+use urd::etcd::{self, export};
+use urd::store::Store;
+use urd::tree::{Tree, checkpoint};
+use urd_wal::disk::read_only::ReadOnlyDisk;
+
+/// `accepts_loss`: also opens a checkpoint without its log, with a warning.
+pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
+    let error = match Database::open(file) {
+        Err(error @ etcd::Error::NotEtcd(_)) => error,
+        opened => return opened.map_err(|error| failure(file, error)),
+    };
+    let directory = file.parent().filter(|parent| *parent != Path::new(""));
+    let directory = directory.unwrap_or(Path::new("."));
+    let data_dir = directory.join("../..");
+    let is_of_member = file.is_symlink() && state_dir(&data_dir).exists();
+    let place = Place { data_dir, wal_dir: None };
+    let member = is_of_member.then(|| Member::open(&place)).transpose()?;
+    let has_log = |member: &&Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
+    let mut store = match member.as_ref().filter(has_log) {
+        Some(member) => member.replayed()?,
+        None => {
+            let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            let found = block_on(checkpoint::read(&ReadOnlyDisk::new(directory), name)).ok();
+            let found = found.filter(|found| found.checkpoint.is_some());
+            without_log(file, found.ok_or_else(|| failure(file, error))?.tree, accepts_loss)?
+        }
+    };
+    check_store(&store)?;
+    Database::from_bytes(export::to_bytes(store.publish())).map_err(|error| failure(file, error))
+}
+
+fn without_log(file: &Path, tree: Tree, accepts_loss: bool) -> Result<Store, Failure> {
+    check_tree(&tree)?;
+    let store = Store::open(tree)?;
+    let (file, revision) = (file.display(), store.view().revision());
+    let text = format!(
+        "{file} is a checkpoint of Urd at revision {revision}, and lacks the later writes, which are in the member's log"
+    );
+    if !accepts_loss {
+        return Err(Failure::Unusable(format!(
+            "{text}. For a backup, use `etcdctl snapshot save`, or copy the whole directory `member` of a stopped member. \
+             `snapshot restore --skip-hash-check` restores this file as it is"
+        )));
+    }
+    complain(&format!("warning: {text}"));
+    Ok(store)
+}
+
+pub(crate) fn failure(file: &Path, error: etcd::Error) -> Failure {
+    let text = format!("{}: {error}", file.display());
+    match error {
+        etcd::Error::InUse => Failure::InUse(text),
+        etcd::Error::Io(_) | etcd::Error::BumpTooFar(_) => Failure::Unusable(text),
+        _ => Failure::Damaged(vec![text]),
+    }
+}

@@ -1,0 +1,42 @@
+#!/bin/bash
+# The files of an earlier release move to member/urd. The server is killed before each call that changes a name. Then an
+# earlier release must find all of its files or a newer format, and the next start must complete the move.
+. "$(dirname "$0")/preamble.sh"
+cc -shared -fPIC -o "$T/kill.so" -x c - <<'END' || wrong "cannot compile"
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+static void count(void) { static int calls; if (++calls == atoi(getenv("KILL_AT"))) raise(SIGKILL); }
+int mkdir(const char *path, mode_t mode) { count(); return mkdirat(AT_FDCWD, path, mode); }
+int rename(const char *from, const char *to) { count(); return renameat(AT_FDCWD, from, AT_FDCWD, to); }
+int symlink(const char *target, const char *path) { count(); return symlinkat(target, AT_FDCWD, path); }
+END
+FILES=(identity.json tree/checkpoint wal/0000000000000001.segment migrated)
+mkdir -p "$T/flat/tree" "$T/flat/wal"
+for file in "${FILES[@]}" LOCK; do echo "$file" >"$T/flat/$file"; done
+echo '{"format":2,"cluster_id":1,"member_id":2,"first_members":[]}' >"$T/flat/identity.json"
+has_all() { for file in "${FILES[@]}"; do cmp -s "$T/flat/$file" "$1/$file" || return 1; done; }
+# A start that ends after the move, at a missing certificate.
+START=("$URD" --data-dir "$T/data" --listen-client-urls "https://127.0.0.1:$C" --advertise-client-urls "https://127.0.0.1:$C"
+    --cert-file "$T/missing" --key-file "$T/missing")
+
+for nth in $(seq 30); do
+    rm -rf "$T/data" && cp -r "$T/flat" "$T/data"
+    { KILL_AT=$nth LD_PRELOAD=$T/kill.so "${START[@]}"; } 2>"$T/m.log"
+    [ $? = 137 ] || break
+    has_all "$T/data" || grep -q '"format":4' "$T/data/identity.json" || wrong "kill $nth: an earlier release finds a part"
+    "${START[@]}" 2>"$T/m.log"
+    has_all "$T/data/member/urd" && has_all "$T/data" || wrong "kill $nth: the move is not completed: $(last_words)"
+done
+[ "$nth" -ge 12 ] && [ "$nth" -lt 30 ] || wrong "the move has $nth steps: $(last_words)"
+
+# An earlier release that still runs holds LOCK.
+rm -rf "$T/data" && cp -r "$T/flat" "$T/data"
+exec 9<"$T/data/LOCK" && flock 9
+: >"$T/m.log"
+run "${START[@]}" 9<&-
+eventually grep -q "another process has the data directory" "$T/m.log" || wrong "it does not wait: $(last_words)"
+diff -r "$T/flat" "$T/data" || wrong "it changes the directory of a running server"
