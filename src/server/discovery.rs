@@ -3,6 +3,7 @@
 
 mod dns;
 pub(crate) mod error;
+mod etcd;
 mod token;
 
 use std::sync::Arc;
@@ -48,7 +49,7 @@ pub fn complete(
 /// Requests the list of members from the other members in `--initial-cluster`, until one responds.
 ///
 /// # Errors
-/// No member responds, or a signal ended the start.
+/// No member responds, the members are etcd, or a signal ended the start.
 pub fn members(
     config: &Config,
     identity: &Arc<Identity>,
@@ -70,6 +71,9 @@ pub fn members(
             Err(reason) if reason.starts_with(&text) => reasons.push(reason),
             Err(reason) => reasons.push(format!("{text}: {reason}")),
         }
+    }
+    if let Some((url, version)) = etcd::find(config, identity, stop)? {
+        return Err(RunError::MemberIsEtcd { url, version });
     }
     Err(RunError::NothingToJoin { reasons: reasons.join("; ") })
 }
