@@ -1,7 +1,7 @@
 //! etcd's two proxies: `gateway start` ([`tcp`]) and `grpc-proxy start` ([`grpc`]).
 //!
-//! As in etcd, their flags are parsed by another library than a member's flags: they need two dashes, and there are no
-//! environment variables for them.
+//! As in etcd, their flags are parsed by another library than a member's flags: they need two dashes, may come before
+//! `start`, and have no environment variables.
 
 pub(crate) mod grpc;
 mod options;
@@ -11,10 +11,11 @@ use std::ffi::OsString;
 use std::fmt;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::options::{GatewayOptions, GrpcOptions};
 use crate::config::Config;
+use crate::config::command_line::{accept_go_flags, commands_first};
 use crate::logging;
 
 /// The command line of a proxy.
@@ -62,7 +63,10 @@ pub fn is_meant(arguments: &[OsString]) -> bool {
 #[must_use]
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let line = [OsString::from("urd")].into_iter().chain(arguments.iter().cloned());
-    let command = match Line::try_parse_from(line) {
+    let program = accept_go_flags(Line::command());
+    let line = commands_first(&program, line.collect());
+    let matches = program.try_get_matches_from(line);
+    let command = match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(Line { command }) => command,
         Err(error) => {
             let is_wrong = error.use_stderr();

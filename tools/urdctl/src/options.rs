@@ -1,14 +1,12 @@
 //! Flags and `ETCDCTL_*` variables of both APIs.
-//!
-//! [`accept_go_flags`] makes clap accept what etcdctl's parser accepts: `--flag=false`, values that begin with a dash,
-//! and repeated flags, of which the last counts.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Args, Command};
+use clap::{Arg, ArgMatches, Args, Command};
+pub(crate) use urd::config::command_line::accept_go_flags;
 
 use crate::failure::Failure;
 use crate::go;
@@ -42,28 +40,6 @@ pub(crate) struct RoleName {
 /// The only one of `words`, or `refusal`.
 pub(crate) fn one(words: &[String], refusal: impl FnOnce() -> Failure) -> Result<&str, Failure> {
     if let [word] = words { Ok(word) } else { Err(refusal()) }
-}
-
-/// Makes every command parse its flags as etcdctl does.
-pub(crate) fn accept_go_flags(command: Command) -> Command {
-    let command = command.args_override_self(true).mut_args(|arg| {
-        if matches!(arg.get_action(), ArgAction::SetTrue) {
-            arg.action(ArgAction::Set)
-                .value_parser(go::flag_bool)
-                .num_args(0..=1)
-                .require_equals(true)
-                .default_value("false")
-                .default_missing_value("true")
-                .hide_default_value(true)
-                .hide_possible_values(true)
-                .value_name("BOOL")
-        } else if arg.is_positional() || !arg.get_action().takes_values() {
-            arg
-        } else {
-            arg.allow_hyphen_values(true)
-        }
-    });
-    command.mut_subcommands(accept_go_flags)
 }
 
 /// Makes the environment the default of global flags.

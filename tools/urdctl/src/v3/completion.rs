@@ -2,6 +2,7 @@
 
 use clap::{Args, Command};
 use clap_complete::Shell;
+use urd::config::command_line::is_called;
 
 use super::print;
 use crate::failure::Failure;
@@ -17,6 +18,7 @@ pub(crate) struct CompletionArgs {
 
 pub(crate) fn run(args: &CompletionArgs, mut command: Command) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut command, "urdctl", &mut script);
+    let name = if is_called("etcdctl") { "etcdctl" } else { "urdctl" };
+    clap_complete::generate(args.shell, &mut command, name, &mut script);
     print::put_bytes(&script)
 }

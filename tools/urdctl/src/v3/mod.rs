@@ -29,6 +29,7 @@ mod member;
 mod methods;
 mod migrate;
 mod move_leader;
+mod offline;
 mod print;
 mod queue;
 mod role;
@@ -44,6 +45,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use urd::config::command_line::{commands_first, is_called};
+use urd::version::ETCD_VERSION;
 
 use crate::failure::Failure;
 use crate::options;
@@ -83,7 +86,7 @@ enum Commands {
     /// List, add, remove, update and promote members
     #[command(subcommand)]
     Member(member::MemberCommand),
-    /// Save a member's data as a file
+    /// Save a member's data as a file. `snapshot status` and `snapshot restore` run urdutl
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     /// Prepare a downgrade to an older version
@@ -118,6 +121,8 @@ enum Commands {
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let variables = options::environment();
     let command = options::with_environment(command(), &variables);
+    offline::pass_on(&command, &arguments)?;
+    let arguments = commands_first(&command, arguments);
     let matches = match command.clone().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return options::parse_failure(&error, 1),
@@ -177,7 +182,11 @@ fn print_options() -> Result<(), Failure> {
 }
 
 fn print_version() -> Result<(), Failure> {
-    print::put_text(&format!("urdctl version: {}\nAPI version: 3.7\n", env!("CARGO_PKG_VERSION")))
+    let (name, version) = match is_called("etcdctl") {
+        true => ("etcdctl", ETCD_VERSION),
+        false => ("urdctl", env!("CARGO_PKG_VERSION")),
+    };
+    print::put_text(&format!("{name} version: {version}\nAPI version: 3.7\n"))
 }
 
 /// The bytes of an argument. Keys and values may be invalid UTF-8.
