@@ -30,11 +30,11 @@ step() {
 missing_packages() {
     local pair
     for pair in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler mkfs.ext4:e2fsprogs mount:mount ip:iproute2 nft:nftables \
-        curl:curl openssl:openssl python3:python3 unshare:util-linux zstd:zstd systemctl:systemd; do
+        curl:curl openssl:openssl python3:python3 unshare:util-linux zstd:zstd systemctl:systemd runc:runc; do
         PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || printf '%s\n' "${pair##*:}"
     done
     # Python packages without a program.
-    for pair in patroni:patroni etcd3gw:python3-etcd3gw; do
+    for pair in patroni:patroni etcd3gw:python3-etcd3gw yaml:python3-yaml; do
         /usr/bin/python3 -c "import ${pair%%:*}" 2>/dev/null || printf '%s\n' "${pair##*:}"
     done
     # protoc's own .proto files, which its package only recommends.
@@ -113,7 +113,13 @@ count_ignored() {
 run_tests() {
     # Tests wait for disks, timeouts and other processes most of the time.
     export RUST_TEST_THREADS=$(($(nproc) * 5 / 2))
-    cargo test --workspace --locked --tests --no-fail-fast 2>&1 | count_ignored | tee "$test_output"
+    {
+        cargo test --workspace --locked --tests --no-fail-fast
+        local status=$?
+        echo 'Crashes, watches, clusters and TLS again, on epoll:'
+        URD_TEST_IO=epoll cargo test --workspace --locked --test suite -- kills_in_checkpoints crash::flushes watch::a_s watch::many \
+            a_killed_leader_loses rejoins_after_a_kill tls::clients && exit $status
+    } 2>&1 | count_ignored | tee "$test_output"
 }
 
 # Lists what was ignored according to these files. With CI=true, fails unless .ci/ignored names all of it.
@@ -146,6 +152,7 @@ if [ "${1:-}" = fast ]; then
     step tidy cargo test -p urd-verify --test tidy --locked
 else
     step packages install_packages
+    step helm tools/install-helm.sh
     # It takes half a minute, in which the compiler has work.
     install_browser > "$scratch/browser" 2>&1 &
     browser=$!

@@ -54,7 +54,7 @@ impl RangeScan {
         Ok(Self { scan: scan(&view, request)?, view })
     }
 
-    /// Makes the first [step](Self::step) of a range. Most ranges end with it, and are spared the atomic counters of a cloned view.
+    /// Makes the first [step](Self::step) of a range. Most ranges end with it, and need no clone of the view.
     pub fn begin(
         view: &View,
         request: &RangeRequest,
