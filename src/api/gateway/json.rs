@@ -3,7 +3,7 @@
 //! `pbjson` generates a fast conversion for each message (`proto/build.rs`). It rejects some forms that etcd accepts:
 //! `null` for a default value, integers written as fractions (`5.0`, `1e3`), enumeration numbers without a name, loose
 //! base64. Such requests are read again by `prost-reflect`, which accepts them, and whose errors name the expected
-//! type.
+//! type. What that rejects, too, is rewritten by [`lenient`] and read a third time.
 
 use std::any::Any;
 use std::sync::LazyLock;
@@ -13,10 +13,12 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
 };
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use urd_proto::etcdserverpb::StatusResponse;
 
+use super::lenient;
 use crate::api::Method;
 use crate::api::body::check_json_values;
 use crate::api::status::{Code, Status};
@@ -102,10 +104,17 @@ fn read_again(
     if error.to_string().starts_with("duplicate field") {
         return Err(error);
     }
-    let mut deserializer = serde_json::Deserializer::from_slice(json);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let message = DynamicMessage::deserialize_with_options(message, &mut deserializer, &options)?;
-    Ok(message.encode_to_vec())
+    let parser = || serde_json::Deserializer::from_slice(json);
+    let read = DynamicMessage::deserialize_with_options(message.clone(), &mut parser(), &options);
+    let read = read.or_else(|error| {
+        let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser()));
+        let Some(Ok(mut value)) = value else { return Err(error) };
+        lenient::normalize(&message, &mut value);
+        // Only the first error has a place in the text.
+        DynamicMessage::deserialize_with_options(message, value, &options).map_err(|_| error)
+    });
+    Ok(read?.encode_to_vec())
 }
 
 /// The description of a method and its messages.

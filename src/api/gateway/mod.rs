@@ -17,6 +17,7 @@ mod errors;
 mod exchange;
 mod json;
 mod large;
+mod lenient;
 mod requests;
 mod routes;
 mod txn;

@@ -77,6 +77,8 @@ fn accepts_all_forms_of_json() {
         r#"{"key":"Zm9vPz4","rangeEnd":"w7vDvw","limit":3,"revision":1000000000000,"sortOrder":2,"serializable":true}"#,
         r#" { "key" : "Zm9vPz4=", "rangeEnd":"w7vDvw", "limit":3.0, "revision":1e12, "sortOrder":2,
              "serializable":true, "unknown":{"a":[1,null]}, "count_only":null, "keys_only":false } and more"#,
+        r#"{"key":"Zm9v\r\nPz4=\n","rangeEnd":"w7vDvw\n","limit":"3.0","revision":"1e12","sortOrder":2.0,"serializable":true,
+            "sort_target":"key","count_only":null,"[a.b]":1}"#,
     ] {
         assert_eq!(
             received::<pb::RangeRequest>("/v3/kv/range", json),
@@ -103,7 +105,7 @@ fn accepts_all_forms_of_json() {
 #[test]
 fn a_transaction_nests() {
     let json = r#"{"compare":[{"target":"MOD","key":"YQ==","mod_revision":"5","result":"LESS"}],
-        "success":[{"requestPut":{"key":"YQ==","value":"Yg=="}},{"request_txn":{"failure":[{"request_range":{}}]}}]}"#;
+        "success":[{"requestPut":{"key":"YQ==\n","value":"Yg=="}},{"request_txn":{"failure":[{"request_range":{}}]}}]}"#;
     let txn: pb::TxnRequest = received("/v3/kv/txn", json).unwrap();
     let Some(pb::compare::TargetUnion::ModRevision(5)) = txn.compare[0].target_union else {
         panic!("{txn:?}")

@@ -99,6 +99,8 @@ pub(super) async fn serve<S: Service>(
 fn builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder.max_buf_size(HEAD_BYTES_MAX);
+    // As in Go. Scripts search the output of `curl -i` for names such as `X-Etcd-Index`.
+    builder.title_case_headers(true);
     builder
 }
 

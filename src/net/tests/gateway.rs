@@ -21,7 +21,7 @@ fn a_gateway_request_counts_as_a_call() {
         write(&mut raw, request.as_bytes()).await;
         let head = read_until(&mut raw, b"\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 200 OK"), "{head}");
-        assert!(head.contains("access-control-allow-origin: *"), "{head}");
+        assert!(head.contains("Access-Control-Allow-Origin: *"), "{head}");
         read_until(&mut raw, b"{}").await;
         assert_eq!(
             server.connections.statistics().method(Method::Put).handled[Code::Ok as usize],
@@ -42,7 +42,7 @@ fn requests_of_a_stream_are_answered_one_by_one_over_http1() {
         write(&mut raw, head.as_bytes()).await;
         write(&mut raw, b"2\r\n{}\r\n").await;
         let head = read_until(&mut raw, b"\r\n\r\n").await;
-        assert!(head.contains("transfer-encoding: chunked"), "{head}");
+        assert!(head.contains("Transfer-Encoding: chunked"), "{head}");
         assert_eq!(read_until(&mut raw, b"\n\r\n").await, format!("E\r\n{LINE}\r\n"));
         write(&mut raw, b"3\r\n {}\r\n0\r\n\r\n").await;
         assert_eq!(read_until(&mut raw, b"0\r\n\r\n").await, format!("E\r\n{LINE}\r\n0\r\n\r\n"));
@@ -95,8 +95,8 @@ fn a_websocket_has_a_message_for_each_request_and_line() {
         let head = read_until(&mut raw, b"\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{head}");
         // The example of RFC 6455, section 1.3.
-        assert!(head.contains("sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"), "{head}");
-        assert!(head.contains("sec-websocket-protocol: Bearer\r\n"), "{head}");
+        assert!(head.contains("Sec-Websocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"), "{head}");
+        assert!(head.contains("Sec-Websocket-Protocol: Bearer\r\n"), "{head}");
         for _ in 0..3 {
             // A text of two bytes with a mask of zeros.
             write(&mut raw, b"\x81\x82\0\0\0\0{}").await;
