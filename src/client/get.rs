@@ -1,6 +1,7 @@
 //! Fetches HTTP pages, such as `/metrics`, from the member that the client is connected to, or from all.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use hyper::client::conn::http1;
 use tonic::Status;
 
 use super::connect::Connector;
-use super::link::{Endpoints, within};
+use super::link::{Endpoints, Target, within};
 use super::{CALL_TIMEOUT, Client};
 
 impl Client {
@@ -25,8 +26,8 @@ impl Client {
     /// Fetches the page at `path` from each endpoint, within the dial timeout. Returns each URL with its page, or with the
     /// reason why there is none.
     pub async fn get_each(&self, path: &'static str) -> Vec<(String, Result<Bytes, String>)> {
-        let get = async move |endpoints: Rc<Endpoints>, at: usize| {
-            fetch(endpoints.http1_connector(at), path).await.map_err(|error| error.to_string())
+        let get = async move |_: Rc<Endpoints>, target: Arc<Target>| {
+            fetch(target.http1_connector(), path).await.map_err(|error| error.to_string())
         };
         let fetched = self.run(move |endpoints| async move { Ok(endpoints.ask_each(get).await) });
         fetched.await.unwrap_or_default()
@@ -37,7 +38,7 @@ impl Endpoints {
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let link = self.link(deadline).await?;
-        let connector = self.http1_connector(link.target);
+        let connector = link.target.http1_connector();
         let fetched = within(deadline, fetch(connector, path)).await;
         let fetched = fetched.unwrap_or_else(|| Err("no response in time".into()));
         fetched.map_err(|error| {

@@ -72,14 +72,17 @@ pub(super) fn is_read(path: &str) -> bool {
     READS.contains(&path)
 }
 
-struct Target {
+pub(super) struct Target {
     url: Url,
     server: ServerAddress,
     encryption: Option<Encryption>,
 }
 
 pub(super) struct Endpoints {
-    targets: Vec<Target>,
+    /// The configured endpoints, then those that were learned from the list of members. Not empty.
+    targets: RefCell<Vec<Arc<Target>>>,
+    /// Number of the configured endpoints.
+    configured: usize,
     login: Option<pb::AuthenticateRequest>,
     /// See [`Source::ca_flag`].
     ca_flag: &'static str,
@@ -101,8 +104,7 @@ pub(super) struct Endpoints {
 #[derive(Clone)]
 pub(super) struct Link {
     number: u64,
-    /// Index of the endpoint.
-    pub(super) target: usize,
+    pub(super) target: Arc<Target>,
     channel: Channel,
     /// Has the token, if there is one.
     metadata: Metadata,
@@ -125,14 +127,16 @@ impl Endpoints {
         } else {
             None
         };
-        let targets = source.endpoints.iter().map(|url| Target::new(url, config.as_ref()));
+        let targets =
+            source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
         let login = source.login.as_ref().map(|Login { user, password }| {
             let (name, password) = (user.clone(), password.read()?);
             Ok::<_, StartError>(pb::AuthenticateRequest { name, password })
         });
         Ok(Endpoints {
-            targets,
+            targets: RefCell::new(targets),
+            configured: source.endpoints.len(),
             login: login.transpose()?,
             ca_flag: source.ca_flag,
             passes,
@@ -210,7 +214,7 @@ impl Endpoints {
         let shared = self.link(deadline).await?;
         let mut link = shared.clone();
         if path != KEEP_ALIVE {
-            link = match within(deadline, self.dial(shared.target)).await {
+            link = match within(deadline, self.dial(&shared.target)).await {
                 Some(Ok(own)) => own,
                 Some(Err(Unusable::Refused(status))) => return Err(status),
                 Some(Err(Unusable::Endpoint(reason))) => return Err(self.lost(&shared, &reason)),
@@ -246,8 +250,8 @@ impl Endpoints {
         within(deadline, self.connect()).await.unwrap_or_else(|| {
             let mut reasons = self.reasons.borrow().clone();
             if reasons.is_empty() {
-                let urls: Vec<&str> =
-                    self.targets.iter().map(|target| target.url.as_str()).collect();
+                let targets = self.targets.borrow();
+                let urls: Vec<&str> = targets.iter().map(|target| target.url.as_str()).collect();
                 reasons = format!("{}: {NO_RESPONSE}", urls.join(", "));
             }
             Err(Status::unavailable(format!("etcd cannot be reached: {reasons}")))
@@ -261,10 +265,13 @@ impl Endpoints {
                 return Ok(link.clone());
             }
             let mut reasons = Vec::new();
-            for _ in 0..self.targets.len() {
+            let targets = self.targets.borrow().clone();
+            for _ in 0..targets.len() {
                 // If the call ends during this attempt, the next call begins with the next endpoint.
-                let at = self.next.replace((self.next.get() + 1) % self.targets.len());
-                match within(Instant::now() + self.timing.dial_timeout, self.dial(at)).await {
+                let at = self.next.get() % targets.len();
+                self.next.set(at + 1);
+                let target = &targets[at];
+                match within(Instant::now() + self.timing.dial_timeout, self.dial(target)).await {
                     Some(Ok(link)) => {
                         self.next.set(at);
                         self.reasons.borrow_mut().clear();
@@ -273,20 +280,17 @@ impl Endpoints {
                         return Ok(link);
                     }
                     Some(Err(Unusable::Refused(status))) => return Err(status),
-                    Some(Err(Unusable::Endpoint(reason))) => reasons.push((at, reason)),
-                    None => reasons.push((at, NO_RESPONSE.to_owned())),
+                    Some(Err(Unusable::Endpoint(reason))) => reasons.push((target, reason)),
+                    None => reasons.push((target, NO_RESPONSE.to_owned())),
                 }
             }
-            let texts = reasons.iter().filter_map(|(at, reason)| {
-                Some(format!("{}: {reason}", self.targets.get(*at)?.url))
-            });
+            let texts = reasons.iter().map(|(target, reason)| format!("{}: {reason}", target.url));
             *self.reasons.borrow_mut() = texts.collect::<Vec<_>>().join("; ");
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn dial(&self, at: usize) -> Result<Link, Unusable> {
-        let target = self.targets.get(at).ok_or_else(|| Unusable::new("it is unknown"))?;
+    async fn dial(&self, target: &Arc<Target>) -> Result<Link, Unusable> {
         let endpoint =
             target.server.endpoint(target.encryption.is_some()).map_err(Unusable::new)?;
         let endpoint = endpoint
@@ -304,7 +308,8 @@ impl Endpoints {
         let channel = channel.map_err(|error| Unusable::new(self.explain(innermost(&error))))?;
         self.links.set(self.links.get() + 1);
         let (number, metadata) = (self.links.get(), Metadata::default());
-        let mut link = Link { number, target: at, channel, metadata, since: Instant::now() };
+        let mut link =
+            Link { number, target: Arc::clone(target), channel, metadata, since: Instant::now() };
         link.metadata.token = self.log_in(&link).await?;
         let status: pb::StatusResponse = match status(&link).await {
             Ok(status) => status,
@@ -332,7 +337,7 @@ impl Endpoints {
 
     /// A proxy whose only endpoint is a learner passes on the few requests that a learner serves.
     fn skips_learners(&self) -> bool {
-        !self.passes || self.targets.len() > 1
+        !self.passes || self.targets.borrow().len() > 1
     }
 
     /// Whether a learner has refused a request that another endpoint may serve.
@@ -356,28 +361,47 @@ impl Endpoints {
         }
     }
 
+    /// Replaces the learned endpoints. URLs are skipped if no configured endpoint is as encrypted as they are: tokens must not
+    /// lose their protection. Returns the URLs of all endpoints if they have changed.
+    pub(super) fn learn(&self, urls: impl Iterator<Item = Url>) -> Option<Vec<String>> {
+        let mut targets = self.targets.borrow_mut();
+        let mut new = targets[..self.configured].to_vec();
+        for url in urls {
+            let alike = new.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
+            let Some(alike) = alike.filter(|_| new.iter().all(|it| it.url != url)) else {
+                continue;
+            };
+            let target = Target::new(&url, alike.encryption.as_ref().map(|(config, _)| config));
+            new.extend(target.ok().map(Arc::new));
+        }
+        let urls = |of: &[Arc<Target>]| of.iter().map(|it| it.url.to_string()).collect::<Vec<_>>();
+        let before = urls(&std::mem::replace(&mut *targets, new));
+        Some(urls(&targets)).filter(|after| *after != before)
+    }
+
     /// See [`Client::statuses`](super::Client::statuses).
     pub(super) async fn statuses(
         self: Rc<Self>,
     ) -> Vec<(String, Result<pb::StatusResponse, String>)> {
-        self.ask_each(async |endpoints, at| {
-            let link = endpoints.dial(at).await.map_err(Unusable::text)?;
+        self.ask_each(async |endpoints, target| {
+            let link = endpoints.dial(&target).await.map_err(Unusable::text)?;
             status(&link).await.map_err(|status| reason(&status))
         })
         .await
     }
 
-    /// Runs `ask` with the index of each endpoint, all at the same time and within the dial timeout. Returns the URL and the
+    /// Runs `ask` with each endpoint, all at the same time and within the dial timeout. Returns the URL and the
     /// outcome of each.
     pub(super) async fn ask_each<T: 'static>(
         self: Rc<Self>,
-        ask: impl AsyncFnOnce(Rc<Self>, usize) -> Result<T, String> + Copy + 'static,
+        ask: impl AsyncFnOnce(Rc<Self>, Arc<Target>) -> Result<T, String> + Copy + 'static,
     ) -> Vec<(String, Result<T, String>)> {
         let deadline = Instant::now() + self.timing.dial_timeout;
-        let start = |at| tokio::task::spawn_local(within(deadline, ask(Rc::clone(&self), at)));
-        let tasks: Vec<_> = (0..self.targets.len()).map(start).collect();
+        let start = |it| tokio::task::spawn_local(within(deadline, ask(Rc::clone(&self), it)));
+        let targets = self.targets.borrow().clone();
+        let tasks: Vec<_> = targets.iter().cloned().map(start).collect();
         let mut outcomes = Vec::new();
-        for (target, task) in self.targets.iter().zip(tasks) {
+        for (target, task) in targets.iter().zip(tasks) {
             let outcome = task.await.ok().flatten().unwrap_or_else(|| Err(NO_RESPONSE.to_owned()));
             outcomes.push((target.url.to_string(), outcome));
         }
@@ -440,23 +464,12 @@ impl Endpoints {
         if current.as_ref().is_some_and(|current| current.number == link.number) {
             tracing::warn!(endpoint = %self.name(link), reason, "switching to another endpoint of etcd");
             *current = None;
-            self.next.set((link.target + 1) % self.targets.len());
+            self.next.set(self.next.get() + 1);
         }
     }
 
-    /// A connector to the endpoint with index `at`, for HTTP/1.1.
-    pub(super) fn http1_connector(&self, at: usize) -> Connector {
-        let target = self.targets.get(at).expect("invariant: the index is of an endpoint");
-        let encryption = target.encryption.clone().map(|(config, name)| {
-            let mut config = ClientConfig::clone(&config);
-            config.alpn_protocols = vec![b"http/1.1".to_vec()];
-            (Arc::new(config), name)
-        });
-        Connector::new(target.server.clone(), encryption)
-    }
-
-    pub(super) fn name(&self, link: &Link) -> &str {
-        self.targets.get(link.target).map_or("", |target| target.url.as_str())
+    pub(super) fn name<'a>(&self, link: &'a Link) -> &'a str {
+        link.target.url.as_str()
     }
 
     pub(super) fn broken(&self, path: &str, link: &Link, reason: &str) -> Status {
@@ -467,6 +480,16 @@ impl Endpoints {
 }
 
 impl Target {
+    /// A connector for HTTP/1.1.
+    pub(super) fn http1_connector(&self) -> Connector {
+        let encryption = self.encryption.clone().map(|(config, name)| {
+            let mut config = ClientConfig::clone(&config);
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            (Arc::new(config), name)
+        });
+        Connector::new(self.server.clone(), encryption)
+    }
+
     fn new(url: &Url, config: Option<&Arc<ClientConfig>>) -> Result<Target, StartError> {
         let host = url.host();
         let is_unix = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);

@@ -15,6 +15,7 @@
 pub mod connect;
 mod get;
 mod link;
+mod members;
 mod passing;
 mod raw;
 

@@ -137,6 +137,9 @@ struct ClusterOptions {
     /// Members of the cluster, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
+    /// How often the proxy asks for the members, whose client URLs it then uses too (0: never).
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "0s")]
+    endpoints_auto_sync_interval: Duration,
     #[command(flatten)]
     discovery: DiscoveryOptions,
     /// Client certificate of the proxy. It must not have a common name.
@@ -219,9 +222,6 @@ struct ConnectionOptions {
 #[derive(Args)]
 #[command(next_help_heading = "Flags of etcd that have no effect (the proxy logs a warning)")]
 struct IdleOptions {
-    /// The proxy uses only the members in --endpoints.
-    #[arg(long, value_name = "DURATION")]
-    endpoints_auto_sync_interval: Option<String>,
     /// The proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_time: Option<String>,
@@ -246,7 +246,6 @@ impl IdleOptions {
     /// A warning for each flag with a value that would have an effect in etcd.
     fn warnings(&self) -> Vec<String> {
         let given = [
-            ("endpoints-auto-sync-interval", &self.endpoints_auto_sync_interval),
             ("dial-keepalive-time", &self.dial_keepalive_time),
             ("dial-keepalive-timeout", &self.dial_keepalive_timeout),
             ("permit-without-stream", &self.permit_without_stream),
@@ -304,6 +303,7 @@ impl GrpcOptions {
             tls,
             own,
             cluster: self.cluster.source()?,
+            sync_interval: self.cluster.endpoints_auto_sync_interval,
             settings: Settings {
                 sent_bytes_max: self.cluster.max_send_bytes,
                 received_bytes_max: self.cluster.max_recv_bytes,

@@ -23,6 +23,7 @@ mod watch;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
 use self::proxy::Proxy;
 pub use self::settings::{Resolver, Settings};
@@ -41,6 +42,8 @@ pub struct GrpcProxy {
     pub own: Option<OwnCertificate>,
     /// The cluster that requests are forwarded to.
     pub cluster: Source,
+    /// `--endpoints-auto-sync-interval`; zero means never.
+    pub sync_interval: Duration,
     pub connections: net::Options,
     /// See [`Settings`].
     pub settings: Settings,
@@ -93,6 +96,9 @@ impl GrpcProxy {
                 .push((bound, net::ListenerOptions { scope, identity, is_tls_optional: false }));
         }
         let client = Client::start_passing(&self.cluster)?;
+        if !self.sync_interval.is_zero() {
+            client.follow_members(self.sync_interval);
+        }
         let settings = self.settings;
         let serving = standalone::serve(listeners, self.connections, move |front| {
             let resolver = settings.resolver.clone();

@@ -1,0 +1,44 @@
+//! Learns endpoints from the list of members, so that a client outlives the members that it was configured with.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use urd_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
+
+use super::link::Endpoints;
+use super::{CALL_TIMEOUT, Client};
+use crate::url::Url;
+
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+
+impl Client {
+    /// Asks for the members now and after each `interval`, until the process ends. The client URLs of voters become endpoints,
+    /// after the configured ones. A working connection stays.
+    pub fn follow_members(&self, interval: Duration) {
+        self.spawn(async move |endpoints: Rc<Endpoints>| {
+            let mut is_failing = false;
+            loop {
+                let request = MemberListRequest { linearizable: true };
+                let listed = endpoints.unary(CALL_TIMEOUT, MEMBER_LIST, request).await;
+                let was_failing = std::mem::replace(&mut is_failing, listed.is_err());
+                match listed {
+                    Ok(list) => learn(&endpoints, &list),
+                    Err(_) if was_failing => {}
+                    Err(status) => tracing::warn!(
+                        reason = status.message(),
+                        "cannot list the members; keeping the known endpoints"
+                    ),
+                }
+                tokio::time::sleep(interval).await;
+            }
+        });
+    }
+}
+
+fn learn(endpoints: &Endpoints, list: &MemberListResponse) {
+    let voters = list.members.iter().filter(|member| !member.is_learner);
+    let urls = voters.flat_map(|member| &member.client_ur_ls);
+    if let Some(endpoints) = endpoints.learn(urls.filter_map(|url| Url::parse(url).ok())) {
+        tracing::info!(?endpoints, "the endpoints have changed with the members");
+    }
+}
