@@ -147,6 +147,8 @@ pub const RELOCATE_LEAVES_PER_SLICE: usize = 64;
 pub const EVICT_PAGES_PER_SLICE: usize = 64;
 /// Longest pause between two writes of a checkpoint. One that memory made necessary has some 1000 writes.
 pub const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_millis(15);
+/// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
+pub const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// Pause after a checkpoint that failed because the disk was full.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 

@@ -118,6 +118,14 @@ pub trait Watching: State {
     fn note_watched(&self, next: Revision);
 }
 
+/// A read of the store whose duration is a metric.
+#[derive(Clone, Copy, Debug)]
+pub enum Measured {
+    Range { is_success: bool },
+    Hash,
+    HashKv,
+}
+
 /// Maintenance of this member, and its metrics.
 pub trait Upkeep: Tasks {
     /// Starts to defragment the member's file. Returns a number for [`Upkeep::defragmented`].
@@ -129,6 +137,8 @@ pub trait Upkeep: Tasks {
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
     /// Counts a range.
     fn count_range(&self);
+    /// Counts the duration of a read.
+    fn measure(&self, read: Measured, took: Duration);
     /// Counts a snapshot that is sent to a client. Returns a number for [`Upkeep::snapshot_ended`].
     fn snapshot_begun(&self) -> u64;
     fn snapshot_ended(&self, number: u64);

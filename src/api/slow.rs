@@ -225,7 +225,7 @@ impl SlowCalls {
         if call.method.streaming() != Streaming::Unary {
             return;
         }
-        // The clock is less precise than a nanosecond.
+        // Microseconds are precise enough for the log.
         let took = Duration::from_micros((call.took.as_nanos() as u64 + 500) / 1000);
         let call = SlowCall { took, ..call };
         if self.has_details.get() {

@@ -11,7 +11,7 @@
 //! A checkpoint at full speed would take the disk from the log and a processor from the shards, and each page that changes
 //! meanwhile has to be copied. So it is written slowly ([`Pace`]): it ends when half of the next one is there.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -57,6 +57,10 @@ pub(super) struct Pace {
     next: Cell<f64>,
     /// The member ends without the checkpoint.
     is_over: Cell<bool>,
+    /// The error of a write that has found the disk full, while the checkpoint waits for space.
+    full: RefCell<Option<String>>,
+    /// How long the checkpoint has paused.
+    paused: Cell<Duration>,
 }
 
 impl Pace {
@@ -77,7 +81,22 @@ impl Pace {
             sleep(PACE_INTERVAL).await;
             slept += PACE_INTERVAL;
         }
+        self.paused.set(self.paused.get() + slept);
         self.next.get() >= 1.0
+    }
+
+    /// Waits before a checkpoint repeats a write that has found the disk full.
+    pub(super) async fn wait_for_space<S: Future<Output = ()>>(
+        &self,
+        error: String,
+        sleep: fn(Duration) -> S,
+    ) {
+        self.full.replace(Some(error));
+        sleep(limits::FULL_DISK_RETRY).await;
+        self.paused.set(self.paused.get() + limits::FULL_DISK_RETRY);
+        if self.is_over.get() {
+            std::future::pending::<()>().await;
+        }
     }
 }
 
@@ -158,17 +177,26 @@ impl<D: Disk> Checkpoints<D> {
     pub(super) fn begin(&mut self, now: Instant) -> Rc<Pace> {
         (self.begun, self.not_before) = (Some(now), None);
         self.pace.next.set(0.0);
+        self.pace.paused.take();
         Rc::clone(&self.pace)
     }
 
-    /// How long the last checkpoint took.
-    pub(super) fn took(&self, now: Instant) -> Duration {
-        self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun))
+    /// A checkpoint is durable. Returns how long it took, and how much of that it did not pause.
+    pub(super) fn end(&self, now: Instant) -> (Duration, Duration) {
+        self.pace.full.take();
+        let took = self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun));
+        (took, took.saturating_sub(self.pace.paused.get()))
+    }
+
+    /// The error of the checkpoint under way, if it has had to wait for space.
+    pub(super) fn waits_for_space(&self) -> Option<String> {
+        self.pace.full.borrow().clone()
     }
 
     /// Whether the last checkpoint found no space, a short while ago.
     pub(super) fn has_failed(&self, now: Instant) -> bool {
         self.not_before.is_some_and(|not_before| now < not_before)
+            || self.pace.full.borrow().is_some()
     }
 
     /// A checkpoint found no space.

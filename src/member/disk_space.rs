@@ -4,20 +4,21 @@
 //! member notices a full disk while the log still has some room. From then on it reports that (`/readyz`, `/metrics`, its own
 //! log). Reads continue. Writes continue until the last segment is full, then they are refused.
 //!
+//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. That write then waits, and is
+//! repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
+//!
 //! Other members may have space, so a leader on a full disk transfers leadership. It does so once each time that its disk is
 //! full. Otherwise leadership would change for ever where all disks are full.
 
 use std::fmt::Display;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use urd_wal::Prepared;
 
 use super::Member;
 use super::world::{Event, World};
 use crate::ids::Term;
-
-/// How long to wait before the next attempt to prepare a segment.
-const RETRY: Duration = Duration::from_secs(1);
+use crate::limits::FULL_DISK_RETRY;
 
 /// See the module's page.
 #[derive(Default)]
@@ -27,6 +28,10 @@ pub(super) struct DiskSpace {
     /// The last segment could not be prepared. Time of the next attempt.
     retry_at: Option<Instant>,
     is_log_full: bool,
+    /// Writes to the log wait for space.
+    is_write_waiting: bool,
+    /// When these writes are repeated.
+    repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
     is_tree_full: bool,
     /// The term in which this member transferred leadership because its log had no space.
@@ -38,14 +43,19 @@ impl DiskSpace {
         self.is_preparing
     }
 
-    /// Whether the last attempt to prepare a segment has failed.
+    /// Whether the last attempt to prepare a segment or to write has failed.
     pub(super) fn has_failed(&self) -> bool {
-        self.retry_at.is_some()
+        self.retry_at.is_some() || self.is_write_waiting
     }
 
     /// Whether the log cannot grow beyond the segments that it has.
     pub(super) fn is_log_full(&self) -> bool {
-        self.is_log_full
+        self.is_log_full || self.is_write_waiting
+    }
+
+    /// Whether writes to the log wait for space.
+    pub(super) fn is_write_waiting(&self) -> bool {
+        self.is_write_waiting
     }
 
     pub(super) fn is_tree_full(&self) -> bool {
@@ -53,7 +63,7 @@ impl DiskSpace {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.is_log_full || self.is_tree_full
+        self.is_log_full() || self.is_tree_full
     }
 
     /// Notes the result of a checkpoint: the error if it found no space.
@@ -67,7 +77,7 @@ impl DiskSpace {
         *place(self) = full.is_some();
         match full {
             Some(error) if !was_full => tracing::error!(
-                "the disk is full: {error}; free some space: reads continue, writes only until the log's last segment is full"
+                "the disk is full: {error}; free some space: reads continue, writes only as long as the log has room"
             ),
             None if was_full && !self.is_full() => tracing::info!("the disk has space again"),
             _ => {}
@@ -93,20 +103,38 @@ impl<W: World> Member<W> {
         space.is_preparing = false;
         let Err(error) = self.driver.log().prepared(prepared) else {
             space.note(None, |space| &mut space.is_log_full);
-            space.left_in = None;
+            space.left_in = space.left_in.filter(|_| space.is_write_waiting);
             return;
         };
-        space.retry_at = Some(self.world.now() + RETRY);
+        space.retry_at = Some(self.world.now() + FULL_DISK_RETRY);
         match error.is_full() {
             true => space.note(Some(&error), |space| &mut space.is_log_full),
             false => tracing::warn!("cannot prepare the next log segment, trying again: {error}"),
         }
     }
 
+    /// Notices writes that wait for space, and lets those of the log try again.
+    pub(super) fn watch_waiting_writes(&mut self, now: Instant) {
+        if let Some(error) = self.upkeep.checkpoints.waits_for_space() {
+            self.upkeep.space.note_tree(Some(&error));
+            self.end_defragmentation(false);
+        }
+        let (log, space) = (self.driver.log(), &mut self.upkeep.space);
+        let error = log.waits_for_space();
+        space.note(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);
+        if error.is_none() {
+            space.repeat_at = None;
+            space.left_in = space.left_in.filter(|_| space.is_log_full);
+        } else if space.repeat_at.is_none_or(|at| at <= now) {
+            space.repeat_at = Some(now + FULL_DISK_RETRY);
+            log.repeat_writes();
+        }
+    }
+
     /// Transfers leadership if the log cannot grow.
     pub(super) fn leave_a_full_disk(&mut self) {
         let (term, space) = (self.driver.term(), &mut self.upkeep.space);
-        if space.is_log_full
+        if space.is_log_full()
             && space.left_in.is_none_or(|left_in| left_in == term)
             && !self.driver.is_transferring()
             && let Some(successor) = self.driver.successor()

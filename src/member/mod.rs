@@ -361,6 +361,7 @@ impl<W: World> Member<W> {
         self.fail(late, Unavailable::TimedOut);
         self.end_overdue_changes(now);
         self.raise_version(now);
+        self.watch_waiting_writes(now);
         self.leave_a_full_disk();
         self.watch_quota(now);
         self.watch_slack(now);

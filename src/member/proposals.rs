@@ -180,9 +180,10 @@ impl<W: World> Member<W> {
     /// Proposes one entry, if the queue is worth one. Returns whether something was taken out of the queue.
     pub(super) fn propose(&mut self) -> bool {
         let (writes, is_stuck) = (self.driver.writes_in_flight(), self.driver.is_disk_stuck());
+        // While writes wait for space, all batches are refused below.
+        let is_refused = self.upkeep.space.is_write_waiting();
         if !self.driver.can_propose()
-            || !self.proposals.is_worth_a_write(writes, is_stuck)
-            || self.pauses()
+            || !is_refused && (!self.proposals.is_worth_a_write(writes, is_stuck) || self.pauses())
         {
             return false;
         }

@@ -65,7 +65,8 @@ impl<W: World> Member<W> {
                 end
             });
         }
-        let has_settled = !self.driver.leads() || self.has_saved_leases();
+        let has_settled =
+            !self.driver.leads() || self.upkeep.space.is_write_waiting() || self.has_saved_leases();
         let is_over =
             has_settled && self.has_transferred() && self.has_last_checkpoint() && self.is_idle();
         is_over.then_some(End::Stopped)
@@ -141,11 +142,13 @@ impl<W: World> Member<W> {
     /// Whether nothing is left to wait for. Without a leader no request will have a response, so only the disk counts.
     fn is_idle(&self) -> bool {
         let has_requests = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
-        self.is_disk_idle() && (self.driver.leader().is_none() || !has_requests)
+        let is_hopeless = self.driver.leader().is_none() || self.upkeep.space.is_write_waiting();
+        self.is_disk_idle() && (is_hopeless || !has_requests)
     }
 
     fn is_disk_idle(&self) -> bool {
-        self.driver.writes_in_flight() == 0
+        // Writes that wait for space are abandoned, as in a crash: none of them was acknowledged.
+        (self.driver.writes_in_flight() == 0 || self.upkeep.space.is_write_waiting())
             && !self.upkeep.space.is_preparing()
             && !self.snapshots.is_installing()
     }

@@ -237,7 +237,11 @@ impl<W: World> Member<W> {
         self.world.spawn(async move {
             prepared.await;
             let pause = async |part| pace.keep(part, is_wanted, W::sleep).await;
-            let mut written = checkpoint.write_with_pauses(&file, pause).await;
+            let wait = async |full: checkpoint::Failure| {
+                pace.wait_for_space(full.to_string(), W::sleep).await;
+                Ok(())
+            };
+            let mut written = checkpoint.write_with_pauses(&file, pause, wait).await;
             if shortens_file
                 && let Ok(checkpoint) = &written
                 && let Err(failure) = file.cut(checkpoint).await
@@ -255,7 +259,8 @@ impl<W: World> Member<W> {
         let now = self.world.now();
         match result {
             Ok(written) => {
-                self.world.measure(Measurement::Checkpoint(self.upkeep.checkpoints.took(now)));
+                let (took, writing) = self.upkeep.checkpoints.end(now);
+                self.world.measure(Measurement::Checkpoint { took, writing });
                 self.upkeep.space.note_tree(None);
                 self.driver.end_checkpoint(written);
             }

@@ -161,7 +161,11 @@ pub enum Measurement<'a> {
         stages: Stages,
         requests: usize,
     },
-    Checkpoint(Duration),
+    /// A checkpoint is durable. `writing` is its time without pauses.
+    Checkpoint {
+        took: Duration,
+        writing: Duration,
+    },
     /// A slice of a compaction. `ended`: how long the whole compaction took, if this slice was the last.
     Compaction {
         took: Duration,

@@ -1,7 +1,6 @@
-//! The gRPC calls of one shard: `grpc_server_*` and `etcd_server_client_requests_total`.
+//! The gRPC calls of one shard: `grpc_server_*`, and the metrics of `etcd_server_*` that count calls.
 //!
-//! Each shard has its own counters, and the page shows their sums. A counter with one writer needs no atomic increment, and
-//! times come from the kernel's coarse clock ([`Moment`]), so counting costs little.
+//! Each shard has its own counters, and the page shows their sums. A counter with one writer needs no atomic increment.
 //!
 //! Names, labels and buckets are those of go-grpc-middleware, which etcd uses. As there, the series of all methods exist
 //! from the start.
@@ -16,6 +15,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::page::{Counted, Labels, Page};
 use crate::api::method::Streaming;
 use crate::api::{Code, Method};
+use crate::durations::doubling;
 use crate::go::CODE_NAMES;
 
 /// The number of gRPC status codes.
@@ -36,6 +36,9 @@ const BOUNDS: [Duration; 11] = [
     Duration::from_secs(10),
 ];
 
+/// The bounds of `etcd_server_request_duration_seconds`: etcd's.
+const REQUEST_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
+
 /// Client versions with separate counters. Clients choose these texts, so their number is limited.
 const CLIENTS_MAX: usize = 16;
 
@@ -53,14 +56,13 @@ impl Count {
     }
 }
 
-/// A time of the kernel's coarse clock, which advances every few milliseconds. Reading it costs a fifth of reading the exact
-/// clock. It is precise enough: the first bucket ends at 5 ms, and the sum of the durations is right on average.
+/// A time of the monotonic clock. The coarse clock would not do: its steps are longer than the first buckets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moment(Duration);
 
 impl Moment {
     fn now() -> Self {
-        let time = clock_gettime(ClockId::MonotonicCoarse);
+        let time = clock_gettime(ClockId::Monotonic);
         let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
         Self(Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default()))
     }
@@ -102,6 +104,15 @@ struct OfMethod {
     /// Histogram of handling times. The last bucket has no bound.
     took: [Count; BOUNDS.len() + 1],
     took_nanoseconds: Count,
+    /// Failed calls, then successful ones.
+    requests: [Requests; 2],
+}
+
+/// Handling times in the buckets of [`REQUEST_BOUNDS`], and in one without a bound.
+#[derive(Debug, Default)]
+struct Requests {
+    nanoseconds: Count,
+    took: [Count; REQUEST_BOUNDS.len() + 1],
 }
 
 /// A copy of one method's counters.
@@ -174,7 +185,11 @@ impl Calls {
         if let Some(count) = counted.took.get(BOUNDS.partition_point(|bound| *bound < took)) {
             count.add(1);
         }
-        counted.took_nanoseconds.add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
+        let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        counted.took_nanoseconds.add(nanoseconds);
+        let requests = &counted.requests[usize::from(code == Code::Ok)];
+        requests.took[REQUEST_BOUNDS.partition_point(|bound| *bound < took)].add(1);
+        requests.nanoseconds.add(nanoseconds);
         took
     }
 
@@ -258,6 +273,51 @@ pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> 
         });
     }
     show_clients(page, shards);
+}
+
+/// Renders the metrics of calls that only members have.
+pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
+    let name = "etcd_server_request_duration_seconds";
+    page.head(name, "Durations of reads, and of requests that go through raft.", "histogram");
+    for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {
+        for is_success in [false, true] {
+            let of = |calls: &'a Calls| &calls.counted(method).requests[usize::from(is_success)];
+            let all = || shards.clone().map(of);
+            let took: [u64; REQUEST_BOUNDS.len() + 1] =
+                std::array::from_fn(|bucket| all().map(|it| it.took[bucket].get()).sum());
+            let counted = Counted {
+                buckets: &mut REQUEST_BOUNDS.into_iter().zip(took),
+                count: took.iter().sum(),
+                total: all().map(|it| Duration::from_nanos(it.nanoseconds.get())).sum(),
+            };
+            if counted.count > 0 {
+                page.histogram(name, &[("success", &is_success), ("type", &kind)], counted);
+            }
+        }
+    }
+    let name = "etcd_server_learner_promote_failures";
+    page.head(name, "Failed calls of MemberPromote, by status code.", "counter");
+    for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
+        let of = |calls: &Calls| calls.counted(Method::MemberPromote).handled[code].get();
+        let count: u64 = shards.clone().map(of).sum();
+        if count > 0 {
+            page.series(name, &[("Reason", reason)], count);
+        }
+    }
+}
+
+/// etcd's name for the requests of a method. `None` if it does not measure them.
+fn request_type(method: Method) -> Option<String> {
+    use Method::{Alarm, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Txn};
+    let (service, name) = method.names();
+    match method {
+        Compact => Some("Compaction".to_owned()),
+        Range | Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | Alarm => Some(name.to_owned()),
+        _ if service == "etcdserverpb.Auth" => {
+            Some(format!("Auth{}", name.trim_start_matches("Auth")))
+        }
+        _ => None,
+    }
 }
 
 fn with_labels(method: Method, show: impl FnOnce(Labels<'_>)) {

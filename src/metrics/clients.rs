@@ -69,6 +69,8 @@ impl Clients {
         page.counter(name, "Bytes received from clients.", self.bytes_received.load(Relaxed));
         let name = "etcd_network_client_grpc_sent_bytes_total";
         page.counter(name, "Bytes sent to clients.", self.bytes_sent.load(Relaxed));
-        calls::show(page, self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls));
+        let shards = self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls);
+        calls::show(page, shards.clone());
+        calls::show_requests(page, shards);
     }
 }

@@ -21,6 +21,7 @@ pub(super) struct Disk {
     log_bytes: AtomicU64,
     commits: Histogram<17>,
     checkpoints: Histogram<13>,
+    checkpoint_writes: Histogram<17>,
     defragmentations: Histogram<13>,
     defragmentations_under_way: AtomicU64,
     transfers: AtomicU64,
@@ -33,6 +34,7 @@ impl Default for Disk {
             log_bytes: AtomicU64::new(0),
             commits: Histogram::new(&WRITE_BOUNDS),
             checkpoints: Histogram::new(&TREE_BOUNDS),
+            checkpoint_writes: Histogram::new(&WRITE_BOUNDS),
             defragmentations: Histogram::new(&TREE_BOUNDS),
             defragmentations_under_way: AtomicU64::new(0),
             transfers: AtomicU64::new(0),
@@ -59,8 +61,9 @@ impl Metrics {
         self.disk.transfers.store(transfers, Relaxed);
     }
 
-    /// Counts a durable checkpoint.
-    pub fn checkpoint(&self, duration: Duration) {
+    /// Counts a durable checkpoint. `writing` is its duration without pauses.
+    pub fn checkpoint(&self, duration: Duration, writing: Duration) {
+        self.disk.checkpoint_writes.observe(writing);
         self.disk.checkpoints.observe(duration);
     }
 
@@ -90,6 +93,8 @@ impl Disk {
         let help =
             "Durations of checkpoints of the tree. They are written slowly in the background.";
         self.checkpoints.show(page, "urd_disk_checkpoint_duration_seconds", help);
+        let help = "Time in which a checkpoint wrote and flushed its pages, without its pauses.";
+        self.checkpoint_writes.show(page, "etcd_snap_fsync_duration_seconds", help);
         let help = "Durations of defragmentations of the tree's file.";
         self.defragmentations.show(page, "etcd_disk_backend_defrag_duration_seconds", help);
         let under_way = self.defragmentations_under_way.load(Relaxed);

@@ -40,6 +40,14 @@ impl<const N: usize> Histogram<N> {
         self.nanoseconds.fetch_add(nanoseconds.saturating_mul(count), Relaxed);
     }
 
+    /// Adds the durations of a histogram with the same bounds.
+    pub(super) fn add(&self, other: &Self) {
+        let totals = [(&self.count, &other.count), (&self.nanoseconds, &other.nanoseconds)];
+        for (sum, part) in self.buckets.iter().zip(&other.buckets).chain(totals) {
+            sum.fetch_add(part.load(Relaxed), Relaxed);
+        }
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.count.load(Relaxed)
     }

@@ -13,6 +13,7 @@ mod calls;
 mod certificates;
 mod clients;
 mod disk;
+mod features;
 mod histogram;
 mod memory;
 mod migration;
@@ -21,6 +22,7 @@ mod page;
 mod peers;
 mod process;
 pub(crate) mod proxy;
+mod reads;
 mod server;
 mod snapshots;
 mod stages;
@@ -48,9 +50,11 @@ pub struct Metrics {
     audit: Arc<audit::Status>,
     clients: clients::Clients,
     disk: disk::Disk,
+    features: Vec<features::Feature>,
     memory: Arc<Memory>,
     migration: migration::Migration,
     peers: peers::Peers,
+    reads: reads::Reads,
     server: server::Server,
     snapshots: snapshots::Snapshots,
     stages: stages::Stages,
@@ -67,9 +71,11 @@ impl Metrics {
             audit: Arc::default(),
             clients: clients::Clients::new(shards),
             disk: disk::Disk::default(),
+            features: Vec::new(),
             memory: Arc::default(),
             migration: migration::Migration::default(),
             peers: peers::Peers::default(),
+            reads: reads::Reads::new(shards),
             server: server::Server::default(),
             snapshots: snapshots::Snapshots::default(),
             stages: stages::Stages::default(),
@@ -98,7 +104,9 @@ impl Metrics {
     ) -> String {
         let mut page = Page(String::with_capacity(256 * 1024));
         self.server.show(&mut page, identity, limits, published);
+        features::show(&mut page, &self.features);
         self.applies.show(&mut page);
+        self.reads.show(&mut page);
         self.stages.show(&mut page);
         self.disk.show(&mut page, identity.member, published);
         self.snapshots.show(&mut page);

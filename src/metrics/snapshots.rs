@@ -1,4 +1,4 @@
-//! Metrics of snapshots that clients download.
+//! Metrics of snapshots that clients download, and of those that the leader sends to this member.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,6 +13,10 @@ use crate::durations::doubling;
 
 /// etcd's bounds.
 const BOUNDS: [Duration; 17] = doubling(Duration::from_millis(10));
+/// etcd's bounds for receiving a snapshot.
+const SAVE_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));
+/// etcd's bounds for flushing a received snapshot.
+const FLUSH_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 
 #[derive(Debug)]
 pub(super) struct Snapshots {
@@ -20,6 +24,8 @@ pub(super) struct Snapshots {
     /// Start times of the downloads in progress, by number. They are few, so each change copies the map.
     under_way: ArcSwap<BTreeMap<u64, Instant>>,
     durations: Histogram<17>,
+    saves: Histogram<10>,
+    flushes: Histogram<14>,
 }
 
 impl Default for Snapshots {
@@ -28,6 +34,8 @@ impl Default for Snapshots {
             begun: AtomicU64::new(0),
             under_way: ArcSwap::default(),
             durations: Histogram::new(&BOUNDS),
+            saves: Histogram::new(&SAVE_BOUNDS),
+            flushes: Histogram::new(&FLUSH_BOUNDS),
         }
     }
 }
@@ -52,6 +60,12 @@ impl Metrics {
         });
     }
 
+    /// Counts a snapshot of the leader that is durable here. `writing` is the part of `took` that the disk needed.
+    pub fn snapshot_saved(&self, took: Duration, writing: Duration) {
+        self.snapshots.saves.observe(took);
+        self.snapshots.flushes.observe(writing);
+    }
+
     fn change(&self, change: impl Fn(&mut BTreeMap<u64, Instant>)) {
         self.snapshots.under_way.rcu(|under_way| {
             let mut under_way = BTreeMap::clone(under_way);
@@ -65,6 +79,11 @@ impl Snapshots {
     pub(super) fn show(&self, page: &mut Page) {
         let help = "Durations of snapshot downloads, cancelled ones included.";
         self.durations.show(page, "etcd_disk_backend_snapshot_duration_seconds", help);
+        let help = "Time to receive a snapshot of the leader and to make it durable.";
+        self.saves.show(page, "etcd_snap_db_save_total_duration_seconds", help);
+        let help =
+            "Time to write and flush a snapshot of the leader, without waiting for the network.";
+        self.flushes.show(page, "etcd_snap_db_fsync_duration_seconds", help);
         let under_way = self.under_way.load();
         let help = "Snapshot downloads in progress. Each keeps its pages from being freed.";
         page.gauge("urd_snapshots_under_way", help, under_way.len());

@@ -117,6 +117,7 @@ impl LogExecutor {
         let world = self.world(inbox, &ports, transport, &driver);
         let defragmentations = Arc::clone(&self.shared.defragment);
         let settings = self.member_settings();
+        driver.log().let_writes_wait_for_space();
         let member = Member::new(world, settings, driver, checkpoint, defragmentations)?;
         let (tick, stop) = (self.config.heartbeat_interval, self.stop.flag());
         let placement = Rc::new(Placement::new(std::mem::take(&mut self.connections)));
@@ -217,7 +218,7 @@ impl LogExecutor {
         let service = PeerService {
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: Receiver::new(disk),
+            snapshots: Receiver::new(disk, Arc::clone(&self.shared)),
             hasher: Rc::clone(hasher),
         };
         let transport = Transport::start(self.peer_options(), Rc::new(service));

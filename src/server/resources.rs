@@ -24,8 +24,8 @@ const OTHER_THREADS: usize = 7;
 pub const BYTES_PER_SHARD: u64 = 12 << 20;
 /// Other memory of a member without data.
 const OTHER_BYTES: u64 = 1 << 20;
-/// A tebibyte for the mapped checkpoint file, whatever its size, and some more.
-const ADDRESSES_MIN: u64 = (1 << 40) + (16 << 30);
+/// Addresses for the allocator, the stacks of threads and a small checkpoint file.
+const ADDRESSES_MIN: u64 = 4 << 30;
 
 /// A missing resource, and how to get it.
 #[derive(Debug, Error)]
@@ -41,7 +41,7 @@ pub enum Missing {
     )]
     Threads { started: usize, needed: usize, shards: usize, source: io::Error },
     #[error(
-        "this process may use {} GiB of address space, and Urd maps a tebibyte (that is no memory): lift the limit with \
+        "this process may use {} GiB of address space, and Urd needs 4 GiB (that is no memory): lift the limit with \
          `ulimit -v unlimited`, or LimitAS=infinity in a systemd unit; MemoryMax= and a container's limit bound memory",
         allowed >> 30
     )]

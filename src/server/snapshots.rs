@@ -10,6 +10,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use raft::eraftpb::Message;
 use tokio::sync::oneshot;
 
 use super::inbox::Inbox;
+use super::shard::Shared;
 use crate::ids::{Index, MemberId};
 use crate::limits;
 use crate::member::{Event, PeerEvent, snapshots};
@@ -39,6 +41,7 @@ const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX
 pub struct Receiver {
     disk: runtime::Disk,
     is_busy: Cell<bool>,
+    shared: Arc<Shared>,
 }
 
 /// The right to write to the snapshot's file. Dropping it gives it back.
@@ -77,8 +80,8 @@ impl Pace {
 
 impl Receiver {
     /// `disk` is the directory of the checkpoint.
-    pub fn new(disk: runtime::Disk) -> Rc<Self> {
-        Rc::new(Self { disk, is_busy: Cell::new(false) })
+    pub fn new(disk: runtime::Disk, shared: Arc<Shared>) -> Rc<Self> {
+        Rc::new(Self { disk, is_busy: Cell::new(false), shared })
     }
 
     /// Receives a snapshot, which `header` announces, and reports to the sender what became of it.
@@ -114,17 +117,20 @@ impl Receiver {
         message: Message,
         reader: &mut SnapshotReader,
     ) -> Result<(), String> {
-        let begun = Cell::new(Instant::now());
+        let (start, writing) = (Instant::now(), Cell::new(Duration::ZERO));
+        let begun = Cell::new(start);
         let next = async || {
             let chunk = reader.next().await.map_err(|error| error.to_string());
             begun.set(Instant::now());
             chunk
         };
         let pause = async || {
+            writing.set(writing.get() + begun.get().elapsed());
             runtime::sleep(begun.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
             begun.set(Instant::now());
         };
         let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
+        self.shared.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
         let (sender, outcome) = oneshot::channel();
         inbox.snapshot_outcome.replace(Some(sender));
         inbox.push(Event::SnapshotArrived(Box::new(arrived)));

@@ -91,10 +91,10 @@ impl World for ServerWorld {
         if waiting == Waiting::Thread && !after_messages {
             let begun = Instant::now();
             let polled = write.done.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            let Poll::Ready(result) = polled else {
-                unreachable!("invariant: a write that the thread waits for is done at once")
-            };
-            return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
+            // Otherwise the write waits for space on the disk.
+            if let Poll::Ready(result) = polled {
+                return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
+            }
         }
         let inbox = Rc::clone(&self.inbox);
         runtime::spawn_local(async move {
@@ -274,7 +274,7 @@ impl World for ServerWorld {
                 let Stages { queue, log_write, replication, apply, .. } = stages;
                 metrics.put([queue, log_write, replication, apply], requests as u64);
             }
-            Measurement::Checkpoint(took) => metrics.checkpoint(took),
+            Measurement::Checkpoint { took, writing } => metrics.checkpoint(took, writing),
             Measurement::Compaction { took, changes, ended } => {
                 metrics.compacted(took, changes);
                 if let Some(took) = ended {

@@ -16,8 +16,14 @@
 //! # What it does not do
 //!
 //! - It does not decide when: the owner of the tree weighs log, memory and time.
-//! - It does not retry. After a failed write the content of the disk is unknown, and the owner must end the process. Only a
-//!   full disk is detected before anything is written ([`Failure::Full`]), because room is reserved first.
+//! - It retries only on a full disk. After any other failed write the content of the disk is unknown, and the owner must end the
+//!   process.
+//!
+//! # A full disk
+//!
+//! Room is reserved first, so a full disk is usually detected before anything is written ([`Failure::Full`]). A file system that
+//! copies on write, or that has no `fallocate`, may refuse a later write or flush all the same. The checkpoint then waits, and
+//! writes all pages since its last flush again. Pages leave the heap only after that flush.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -423,40 +429,85 @@ impl Checkpoint {
 
     /// Writes the checkpoint durably.
     pub async fn write<D: Disk>(self, file: &CheckpointFile<D>) -> Result<Written, Failure> {
-        self.write_with_pauses(file, async |_| false).await
+        self.write_with_pauses(file, async |_| false, async |full| Err(full)).await
     }
 
     /// The same, but awaits `pause` now and then, with the fraction of pages written, 0 to 1. It returns whether the
-    /// checkpoint is late.
+    /// checkpoint is late. After a write has found the disk full, `wait` is awaited, and the write is repeated unless that fails.
     pub(crate) async fn write_with_pauses<D: Disk>(
         self,
         file: &CheckpointFile<D>,
         mut pause: impl AsyncFnMut(f64) -> bool,
+        mut wait: impl AsyncFnMut(Failure) -> Result<(), Failure>,
     ) -> Result<Written, Failure> {
-        if let Err((bytes, source)) = file.make_room(self.meta.end).await {
+        if let Err((bytes, source)) = self.reserve(file).await {
             let (file, checkpoint) = (file.path(), Box::new(self));
             return Err(Failure::Full { file, bytes, source, checkpoint });
         }
         let (mut rest, mut is_late) = (self.leaving.clone(), false);
-        while !rest.is_over() {
+        loop {
             let (most, at_once) = match is_late {
                 true => (LATE_PAGES, LATE_FLUSH_PAGES),
                 false => (PAUSE_PAGES, FLUSH_PAGES),
             };
-            let (snapshot, ids) = (self.snapshot.clone(), rest.take(most));
-            file.write(Pieces { snapshot, ids, next: 0 }, at_once).await?;
+            let ids = rest.take(most);
+            while let Err(failure) = self.write_pages(file, &ids, at_once, rest.is_over()).await {
+                wait(failure.if_full()?).await?;
+            }
             rest.note_written();
-            is_late = !rest.is_over() && pause(rest.part_taken()).await;
+            if rest.is_over() {
+                break;
+            }
+            is_late = pause(rest.part_taken()).await;
         }
-        let mut set = Vec::new();
-        self.free.write(self.meta.free, &mut set);
-        file.write(std::iter::once((self.meta.free, set)), FLUSH_PAGES).await?;
-        file.flush().await?;
+        while let Err(failure) = self.write_meta(file).await {
+            wait(failure.if_full()?).await?;
+        }
+        Ok(Written { meta: self.meta, snapshot: self.snapshot })
+    }
+
+    /// Reserves addresses and room on the disk. An error comes with the length that could not be reserved.
+    async fn reserve<D: Disk>(&self, file: &CheckpointFile<D>) -> Result<(), (u64, io::Error)> {
+        let end = self.meta.end;
+        if let Some(map) = self.snapshot.directory().map() {
+            map.reserve(end).map_err(|source| (end.0 * PAGE_BYTES as u64, source))?;
+        }
+        file.make_room(end).await
+    }
+
+    /// Writes some pages durably. The set of free pages goes with the last ones.
+    async fn write_pages<D: Disk>(
+        &self,
+        file: &CheckpointFile<D>,
+        ids: &[PageId],
+        at_once: usize,
+        are_last: bool,
+    ) -> Result<(), Failure> {
+        if !ids.is_empty() {
+            let pieces = Pieces { snapshot: self.snapshot.clone(), ids: ids.to_vec(), next: 0 };
+            file.write(pieces, at_once).await?;
+        }
+        if are_last {
+            let mut set = Vec::new();
+            self.free.write(self.meta.free, &mut set);
+            file.write(std::iter::once((self.meta.free, set)), FLUSH_PAGES).await?;
+        }
+        file.flush().await
+    }
+
+    async fn write_meta<D: Disk>(&self, file: &CheckpointFile<D>) -> Result<(), Failure> {
         let mut page = vec![0; PAGE_BYTES];
         self.meta.encode(&mut page);
         file.write(std::iter::once((self.meta.place(), page)), FLUSH_PAGES).await?;
-        file.flush().await?;
-        Ok(Written { meta: self.meta, snapshot: self.snapshot })
+        file.flush().await
+    }
+}
+
+impl Failure {
+    /// `Ok` if the cause is a full disk.
+    fn if_full(self) -> Result<Failure, Failure> {
+        let (Failure::Full { source, .. } | Failure::Io { source, .. }) = &self;
+        if urd_wal::is_full(source) { Ok(self) } else { Err(self) }
     }
 }
 
@@ -545,9 +596,13 @@ impl<D: Disk> CheckpointFile<D> {
         let bytes = written.meta.end.0 * PAGE_BYTES as u64;
         let failed =
             |source| Failure::Io { file: self.path(), action: "truncate", offset: bytes, source };
-        self.file.truncate(bytes).await.map_err(failed)?;
         self.room.set(bytes);
-        self.flush().await
+        let cut = async {
+            self.file.truncate(bytes).await.map_err(failed)?;
+            self.flush().await
+        };
+        // A file system that copies on write may need room for this. The file then stays longer.
+        cut.await.or_else(|failure| failure.if_full().map(drop))
     }
 
     pub async fn close(self) -> Result<(), OpenError> {

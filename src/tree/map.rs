@@ -3,6 +3,9 @@
 //! A page has the same bytes in the file and in the heap, so readers get references into the mapping. The whole range that
 //! a file may ever grow to is mapped at once (addresses, not memory), so the mapping never moves.
 //!
+//! A process may have fewer addresses: 39 bits on some arm64 kernels, or a limit by `ulimit -v`. Then the file is mapped again,
+//! twice as long, whenever it outgrows its mapping ([`Growing`]). Earlier mappings stay, so references remain valid.
+//!
 //! # Why a page does not change while it is read
 //!
 //! A reference lives as long as the snapshot it was reached from, or as long as the writer does not change its tree. A
@@ -30,7 +33,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
@@ -50,7 +53,55 @@ pub enum Shape {
 
 enum Bytes {
     Mapped(MmapRaw),
+    Growing(Box<Growing>),
     Loaded(Box<[u8]>),
+}
+
+/// Pages of the shortest mapping of a [`Growing`]: 64 MiB.
+const GROWING_PAGES_MIN: u64 = 1 << 14;
+const GROWING_STEPS: usize = (PAGES_MAX / GROWING_PAGES_MIN).ilog2() as usize + 1;
+
+/// Mappings of one file, all from its first byte on. Together they take up to four times its length in addresses.
+struct Growing {
+    file: File,
+    /// Mapping `n` has `GROWING_PAGES_MIN << n` pages.
+    mappings: [OnceLock<MmapRaw>; GROWING_STEPS],
+    /// Index of the longest mapping.
+    longest: AtomicUsize,
+}
+
+impl Growing {
+    fn new(file: File, pages: u64) -> io::Result<Growing> {
+        let growing = Growing { file, mappings: Default::default(), longest: AtomicUsize::new(0) };
+        growing.cover(pages)?;
+        Ok(growing)
+    }
+
+    #[inline]
+    fn longest(&self) -> &MmapRaw {
+        let mapping = &self.mappings[self.longest.load(Ordering::Acquire)];
+        mapping.get().expect("invariant: a mapping is set before its index")
+    }
+
+    /// Makes the longest mapping at least `pages` long.
+    fn cover(&self, pages: u64) -> io::Result<()> {
+        let pages = pages.clamp(GROWING_PAGES_MIN, PAGES_MAX).next_power_of_two();
+        let step = (pages / GROWING_PAGES_MIN).ilog2() as usize;
+        if step < self.longest.load(Ordering::Acquire) || self.mappings[step].get().is_some() {
+            return Ok(());
+        }
+        let mapping = map(&self.file, pages).map_err(|error| {
+            let mib = (pages * PAGE_BYTES as u64) >> 20;
+            let text = format!(
+                "this process has no address space for another {mib} MiB ({error}): lift the limit with `ulimit -v \
+                 unlimited`, or LimitAS=infinity in a systemd unit"
+            );
+            io::Error::new(error.kind(), text)
+        })?;
+        self.mappings[step].get_or_init(|| mapping);
+        self.longest.fetch_max(step, Ordering::Release);
+        Ok(())
+    }
 }
 
 pub(super) struct Map {
@@ -69,9 +120,12 @@ impl Map {
     /// Maps the file at `path`.
     pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
         let file = File::open(path)?;
-        let mapped = map_all(&file)?;
         let pages = file.metadata()?.len() / PAGE_BYTES as u64;
-        Ok(Map::new(Bytes::Mapped(mapped), name, pages))
+        let bytes = match map(&file, PAGES_MAX) {
+            Ok(mapped) => Bytes::Mapped(mapped),
+            Err(_) => Bytes::Growing(Box::new(Growing::new(file, pages)?)),
+        };
+        Ok(Map::new(bytes, name, pages))
     }
 
     /// Uses the bytes of a file that was read as a whole.
@@ -97,7 +151,24 @@ impl Map {
 
     /// Whether pages that are written to the file can be read here.
     pub(super) fn is_live(&self) -> bool {
-        matches!(self.bytes, Bytes::Mapped(_))
+        self.mapping().is_some()
+    }
+
+    fn mapping(&self) -> Option<&MmapRaw> {
+        match &self.bytes {
+            Bytes::Mapped(mapped) => Some(mapped),
+            Bytes::Growing(growing) => Some(growing.longest()),
+            Bytes::Loaded(_) => None,
+        }
+    }
+
+    /// Reserves addresses for the pages before `end`. Must succeed before [`Map::set_end`] is called with such an end.
+    pub(super) fn reserve(&self, end: PageId) -> io::Result<()> {
+        if let Bytes::Growing(growing) = &self.bytes {
+            growing.cover(end.0)?;
+            self.expect_scattered_reads(self.expects_scattered_reads());
+        }
+        Ok(())
     }
 
     /// Whether the kernel reads only the pages that are used or requested.
@@ -108,7 +179,7 @@ impl Map {
     /// Tells the kernel whether reads are scattered over the file, so that read-ahead does not help.
     pub(super) fn expect_scattered_reads(&self, scattered: bool) {
         self.expects_scattered_reads.store(scattered, Ordering::Relaxed);
-        if let Bytes::Mapped(mapped) = &self.bytes {
+        if let Some(mapped) = self.mapping() {
             let advice = if scattered { Advice::Random } else { Advice::Normal };
             // An error is harmless: the kernel then reads more than needed.
             mapped.advise(advice).ok();
@@ -117,7 +188,7 @@ impl Map {
 
     /// Requests `pages` pages from `id` on from the kernel, without waiting for them.
     pub(super) fn prefetch(&self, id: PageId, pages: usize) {
-        if let Bytes::Mapped(mapped) = &self.bytes
+        if let Some(mapped) = self.mapping()
             && let Ok(at) = usize::try_from(id.0)
         {
             // An error is harmless: the page is then read when it is used.
@@ -131,6 +202,8 @@ impl Map {
     }
 
     pub(super) fn set_end(&self, end: PageId) {
+        let is_mapped = |mapped: &MmapRaw| end.0 <= (mapped.len() / PAGE_BYTES) as u64;
+        assert!(self.mapping().is_none_or(is_mapped), "invariant: addresses are reserved first");
         self.end.store(end.0, Ordering::Release);
     }
 
@@ -266,15 +339,15 @@ impl Map {
         );
         #[expect(clippy::cast_possible_truncation, reason = "a page of the file is addressable")]
         let (at, len) = (id.0 as usize * PAGE_BYTES, pages * PAGE_BYTES);
-        match &self.bytes {
-            Bytes::Loaded(bytes) => &bytes[at..at + len],
-            // SAFETY: the range lies within the mapping, whose length is PAGES_MAX pages, and within the file, whose length is
-            // at least `end`. The bytes do not change while the reference lives: see the module's documentation. They are read
-            // as `u8`, which has no invalid values.
-            Bytes::Mapped(mapped) => unsafe {
-                std::slice::from_raw_parts(mapped.as_ptr().add(at), len)
-            },
-        }
+        let mapped = match &self.bytes {
+            Bytes::Loaded(bytes) => return &bytes[at..at + len],
+            Bytes::Mapped(mapped) => mapped,
+            Bytes::Growing(growing) => growing.longest(),
+        };
+        // SAFETY: the range lies within the mapping, which covered `end` before that was set, and within the file, whose length
+        // is at least `end`. The mapping lives as long as `self`. The bytes do not change while the reference lives: see the
+        // module's documentation. They are read as `u8`, which has no invalid values.
+        unsafe { std::slice::from_raw_parts(mapped.as_ptr().add(at), len) }
     }
 }
 
@@ -307,9 +380,9 @@ impl Header<'_> {
     }
 }
 
-/// Maps the longest range that the file may ever have.
-fn map_all(file: &File) -> io::Result<MmapRaw> {
-    let len = usize::try_from(PAGES_MAX * PAGE_BYTES as u64).map_err(io::Error::other)?;
+/// Maps the first `pages` pages of a file, which may be shorter.
+fn map(file: &File, pages: u64) -> io::Result<MmapRaw> {
+    let len = usize::try_from(pages * PAGE_BYTES as u64).map_err(io::Error::other)?;
     MmapOptions::new().len(len).map_raw_read_only(file)
 }
 
@@ -356,4 +429,29 @@ impl Verified {
 fn position(id: PageId) -> (usize, usize, u64) {
     let id = id.0 as usize;
     (id / CHUNK_PAGES, id % CHUNK_PAGES / WORD_BITS, 1 << (id % WORD_BITS))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[test]
+    fn references_stay_valid_while_a_mapping_grows() {
+        let file = tempfile::tempfile().unwrap();
+        let write = |id: PageId, byte| {
+            file.write_all_at(&[byte; PAGE_BYTES], id.0 * PAGE_BYTES as u64).unwrap();
+        };
+        write(PageId(0), 1);
+        let growing = Growing::new(file.try_clone().unwrap(), 1).unwrap();
+        let map = Map::new(Bytes::Growing(Box::new(growing)), String::new(), 1);
+        let first = map.pages(PageId(0), 1);
+        let far = PageId(2 * GROWING_PAGES_MIN);
+        write(far, 2);
+        map.reserve(PageId(far.0 + 1)).unwrap();
+        map.reserve(PageId(GROWING_PAGES_MIN + 1)).unwrap();
+        map.set_end(PageId(far.0 + 1));
+        assert_eq!([first[9], map.pages(PageId(0), 1)[9], map.pages(far, 1)[9]], [1, 1, 2]);
+    }
 }

@@ -80,6 +80,8 @@ pub enum AppendError {
 /// **The process must end.** The write may be durable, in part or not at all, and the kernel may
 /// have dropped the data and report success the next time. Only a new recovery can find out, neither
 /// a retry nor a roll-back. The log refuses every later append with [`AppendError::Failed`].
+///
+/// A full disk is the exception: see [`Log::let_writes_wait_for_space`](crate::Log::let_writes_wait_for_space).
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     #[error("{file}: write of {bytes} bytes at offset {offset}: {source}")]
@@ -89,6 +91,14 @@ pub enum WriteError {
 }
 
 impl WriteError {
+    /// Whether the disk is full. A short write means that, too.
+    pub(crate) fn is_full(&self) -> bool {
+        match self {
+            WriteError::Io { source, .. } => is_full(source),
+            WriteError::Short { .. } => true,
+        }
+    }
+
     /// The cause, for an opening: nothing has been accepted yet, so the caller just gives up.
     pub(crate) fn into_source(self) -> io::Error {
         match self {
@@ -165,6 +175,7 @@ pub(crate) fn failed<D: ReadDisk>(
     move |source| FileError { action, file, source }
 }
 
-pub(crate) fn is_full(error: &io::Error) -> bool {
+/// Whether an error means that the disk, or the quota of the user, is full.
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -63,7 +63,7 @@ mod writer;
 
 pub use error::{
     AppendError, CheckError, CloseError, Damage, FileError, LostEnd, NEWER, OpenError, ReadError,
-    WriteError,
+    WriteError, is_full,
 };
 pub use format::{HARD_STATE_BYTES_MAX, Position, SegmentId};
 pub use log::check::{Checked, check};

@@ -13,12 +13,14 @@
 pub(crate) mod check;
 pub(crate) mod offline;
 pub(crate) mod read;
+mod space;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::rc::Rc;
 
+use self::space::Space;
 use crate::disk::{Disk, File};
 use crate::error::{AppendError, CloseError, FileError, OpenError, WriteError};
 use crate::format::{self, HARD_STATE_BYTES_MAX, Position, SegmentHeader, SegmentId, Start};
@@ -162,6 +164,7 @@ pub struct Log<D: Disk> {
     id_next: SegmentId,
     /// Shared with the futures of the writes in flight.
     failed: Rc<Cell<bool>>,
+    space: Rc<Space>,
 }
 
 impl<D: Disk> Log<D> {
@@ -215,6 +218,7 @@ impl<D: Disk> Log<D> {
             files: Files::default(),
             id_next: repaired.id_next,
             failed: Rc::new(Cell::new(false)),
+            space: Rc::default(),
         }
     }
 
@@ -320,6 +324,7 @@ impl<D: Disk> Log<D> {
         let extra = Batch { restart: Some(0), ..Batch::default() };
         let bytes = bytes + extra.bytes() + format::frame_bytes(HARD_STATE_BYTES_MAX);
         !self.failed.get()
+            && !self.space.has_waiting_writes()
             && bytes <= self.append_bytes_max()
             && self.room_for(bytes, Use::Entries).is_ok()
     }
@@ -476,10 +481,13 @@ impl<D: Disk> Log<D> {
     }
 
     /// Closes the log with a sync marker, so that the next opening detects any damage. All writes must
-    /// have completed.
+    /// have completed, unless some wait for space: those are abandoned, as in a crash.
     pub async fn close(mut self) -> Result<(), CloseError> {
         if self.failed.get() {
             return Err(CloseError::Failed);
+        }
+        if self.space.has_waiting_writes() {
+            return Ok(());
         }
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
@@ -487,8 +495,12 @@ impl<D: Disk> Log<D> {
         // Without room there is no sync marker, and the next opening detects a little less.
         let last = Batch { restart: self.pending_restart(), ..Batch::default() };
         if self.room_for(last.bytes(), Use::Kept) == Ok(Room::Here) {
-            let completed = self.encode(Waiting::Task, None, &[]).done.await?;
-            self.window.complete(completed.number);
+            let is_awaited = self.space.is_awaited.replace(false);
+            match self.encode(Waiting::Task, None, &[]).done.await {
+                Ok(completed) => drop(self.window.complete(completed.number)),
+                Err(error) if is_awaited && error.is_full() => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         let ready = self.files.ready.drain(..).map(|ready| ready.file);
         let files = self.segments.iter_mut().filter_map(|segment| segment.file.take());
@@ -656,21 +668,29 @@ impl<D: Disk> Log<D> {
         let file = tail.file.clone().expect("invariant: the last segment is open");
         let (disk, id) = (self.disk.clone(), tail.header.id);
         let latch = Latch(Some(self.failed.clone()));
+        let space = self.space.is_awaited.get().then(|| self.space.clone());
         async move {
-            let bytes = buffer.as_ref().len();
+            let (at, bytes) = (u64::from(offset), buffer.as_ref().len());
             let name = || disk.path(&segment::segment_name(id));
-            let written = match waiting {
-                Waiting::Task => file.write(u64::from(offset), buffer).await,
-                Waiting::Thread => file.write_waiting(u64::from(offset), &buffer),
-            };
-            match written {
-                Ok(written) if written == bytes => {
-                    latch.release();
-                    Ok(Completed { number })
-                }
+            let check = |written| match written {
+                Ok(written) if written == bytes => Ok(()),
                 Ok(written) => Err(WriteError::Short { file: name(), offset, bytes, written }),
                 Err(source) => Err(WriteError::Io { file: name(), offset, bytes, source }),
+            };
+            let kept = space.map(|space| (space, buffer.clone()));
+            let written = check(match waiting {
+                Waiting::Task => file.write(at, buffer).await,
+                Waiting::Thread => file.write_waiting(at, &buffer),
+            });
+            match (written, kept) {
+                (Err(error), Some((space, buffer))) => {
+                    let again = async || check(file.write(at, buffer.clone()).await);
+                    Box::pin(space.repeat(error, again)).await?;
+                }
+                (written, _) => written?,
             }
+            latch.release();
+            Ok(Completed { number })
         }
     }
 

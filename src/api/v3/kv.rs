@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -19,12 +19,13 @@ use super::large::{self, Origin};
 use super::{decode, decode_txn};
 use crate::api::encoded::Encoded;
 use crate::api::method::Method;
-use crate::api::node::{Log, State, Tasks, Upkeep, header};
+use crate::api::node::{Log, Measured, State, Tasks, Upkeep, header};
+use crate::api::observed::{End, Observed, Observer};
 use crate::api::quota;
 use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond, callback_for};
 use crate::api::slow::Details;
-use crate::api::status::{CANCELLED, REQUEST_TOO_LARGE, Status};
+use crate::api::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use crate::error::{Rejected, Unavailable};
 use crate::fair::{Credit, Held, Level};
 use crate::ids::Revision;
@@ -267,16 +268,17 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
     }
+    let start = Instant::now();
     if node.reads_aside() {
         let (working, view) = (Rc::clone(node), published.view.clone());
         return node.spawn(async move {
             let begin = move || (begin_range(&view, &request), request);
             let (begun, request) = working.aside(begin).await;
-            go_on_with_range(&working, published, &request, begun, reply);
+            go_on_with_range(&working, published, &request, (begun, start), reply);
         });
     }
     let begun = begin_range(&published.view, &request);
-    go_on_with_range(node, published, &request, begun, reply);
+    go_on_with_range(node, published, &request, (begun, start), reply);
 }
 
 /// The first slice of a range.
@@ -289,23 +291,45 @@ fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), 
 
 /// Sends a range that was read at once, or waits for a turn to read on.
 #[inline]
-fn go_on_with_range<N: Tasks>(
+fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: &RangeRequest,
-    begun: Result<(Begun, Encoded), Rejected>,
+    (begun, start): (Result<(Begun, Encoded), Rejected>, Instant),
     reply: Box<dyn Reply>,
 ) {
     match begun {
-        Err(rejected) => reply.fail(rejected.into()),
+        Err(rejected) => {
+            node.measure(Measured::Range { is_success: false }, start.elapsed());
+            reply.fail(rejected.into());
+        }
         Ok((Begun::Done(tail), mut encoded)) => {
+            node.measure(Measured::Range { is_success: true }, start.elapsed());
             encoded.append(&range_tail(&**node, &published, &tail));
             let details = || Details::of_range(request, Some(tail.count));
             node.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
         Ok((Begun::More(scan), encoded)) => {
+            let reply = Observed::reply(LargeRange { node: Rc::clone(node), start }, reply);
             read_on_in_turn(node, published, request.clone(), (*scan, encoded), reply);
         }
+    }
+}
+
+/// Measures a range of several slices. These are read as fast as the client takes them.
+struct LargeRange<N> {
+    node: Rc<N>,
+    start: Instant,
+}
+
+impl<N: Upkeep> Observer for LargeRange<N> {
+    fn ended(self, end: End<'_>) {
+        let is_success = match end {
+            End::Message(_) => true,
+            End::Status(status) => status.code == Code::Ok,
+            End::Dropped => false,
+        };
+        self.node.measure(Measured::Range { is_success }, self.start.elapsed());
     }
 }
 

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Maintenance` without [`Snapshot`](super::snapshot) and [`Downgrade`](super::downgrade).
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -13,7 +13,7 @@ use urd_proto::etcdserverpb::{
 
 use super::decode;
 use crate::api::encoded::Encoded;
-use crate::api::node::{Leader, Log, State, Tasks, Upkeep, header, linearizable};
+use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, header, linearizable};
 use crate::api::reply::{Reply, unless_cancelled};
 use crate::api::status::{CANCELLED, Status};
 use crate::error::Unavailable;
@@ -126,7 +126,7 @@ pub fn defragment<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply
 }
 
 /// `Hash` of the whole tree.
-pub fn hash<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn hash<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<HashRequest>(message) {
         return reply.fail(status);
     }
@@ -134,10 +134,12 @@ pub fn hash<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     node.spawn(async move {
         let hashing = async {
             let published = working.published();
+            let start = Instant::now();
             let mut scan = TreeHash::new(published.view.clone());
             let hash =
                 in_slices(&*working, &reply.share(), move || scan.step(limits::HASH_SLICE_BYTES))
                     .await;
+            working.measure(Measured::Hash, start.elapsed());
             let header = header(&working.state().identity, &published, published.view.revision());
             Ok(Encoded::new(&HashResponse { header: Some(header), hash }))
         };
@@ -169,6 +171,7 @@ pub(super) async fn hash_history<N: Upkeep>(
     revision: i64,
 ) -> Result<HashKvResponse, Status> {
     let published = node.published();
+    let start = Instant::now();
     let hash = match node.compaction_hash(revision) {
         Some(hash) => hash,
         None => {
@@ -176,6 +179,7 @@ pub(super) async fn hash_history<N: Upkeep>(
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await
         }
     };
+    node.measure(Measured::HashKv, start.elapsed());
     Ok(HashKvResponse {
         header: Some(header(&node.state().identity, &published, published.view.revision())),
         hash: hash.hash,

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::proposals::Waiter;
 use super::{Shard, Shared, unix_nanoseconds};
-use crate::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
+use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
 use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond};
 use crate::api::state::ShardState;
@@ -246,6 +246,10 @@ impl Upkeep for Shard {
         if let Uplink::Local(inbox) = &self.uplink {
             inbox.has_served_reads.set(true);
         }
+    }
+
+    fn measure(&self, read: Measured, took: Duration) {
+        self.shared.metrics.read(self.id, read, took);
     }
 
     fn snapshot_begun(&self) -> u64 {

@@ -56,8 +56,9 @@ pub trait ReadDisk {
 /// A directory, for reading and writing. Clones refer to the same directory.
 pub trait Disk: ReadDisk + Clone + 'static {
     type File: File<Buffer = Self::Buffer>;
-    /// Memory for a write, of the requested length. Its first content is unspecified.
-    type Buffer: AsRef<[u8]> + AsMut<[u8]> + 'static;
+    /// Memory for a write, of the requested length. Its first content is unspecified. The log keeps a clone of each
+    /// write until it is durable, so on a real disk clones should share their bytes. A buffer is not changed once it has a clone.
+    type Buffer: AsRef<[u8]> + AsMut<[u8]> + Clone + 'static;
 
     /// The unit of writes: offsets and lengths are multiples of it.
     fn block_bytes(&self) -> u32;

@@ -97,13 +97,15 @@ impl<T: Threads> RealDisk<T> {
     }
 }
 
-/// Memory that is aligned for `O_DIRECT`.
+/// Memory that is aligned for `O_DIRECT`. Clones share it.
+#[derive(Clone)]
 pub struct RealBuffer(Memory);
 
+#[derive(Clone)]
 enum Memory {
-    Ring(uring::Buffer),
+    Ring(Rc<uring::Buffer>),
     /// The range is the aligned part.
-    Heap(Vec<u8>, Range<usize>),
+    Heap(Arc<Vec<u8>>, Range<usize>),
 }
 
 impl AsRef<[u8]> for RealBuffer {
@@ -117,10 +119,11 @@ impl AsRef<[u8]> for RealBuffer {
 
 impl AsMut<[u8]> for RealBuffer {
     fn as_mut(&mut self) -> &mut [u8] {
-        match &mut self.0 {
-            Memory::Ring(buffer) => buffer.as_bytes_mut(),
-            Memory::Heap(bytes, aligned) => &mut bytes[aligned.clone()],
-        }
+        let bytes = match &mut self.0 {
+            Memory::Ring(buffer) => Rc::get_mut(buffer).map(uring::Buffer::as_bytes_mut),
+            Memory::Heap(bytes, aligned) => Arc::get_mut(bytes).map(|it| &mut it[aligned.clone()]),
+        };
+        bytes.expect("invariant: a buffer with a clone is not changed")
     }
 }
 
@@ -221,12 +224,12 @@ impl<T: Threads> Disk for RealDisk<T> {
 
     fn buffer(&self, bytes: usize) -> RealBuffer {
         if self.uses_ring() {
-            return RealBuffer(Memory::Ring(uring::buffer(bytes)));
+            return RealBuffer(Memory::Ring(Rc::new(uring::buffer(bytes))));
         }
         let memory = vec![0; bytes + MEMORY_ALIGNMENT];
         let address = memory.as_ptr().addr();
         let begin = address.next_multiple_of(MEMORY_ALIGNMENT) - address;
-        RealBuffer(Memory::Heap(memory, begin..begin + bytes))
+        RealBuffer(Memory::Heap(Arc::new(memory), begin..begin + bytes))
     }
 
     async fn create(&self, name: &str) -> io::Result<RealFile<T>> {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
 
 use glommio::GlommioError;
 pub(super) use glommio::allocate_dma_buffer as buffer;
@@ -58,8 +59,8 @@ impl File {
         options.dma_open(path).await.map(File).map_err(with_code)
     }
 
-    pub(super) async fn write(&self, offset: u64, buffer: Buffer) -> io::Result<usize> {
-        self.0.write_at(buffer, offset).await.map_err(with_code)
+    pub(super) async fn write(&self, offset: u64, buffer: Rc<Buffer>) -> io::Result<usize> {
+        self.0.write_rc_at(buffer, offset).await.map_err(with_code)
     }
 
     pub(super) async fn close(self) -> io::Result<()> {

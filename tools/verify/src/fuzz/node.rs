@@ -383,6 +383,8 @@ impl Upkeep for Member {
 
     fn count_range(&self) {}
 
+    fn measure(&self, _: urd::api::node::Measured, _: Duration) {}
+
     fn snapshot_begun(&self) -> u64 {
         0
     }

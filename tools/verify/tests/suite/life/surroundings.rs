@@ -87,8 +87,8 @@ fn a_too_low_limit_is_reported() {
     refuses_to_start(memory, &["lock 64 KiB", "LimitMEMLOCK", "--ulimit memlock"]);
     let files = limited("--nofile=40:40").member("a", &data);
     refuses_to_start(files, &["may open 40 files", "LimitNOFILE"]);
-    let addresses = limited("--as=8000000000:8000000000").member("a", &data);
-    refuses_to_start(addresses, &["7 GiB of address space", "ulimit -v"]);
+    let addresses = limited("--as=2000000000:2000000000").member("a", &data);
+    refuses_to_start(addresses, &["1 GiB of address space", "ulimit -v"]);
     assert!(!data.exists(), "nothing was touched");
 }
 

@@ -1,0 +1,69 @@
+//! The durations of reading the store: ranges and hashes.
+
+use std::time::Duration;
+
+use super::Metrics;
+use super::histogram::Histogram;
+use super::page::Page;
+use crate::api::node::Measured;
+use crate::durations::doubling;
+
+/// etcd's bounds for ranges.
+const RANGE_BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
+/// etcd's bounds for hashes.
+const HASH_BOUNDS: [Duration; 15] = doubling(Duration::from_millis(10));
+
+#[derive(Debug)]
+pub(super) struct Reads {
+    /// By shard.
+    ranges: Vec<Ranges>,
+    hashes: Histogram<15>,
+    key_hashes: Histogram<15>,
+}
+
+/// The ranges of one shard: failed ones, then successful ones. Shards share no cache lines.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Ranges([Histogram<20>; 2]);
+
+impl Metrics {
+    /// Counts a read of a shard.
+    pub fn read(&self, shard: usize, measured: Measured, took: Duration) {
+        match measured {
+            Measured::Range { is_success } => {
+                if let Some(Ranges(ranges)) = self.reads.ranges.get(shard) {
+                    ranges[usize::from(is_success)].observe(took);
+                }
+            }
+            Measured::Hash => self.reads.hashes.observe(took),
+            Measured::HashKv => self.reads.key_hashes.observe(took),
+        }
+    }
+}
+
+impl Reads {
+    pub(super) fn new(shards: usize) -> Self {
+        let ranges = |_| Ranges([const { Histogram::new(&RANGE_BOUNDS) }; 2]);
+        Self {
+            ranges: (0..shards).map(ranges).collect(),
+            hashes: Histogram::new(&HASH_BOUNDS),
+            key_hashes: Histogram::new(&HASH_BOUNDS),
+        }
+    }
+
+    pub(super) fn show(&self, page: &mut Page) {
+        let name = "etcd_server_range_duration_seconds";
+        page.head(name, "Time to read the keys of a Range, without its read index.", "histogram");
+        for is_success in [false, true] {
+            let sum = Histogram::new(&RANGE_BOUNDS);
+            self.ranges.iter().for_each(|Ranges(of)| sum.add(&of[usize::from(is_success)]));
+            if sum.count() > 0 {
+                sum.show_series(page, name, &[("success", &is_success)]);
+            }
+        }
+        let help = "Time to hash all data for Hash.";
+        self.hashes.show(page, "etcd_mvcc_hash_duration_seconds", help);
+        let help = "Time to hash the history of keys for HashKV.";
+        self.key_hashes.show(page, "etcd_mvcc_hash_rev_duration_seconds", help);
+    }
+}

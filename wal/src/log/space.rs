@@ -1,0 +1,86 @@
+//! Writes that wait for space on the disk.
+//!
+//! A file system that copies on write, such as btrfs or ZFS, needs new room to overwrite a prepared segment. If it has none, the
+//! write fails, and any part of it may be on the disk. To recovery that is a write in flight. So the write stays in flight, and
+//! is repeated with the same bytes at the same offset. Every attempt writes all bytes, and relies on nothing from an earlier one.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+
+use super::Log;
+use crate::disk::Disk;
+use crate::error::WriteError;
+
+/// State that the log shares with its writes.
+#[derive(Default)]
+pub(super) struct Space {
+    /// Whether writes wait for space. Otherwise they fail.
+    pub(super) is_awaited: Cell<bool>,
+    /// Writes that have found the disk full and are not complete.
+    writes: Cell<usize>,
+    /// The last error of these writes.
+    error: RefCell<String>,
+    /// Counts the calls of [`Log::repeat_writes`].
+    attempt: Cell<u64>,
+    wakers: RefCell<Vec<Waker>>,
+}
+
+impl Space {
+    pub(super) fn has_waiting_writes(&self) -> bool {
+        self.writes.get() > 0
+    }
+
+    /// Calls `write` whenever the owner of the log asks for it, as long as the last `error` means a full disk.
+    pub(super) async fn repeat(
+        &self,
+        mut error: WriteError,
+        write: impl AsyncFn() -> Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
+        self.writes.set(self.writes.get() + 1);
+        let result = loop {
+            if !error.is_full() {
+                break Err(error);
+            }
+            self.error.replace(error.to_string());
+            self.next_attempt().await;
+            match write().await {
+                Ok(()) => break Ok(()),
+                Err(again) => error = again,
+            }
+        };
+        self.writes.set(self.writes.get() - 1);
+        result
+    }
+
+    async fn next_attempt(&self) {
+        let failed = self.attempt.get();
+        poll_fn(|context| {
+            if self.attempt.get() != failed {
+                return Poll::Ready(());
+            }
+            self.wakers.borrow_mut().push(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`]. That includes a write
+    /// with [`Waiting::Thread`](super::Waiting::Thread), which then is not complete at its first poll.
+    pub fn let_writes_wait_for_space(&mut self) {
+        self.space.is_awaited.set(true);
+    }
+
+    /// The last error of the writes that wait for space, if there are any. Meanwhile [`Log::has_room`] is false.
+    pub fn waits_for_space(&self) -> Option<String> {
+        self.space.has_waiting_writes().then(|| self.space.error.borrow().clone())
+    }
+
+    /// Lets the writes that wait for space try again.
+    pub fn repeat_writes(&mut self) {
+        self.space.attempt.set(self.space.attempt.get() + 1);
+        self.space.wakers.take().into_iter().for_each(Waker::wake);
+    }
+}
