@@ -3,6 +3,8 @@
 //! As in etcd, a service has two names: `_KIND-ssl._tcp.DOMAIN` for servers with TLS, and `_KIND._tcp.DOMAIN` for the
 //! others. `/etc/resolv.conf` sets the name servers, the search list and the timeout.
 
+mod conf;
+
 use std::fmt;
 use std::io;
 
@@ -84,7 +86,7 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
         }
     };
     let answers = runtime.block_on(async {
-        let resolver = StubResolver::new();
+        let resolver = StubResolver::from_conf(conf::of_system());
         let (encrypted, plain) =
             tokio::join!(look_up(&resolver, encrypted, true), look_up(&resolver, plain, false));
         [encrypted, plain]
@@ -142,13 +144,18 @@ async fn query(
 ) -> Result<Vec<Ranked>, String> {
     let parsed: Name<Vec<u8>> =
         name.parse().map_err(|error| format!("invalid DNS name: {error}"))?;
-    let answer =
-        resolver.query((parsed, Rtype::SRV)).await.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => {
-                "no name server of /etc/resolv.conf has answered in time".to_owned()
-            }
-            _ => format!("cannot query the name servers of /etc/resolv.conf: {error}"),
-        })?;
+    let mut answer = resolver.query((&parsed, Rtype::SRV)).await;
+    for _ in 1..resolver.options().attempts {
+        if answer.is_err() {
+            answer = resolver.query((&parsed, Rtype::SRV)).await;
+        }
+    }
+    let answer = answer.map_err(|error| match error.kind() {
+        io::ErrorKind::TimedOut => {
+            "no name server of /etc/resolv.conf has answered in time".to_owned()
+        }
+        _ => format!("cannot query the name servers of /etc/resolv.conf: {error}"),
+    })?;
     match answer.header().rcode() {
         Rcode::NOERROR => read(&answer, is_encrypted)
             .map_err(|error| format!("the name server's answer is malformed: {error}")),

@@ -41,6 +41,7 @@ mod scripts;
 pub mod server;
 mod socket;
 pub mod store;
+mod tcp;
 pub mod tls;
 mod traces;
 pub mod tree;

@@ -59,8 +59,8 @@ pub async fn check_host(names: &Names, remote: IpAddr) -> Result<(), String> {
     checked.unwrap_or_else(|error| Err(format!("cannot check the certificate's hosts: {error}")))
 }
 
-/// Runs `lookup` on a new thread.
-async fn on_thread<T: Send + 'static>(
+/// Runs `lookup`, or another call that waits for the network, on a new thread.
+pub async fn on_thread<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let counted = Counted::begin()?;

@@ -22,6 +22,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
     let name = settings.text("name").to_owned();
     let initial_advertise_peer_urls = settings.read("initial-advertise-peer-urls", values::urls)?;
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
+    gates::warn(settings, warnings)?;
     Ok(Config {
         config_file: None,
         data_dir: given_data_dir(settings).unwrap_or_else(|| format!("{name}.urd").into()),
@@ -36,30 +37,27 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         advertise_client_urls,
         initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls),
         discovery: discovery::build(settings, warnings)?,
+        first_start_error: discovery::first_start_error(settings),
         initial_advertise_peer_urls,
         initial_cluster_token: settings.text("initial-cluster-token").to_owned(),
         initial_cluster_state: cluster_state(settings),
         strict_reconfig_check: settings.read("strict-reconfig-check", values::boolean)?,
-        promotes_learners: promotes_learners(settings)?,
+        promotes_learners: gates::value(settings, gates::AUTO_PROMOTE)? == Some(true),
         max_learners: settings.read("max-learners", |text| {
             u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
         })?,
         force_new_cluster: settings.read("force-new-cluster", values::boolean)?,
         corrupt_check_time: settings.read("corrupt-check-time", values::duration)?,
-        initial_corrupt_check: initial_corrupt_check(settings)?,
-        compact_hash_check_time: compact_hash_check_time(settings, warnings)?,
+        initial_corrupt_check: gates::value(settings, gates::INITIAL_CORRUPT_CHECK)? == Some(true),
+        compact_hash_check_time: compact_hash_check_time(settings)?,
         heartbeat_interval: milliseconds(settings, "heartbeat-interval")?,
         election_timeout: milliseconds(settings, "election-timeout")?,
         pre_vote: settings.read("pre-vote", values::boolean)?,
         max_request_bytes: max_request_bytes(settings, warnings)?,
         max_txn_ops: number(settings, "max-txn-ops")?,
         max_concurrent_streams: streams(settings, warnings)?,
-        grpc_keepalive: Keepalive {
-            min_time: settings.read("grpc-keepalive-min-time", values::duration_or_off)?,
-            interval: settings.read("grpc-keepalive-interval", values::duration_or_off)?,
-            timeout: settings.read("grpc-keepalive-timeout", values::duration_or_off)?,
-        },
-        auto_compaction: auto_compaction(settings)?,
+        grpc_keepalive: keepalive(settings)?,
+        auto_compaction: auto_compaction(settings, warnings)?,
         quota_bytes: quota_bytes(settings)?,
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
         compress_values: settings.read("compress-values", values::boolean)?,
@@ -88,6 +86,23 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
     })
 }
 
+fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {
+    Ok(Keepalive {
+        min_time: settings.read("grpc-keepalive-min-time", values::duration_or_off)?,
+        interval: settings.read("grpc-keepalive-interval", values::duration_or_off)?,
+        timeout: settings.read("grpc-keepalive-timeout", values::duration_or_off)?,
+    })
+}
+
+/// `None` means that the member chooses.
+fn io(settings: &Settings) -> Option<Io> {
+    match settings.text("io") {
+        "uring" => Some(Io::Uring),
+        "epoll" => Some(Io::Epoll),
+        _ => None,
+    }
+}
+
 /// As in etcd, zero means the default.
 fn quota_bytes(settings: &Settings) -> Result<i64, Failure> {
     match settings.read("quota-backend-bytes", values::integer)? {
@@ -111,32 +126,9 @@ fn cluster_state(settings: &Settings) -> ClusterState {
     }
 }
 
-fn promotes_learners(settings: &Settings) -> Result<bool, Failure> {
-    let gates = settings.read("feature-gates", gates::parse)?;
-    let last = gates.iter().rev().find(|(gate, _)| *gate == gates::AUTO_PROMOTE);
-    Ok(last.is_some_and(|(_, is_on)| *is_on))
-}
-
-fn initial_corrupt_check(settings: &Settings) -> Result<bool, Failure> {
-    let gates: BTreeMap<&str, bool> =
-        settings.read("feature-gates", gates::parse)?.into_iter().collect();
-    Ok(gates.get(gates::INITIAL_CORRUPT_CHECK).or(gates.get(gates::ALL_ALPHA)) == Some(&true))
-}
-
 /// etcd compares hashes only if the feature gate is on. Here the flag without the gate is enough.
-fn compact_hash_check_time(
-    settings: &Settings,
-    warnings: &mut Vec<String>,
-) -> Result<Duration, Failure> {
-    let gates: BTreeMap<&str, bool> =
-        settings.read("feature-gates", gates::parse)?.into_iter().collect();
-    for (gate, _) in gates.iter().filter(|(_, is_on)| **is_on) {
-        if let Some(why) = gates::why_idle(gate) {
-            let from = settings.origin("feature-gates").suffix();
-            warnings.push(format!("--feature-gates={gate}=true{from} has no effect: {why}"));
-        }
-    }
-    match gates.get(gates::COMPACT_HASH_CHECK).or(gates.get(gates::ALL_ALPHA)) {
+fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
+    match gates::value(settings, gates::COMPACT_HASH_CHECK)? {
         Some(false) => Ok(Duration::ZERO),
         Some(true) if !settings.is_set("compact-hash-check-time") => {
             Ok(limits::COMPACT_HASH_CHECK_TIME_DEFAULT)
@@ -222,7 +214,10 @@ fn v2_history(settings: &Settings) -> Result<u64, Failure> {
 }
 
 /// A number without a unit means hours or revisions, depending on the mode. 0 turns compaction off.
-fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, Failure> {
+fn auto_compaction(
+    settings: &Settings,
+    warnings: &mut Vec<String>,
+) -> Result<AutoCompaction, Failure> {
     const HOUR: Duration = Duration::from_secs(3600);
     let text = settings.text("auto-compaction-retention");
     let number = text.parse::<i64>().ok();
@@ -230,19 +225,29 @@ fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, Failure> {
         let text = format!("--auto-compaction-retention {text:?} {reason}");
         Err(Failure::Invalid(text))
     };
+    let mut off = |reason: &str| {
+        let from = settings.origin("auto-compaction-retention").suffix();
+        warnings
+            .push(format!("--auto-compaction-retention={text}{from} compacts nothing: {reason}"));
+        Ok(AutoCompaction::Off)
+    };
     match (settings.text("auto-compaction-mode"), number) {
         (_, Some(0)) => Ok(AutoCompaction::Off),
         _ if text.is_empty() => Ok(AutoCompaction::Off),
         (_, Some(..0)) => invalid("must not be negative"),
         ("revision", Some(revisions)) => Ok(AutoCompaction::Revision(revisions)),
-        ("revision", None) => invalid("must be a number of revisions"),
         (_, Some(hours)) => match u32::try_from(hours) {
             Ok(hours) => Ok(AutoCompaction::Periodic(HOUR * hours)),
-            Err(_) => invalid("is too long"),
+            Err(_) => off("it is too long"),
         },
-        (_, None) => match settings.read("auto-compaction-retention", values::duration)? {
-            Duration::ZERO => Ok(AutoCompaction::Off),
-            period => Ok(AutoCompaction::Periodic(period)),
+        (mode, None) => match settings.read("auto-compaction-retention", values::nanoseconds)? {
+            0 => Ok(AutoCompaction::Off),
+            ..0 => off("it is negative"),
+            // etcd keeps a revision for each nanosecond.
+            _ if mode == "revision" => {
+                off("write a number of revisions, or set --auto-compaction-mode=periodic")
+            }
+            period => Ok(AutoCompaction::Periodic(Duration::from_nanos(period.unsigned_abs()))),
         },
     }
 }

@@ -64,10 +64,8 @@ pub(super) fn build(
 ) -> Result<Option<Discovery>, Failure> {
     let given = |name: &'static str| settings.is_set(name) && !text(settings, name).is_empty();
     let invalid = |reason: &str| Err(Failure::Invalid(reason.to_owned()));
-    if given(SRV_NAME) && !given(SRV) {
-        return invalid(
-            "--discovery-srv-name needs --discovery-srv: set it to the domain of the SRV records",
-        );
+    if !given(SRV) {
+        settings.warn_without(SRV_NAME, SRV, warnings);
     }
     let endpoints = values::list(settings.text(ENDPOINTS));
     if given(TOKEN) == endpoints.is_empty() {
@@ -90,6 +88,25 @@ pub(super) fn build(
     let details = details.into_iter().chain([REQUEST_TIMEOUT, KEEPALIVE_TIME, KEEPALIVE_TIMEOUT]);
     details.for_each(|name| settings.warn_without(name, ENDPOINTS, warnings));
     Ok(None)
+}
+
+/// An error if the members are to be found in a way that does not work, and in no other. Each member would create a cluster by
+/// itself then.
+pub(super) fn first_start_error(settings: &Settings) -> Option<String> {
+    let given = |name: &'static str| !text(settings, name).is_empty();
+    if ["initial-cluster", SRV, ENDPOINTS].into_iter().any(given) {
+        None
+    } else if given("discovery") {
+        Some(format!(
+            "--discovery{} cannot be used: etcd has removed discovery by URL; use --discovery-token and \
+             --discovery-endpoints, or name all members with --initial-cluster",
+            settings.origin("discovery").suffix()
+        ))
+    } else {
+        let error =
+            "--discovery-srv-name needs --discovery-srv: set it to the domain of the SRV records";
+        given(SRV_NAME).then(|| error.to_owned())
+    }
 }
 
 fn text(settings: &Settings, name: &'static str) -> String {
@@ -200,7 +217,6 @@ mod tests {
         let error = |flags: &str| read(flags).unwrap_err();
         assert!(error("--discovery-token=t").starts_with("both --discovery-token and"));
         assert!(error("--discovery-endpoints=a:1").starts_with("both --discovery-token and"));
-        assert!(error("--discovery-srv-name=x").contains("needs --discovery-srv"));
         let both = "--discovery-srv=x --initial-cluster=default=http://localhost:2380";
         assert!(error(both).starts_with("multiple discovery or bootstrap flags are set"));
         let registry = "--discovery-token=t --discovery-endpoints";

@@ -48,7 +48,9 @@ impl Kind {
             Kind::Text | Kind::List | Kind::Ignored => {}
             Kind::Choice(words) => {
                 if !words.contains(&value) {
-                    return Err(format!("invalid value; must be one of {}", words.join(", ")));
+                    let words = words.join(", ");
+                    let words = words.trim_end_matches(", ");
+                    return Err(format!("invalid value; must be one of {words}"));
                 }
             }
             Kind::Choices(words) => {

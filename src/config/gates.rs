@@ -1,48 +1,60 @@
 //! `--feature-gates`: etcd's switches for unfinished features, such as `CompactHashCheck=true`.
 
-use super::values;
+use std::collections::BTreeMap;
 
-/// Makes the leader compare the members' hashes of each compaction.
+use self::Effect::{Fixed, Used};
+use super::failure::Failure;
+use super::settings::Settings;
+use super::{Config, values};
+
 pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
-
-/// Makes learners voters once they have caught up. The gate is proposed for etcd 3.8. `AllAlpha` does not turn it on, as
-/// etcd 3.7 does not have it.
+/// The gate is proposed for etcd 3.8. `AllAlpha` does not turn it on, as etcd 3.7 does not have it.
 pub(super) const AUTO_PROMOTE: &str = "AutoPromoteLearners";
-
-/// Makes a member compare its data with those of the other members before it serves clients.
 pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
+pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
+const ALL_ALPHA: &str = "AllAlpha";
 
-/// Turns on all alpha features, including `CompactHashCheck` and `InitialCorruptCheck`.
-pub(super) const ALL_ALPHA: &str = "AllAlpha";
+/// What a gate does here.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Effect {
+    /// It is off by default. The text says what it turns on.
+    Used(
+        #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
+        &'static str,
+    ),
+    /// It has no effect: Urd always behaves as if it had this value. The text says why.
+    Fixed(bool, &'static str),
+}
 
-/// The gates of etcd 3.7, and [`AUTO_PROMOTE`]. A text says why the gate has no effect. `None` means that it has an effect, or
-/// that Urd always has the feature.
-const GATES: &[(&str, Option<&str>)] = &[
-    (ALL_ALPHA, None),
-    ("AllBeta", None),
-    (AUTO_PROMOTE, None),
-    (COMPACT_HASH_CHECK, None),
-    ("FastLeaseKeepAlive", None),
-    (INITIAL_CORRUPT_CHECK, None),
-    ("LeaseCheckpoint", None),
-    ("LeaseCheckpointPersist", None),
-    ("PriorityRequest", Some("requests are applied in the order of the log")),
-    ("SetMemberLocalAddr", Some("the kernel chooses the local address of connections")),
-    ("StopGRPCServiceOnDefrag", Some("requests are served during a defragmentation")),
-    ("TxnModeWriteWithSharedBuffer", None),
+const TTLS: &str = "the remaining TTLs of leases are always saved";
+
+/// The gates of etcd 3.7 and [`AUTO_PROMOTE`], with their stages.
+#[rustfmt::skip] // Keeps the form of a table.
+pub(super) const GATES: &[(&str, &str, Effect)] = &[
+    (ALL_ALPHA, "ALPHA", Used("Turns on CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr.")),
+    ("AllBeta", "BETA", Fixed(true, "none of the beta gates has an effect")),
+    (AUTO_PROMOTE, "ALPHA", Used("Learners become voters once they have caught up. Not in etcd 3.7.")),
+    (COMPACT_HASH_CHECK, "ALPHA", Used("The leader compares the members' hashes of the last compaction, once a minute.")),
+    ("FastLeaseKeepAlive", "BETA", Fixed(true, "there is only one way to renew a lease")),
+    (INITIAL_CORRUPT_CHECK, "ALPHA", Used("A member compares its data with those of the others before it serves clients.")),
+    ("LeaseCheckpoint", "ALPHA", Fixed(true, TTLS)),
+    ("LeaseCheckpointPersist", "ALPHA", Fixed(true, TTLS)),
+    ("PriorityRequest", "ALPHA", Fixed(false, "requests are applied in the order of the log")),
+    (LOCAL_ADDRESS, "ALPHA", Used("Connections to other members come from the first advertised peer address that is not loopback.")),
+    ("StopGRPCServiceOnDefrag", "ALPHA", Fixed(false, "requests are served during a defragmentation")),
+    ("TxnModeWriteWithSharedBuffer", "BETA", Fixed(true, "it configures bbolt, which Urd does not use")),
 ];
 
-/// Parses a list such as `A=true,B=false`. Keeps its order, because the last value of a repeated gate counts. Errors begin
-/// with etcd's texts.
-pub(super) fn parse(text: &str) -> Result<Vec<(&'static str, bool)>, String> {
-    let mut gates = Vec::new();
+/// Parses a list such as `A=true,B=false`. The last value of a repeated gate counts. Errors begin with etcd's texts.
+pub(super) fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, String> {
+    let mut gates = BTreeMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {
         let Some((name, value)) = part.split_once('=') else {
             return Err(format!("missing bool value for {part}; write {part}=true"));
         };
         let (name, value) = (name.trim(), value.trim());
-        let Some((known, _)) = GATES.iter().find(|(known, _)| *known == name) else {
-            let known: Vec<&str> = GATES.iter().map(|(known, _)| *known).collect();
+        let Some((known, ..)) = GATES.iter().find(|(known, ..)| *known == name) else {
+            let known: Vec<&str> = GATES.iter().map(|(known, ..)| *known).collect();
             return Err(format!(
                 "unrecognized feature gate: {name}; must be one of {}",
                 known.join(", ")
@@ -50,12 +62,44 @@ pub(super) fn parse(text: &str) -> Result<Vec<(&'static str, bool)>, String> {
         };
         let value = values::boolean(value)
             .map_err(|reason| format!("invalid value of {name}={value}, err: {reason}"))?;
-        gates.push((*known, value));
+        gates.insert(*known, value);
     }
     Ok(gates)
 }
 
-/// Returns why `gate` has no effect, or `None` if it needs no warning.
-pub(super) fn why_idle(gate: &str) -> Option<&'static str> {
-    GATES.iter().find(|(known, _)| *known == gate).and_then(|(_, why)| *why)
+/// The value of a gate that has an effect, set by its name or by `AllAlpha`. `None` if it is not set.
+pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
+    let gates = settings.read("feature-gates", parse)?;
+    let all = gates.get(ALL_ALPHA).filter(|_| gate != AUTO_PROMOTE);
+    Ok(gates.get(gate).or(all).copied())
+}
+
+/// Warns of gates that are set to a value which they cannot have here.
+pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), Failure> {
+    let (gates, from) = (settings.read("feature-gates", parse)?, settings.origin("feature-gates"));
+    for (gate, _, effect) in GATES {
+        if let (Fixed(fixed, why), Some(value)) = (effect, gates.get(gate))
+            && value != fixed
+        {
+            let from = from.suffix();
+            warnings.push(format!("--feature-gates={gate}={value}{from} has no effect: {why}"));
+        }
+    }
+    Ok(())
+}
+
+impl Config {
+    /// Each gate of a single feature with its stage, and whether this member behaves as if it is on.
+    pub fn features(&self) -> Vec<(&'static str, &'static str, bool)> {
+        let features = GATES.iter().filter(|(gate, ..)| !gate.starts_with("All"));
+        let is_on = |gate, effect| match (gate, effect) {
+            (_, Fixed(is_on, _)) => is_on,
+            (AUTO_PROMOTE, _) => self.promotes_learners,
+            (COMPACT_HASH_CHECK, _) => !self.compact_hash_check_time.is_zero(),
+            (INITIAL_CORRUPT_CHECK, _) => self.initial_corrupt_check,
+            (LOCAL_ADDRESS, _) => self.tls.peer.local_address.is_some(),
+            (_, Used(_)) => false,
+        };
+        features.map(|&(gate, stage, effect)| (gate, stage, is_on(gate, effect))).collect()
+    }
 }

@@ -17,7 +17,13 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<O
     let invalid = |reason: String| Err(Failure::Invalid(reason));
     match settings.text("logger") {
         "zap" => {}
-        "capnslog" => return invalid("--logger=capnslog is removed in v3.5".to_owned()),
+        // The default of etcd 3.4.
+        "capnslog" => {
+            let from = settings.origin("logger").suffix();
+            warnings.push(format!(
+                "--logger=capnslog{from} has no effect: etcd has removed it; --log-format=console writes text"
+            ));
+        }
         other => return invalid(format!("unknown logger option {other:?}")),
     }
     let mut words = values::list(settings.text("log-outputs"));

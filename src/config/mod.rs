@@ -99,6 +99,8 @@ pub struct Config {
     pub initial_cluster: InitialCluster,
     /// How the first start finds the other members. `initial_cluster` then has only this one.
     pub discovery: Option<Discovery>,
+    /// Why the flags of discovery cannot start a member without data. A member with data does not need them.
+    pub first_start_error: Option<String>,
     /// Input of the ids, see [`crate::identity`].
     pub initial_cluster_token: String,
     /// Whether the first start creates the cluster or joins it.

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 
 use super::failure::Failure;
 use super::flag::{Flag, Kind, Support};
-use super::names;
 use super::origin::Origin;
 use super::table::FLAGS;
+use super::{gates, names};
 
 /// Values by the name of their flag.
 #[derive(Debug, Default)]
@@ -38,10 +38,7 @@ impl Settings {
                 Ok(())
             }
             // As in etcd, a variable or key of a removed flag may have any value.
-            Err(_)
-                if matches!(flag.support, Support::Removed { .. })
-                    && origin != Origin::CommandLine =>
-            {
+            Err(_) if flag.is_former() && origin != Origin::CommandLine => {
                 self.values.insert(flag.name, Setting { value: value.to_owned(), origin });
                 Ok(())
             }
@@ -96,14 +93,29 @@ impl Settings {
         }
     }
 
-    /// Moves the values of flags with old names to the current names, as etcd 3.6 does.
+    /// Moves the values of flags with old names to the current names, as etcd 3.6 does. etcd 3.7 ignores variables and keys with
+    /// old names, so they are no errors here: one that is invalid or contradicts the current name is left out.
     pub(super) fn follow_renames(&mut self, warnings: &mut Vec<String>) -> Result<(), Failure> {
         for flag in FLAGS {
             let Some(setting) = self.values.get(flag.name).cloned() else { continue };
             let (name, from) = (flag.name, setting.origin.suffix());
+            let is_replaced = match flag.support {
+                Support::Renamed { to } => self.is_set(to),
+                Support::Gate { gate } => self.has_gate(gate),
+                _ => continue,
+            };
+            let why = match flag.kind.check(&setting.value) {
+                Ok(_) if is_replaced => Some("its new name is set too".to_owned()),
+                checked => checked.err(),
+            };
+            if let Some(why) = why.filter(|_| setting.origin != Origin::CommandLine) {
+                warnings.push(format!("--{name}{from} is ignored: {why}"));
+                self.values.remove(name);
+                continue;
+            }
             match flag.support {
                 Support::Renamed { to } => {
-                    if self.is_set(to) {
+                    if is_replaced {
                         return Err(Failure::Invalid(format!(
                             "cannot set --{name} and --{to} at the same time, please use --{to} only"
                         )));
@@ -114,7 +126,7 @@ impl Settings {
                 Support::Gate { gate } => {
                     let gates = self.text("feature-gates");
                     let new = format!("{gate}={}", setting.value);
-                    if gates.contains(gate) {
+                    if is_replaced {
                         return Err(Failure::Invalid(format!(
                             "cannot specify both flags: --{name} and --feature-gates={gates} at the \
                              same time, please just use --feature-gates={new}"
@@ -130,6 +142,26 @@ impl Settings {
             self.values.remove(name);
         }
         Ok(())
+    }
+
+    fn has_gate(&self, gate: &str) -> bool {
+        gates::parse(self.text("feature-gates")).is_ok_and(|gates| gates.contains_key(gate))
+    }
+
+    /// Why nothing is less safe if the removed flag `name` is ignored. `None` if it may be.
+    fn why_needless(&self, name: &str) -> Option<String> {
+        let (trusted, certificate, auto) = match name {
+            "ca-file" => ("trusted-ca-file", "cert-file", "auto-tls"),
+            "peer-ca-file" => ("peer-trusted-ca-file", "peer-cert-file", "peer-auto-tls"),
+            _ => return None,
+        };
+        if self.path(trusted).is_some() {
+            return Some(format!("--{trusted} replaces it"));
+        }
+        // etcd refuses the flag, and ignores the variable and the key.
+        let is_flag = self.values.get(name)?.origin == Origin::CommandLine;
+        let has_tls = self.path(certificate).is_some() || self.text(auto) == "true";
+        (!is_flag && !has_tls).then(|| format!("there is no TLS without --{certificate}"))
     }
 
     /// Appends the origins of all flags that the text of `failure` names.
@@ -164,6 +196,12 @@ impl Settings {
                 Support::Removed { why } => warnings
                     .push(format!("--{name}{from} was removed from etcd and has no effect: {why}")),
                 Support::Refused { why } => {
+                    if let Some(why) = self.why_needless(name) {
+                        warnings.push(format!(
+                            "--{name}{from} was removed from etcd and has no effect: {why}"
+                        ));
+                        continue;
+                    }
                     let (flags, first) = refused.get_or_insert_with(|| (Vec::new(), why));
                     if *first == why {
                         flags.push((name, setting.origin.clone()));

@@ -49,8 +49,8 @@ const fn refused(name: &'static str, kind: Kind, why: &'static str) -> Flag {
 
 const NO_CA_FILE: &str = "etcd has removed it, and ignoring it would accept all clients; use --trusted-ca-file and \
                           --client-cert-auth, or --peer-trusted-ca-file and --peer-client-cert-auth";
-const V2_DISCOVERY: &str = "etcd has removed discovery by URL; use --discovery-token and --discovery-endpoints, or name all \
-     members with --initial-cluster";
+const V2_DISCOVERY: &str =
+    "etcd has removed discovery by URL; a first start that needs it is refused";
 const V2_DISCOVERY_DETAIL: &str = "it is an option of --discovery, which etcd has removed";
 const BACKEND: &str = "it configures bbolt, which Urd does not use";
 const COMPACTION: &str = "Urd chooses the pace of compactions itself";
@@ -109,7 +109,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "Compress values of 1536 bytes and more that clients write through this member."),
     used(Member, "snapshot-count", Unsigned, "100000",
         "Log entries after which a checkpoint begins (0: the default). Large entries start it earlier."),
-    used(Member, "auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic",
+    used(Member, "auto-compaction-mode", Choice(&["periodic", "revision", ""]), "periodic",
         "Unit of --auto-compaction-retention: time (periodic) or revisions (revision)."),
     used(Member, "auto-compaction-retention", Text, "0",
         "History to keep: hours, a duration or revisions. Older history is compacted (0: never)."),
@@ -154,7 +154,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Clustering, "compact-hash-check-time", Duration, "0s",
         "How often the leader compares the members' hashes of the last compaction (0: never)."),
     used(Clustering, "feature-gates", Gates, "",
-        "NAME=true for InitialCorruptCheck, CompactHashCheck (once a minute) or AutoPromoteLearners."),
+        "NAME=true for InitialCorruptCheck, CompactHashCheck, SetMemberLocalAddr or AutoPromoteLearners."),
     used(Discovery, "discovery-srv", Text, "",
         "Domain whose SRV records name the members. Replaces --initial-cluster."),
     used(Discovery, "discovery-srv-name", Text, "",
@@ -286,8 +286,8 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("ca-file", Text, NO_CA_FILE),
     refused("peer-ca-file", Text, NO_CA_FILE),
 
-    // The old discovery. Ignoring it would create several clusters instead of one.
-    refused("discovery", Text, V2_DISCOVERY),
+    // The old discovery. See `discovery::first_start_error`.
+    idle("discovery", Text, V2_DISCOVERY).unless(&[""]),
     idle("discovery-fallback", Choice(&["exit", "proxy"]), V2_DISCOVERY_DETAIL).unless(&["exit"]),
     idle("discovery-proxy", Text, V2_DISCOVERY_DETAIL),
 

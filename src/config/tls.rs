@@ -1,8 +1,11 @@
 //! The TLS flags for clients and peers, and their checks against each other and the URLs.
 
+use std::net::IpAddr;
+
 use super::failure::Failure;
+use super::origin::Origin;
 use super::settings::Settings;
-use super::{Config, ListenUrl, values};
+use super::{Config, ListenUrl, gates, values};
 use crate::tls::{self, CipherSuite, Version};
 
 /// Settings of TLS.
@@ -69,13 +72,35 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<T
     let (peer, peer_auto) = PEER.read(settings, &common, warnings)?;
     Ok(Tls {
         client,
-        peer,
+        peer: tls::Settings { local_address: local_address(settings, warnings)?, ..peer },
         client_auto,
         peer_auto,
         self_signed_years: settings.read("self-signed-cert-validity", |text| {
-            u32::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
+            let is_in_file =
+                matches!(settings.origin("self-signed-cert-validity"), Origin::File { .. });
+            // As in etcd, zero in a file means one year.
+            let years = values::unsigned(text)?.max(u64::from(is_in_file));
+            u32::try_from(years).map_err(|_| "value out of range".to_owned())
         })?,
     })
+}
+
+/// The address that the feature gate `SetMemberLocalAddr` chooses, by etcd's rule.
+fn local_address(
+    settings: &Settings,
+    warnings: &mut Vec<String>,
+) -> Result<Option<IpAddr>, Failure> {
+    if gates::value(settings, gates::LOCAL_ADDRESS)? != Some(true) {
+        return Ok(None);
+    }
+    let urls = settings.read("initial-advertise-peer-urls", values::urls)?;
+    let mut addresses = urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
+    let address = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
+    if address.is_none() && settings.text("feature-gates").contains(gates::LOCAL_ADDRESS) {
+        let text = "SetMemberLocalAddr has no effect: --initial-advertise-peer-urls has only names or loopback addresses";
+        warnings.push(text.to_owned());
+    }
+    Ok(address)
 }
 
 /// Reads the settings that clients and peers share: versions and cipher suites.

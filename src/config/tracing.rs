@@ -22,8 +22,13 @@ pub(super) fn build(
         }
         return Ok(None);
     }
+    // As in etcd, an unusable address costs only the traces.
+    let collector = settings.read(ADDRESS, collector);
+    let collector =
+        collector.inspect_err(|error| warnings.push(format!("no traces are sent: {error}")));
+    let Ok(collector) = collector else { return Ok(None) };
     Ok(Some(Options {
-        collector: settings.read(ADDRESS, collector)?,
+        collector,
         service: settings.text(SERVICE).to_owned(),
         instance: Some(settings.text(INSTANCE).to_owned()).filter(|id| !id.is_empty()),
         rate: settings.read(RATE, |text| {

@@ -30,6 +30,9 @@ impl Config {
         &self,
         are_same: impl FnOnce(&[Url], &[Url]) -> Result<bool, String>,
     ) -> Result<(), Failure> {
+        if let Some(error) = &self.first_start_error {
+            return invalid(error);
+        }
         let cluster = &self.initial_cluster;
         if let Some(reason) = &cluster.malformed {
             return invalid(format!("error setting up initial cluster: {reason}"));

@@ -4,8 +4,8 @@
 //! member notices a full disk while the log still has some room. From then on it reports that (`/readyz`, `/metrics`, its own
 //! log). Reads continue. Writes continue until the last segment is full, then they are refused.
 //!
-//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. That write then waits, and is
-//! repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
+//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. That write then waits,
+//! and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
 //!
 //! Other members may have space, so a leader on a full disk transfers leadership. It does so once each time that its disk is
 //! full. Otherwise leadership would change for ever where all disks are full.

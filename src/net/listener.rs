@@ -6,19 +6,19 @@
 //! Any executor can serve a connection from [`Listener::accept`]. Its [`ListenerOptions`] are copied to that executor.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use thiserror::Error;
 
 use crate::api::Scope;
 use crate::runtime::{self, AcceptedTcpStream, TcpListener};
 use crate::socket::{self, SocketFile};
+use crate::tcp::{self, Sharing};
 use crate::tls::Identity;
 
 /// How the connections of one listener are served.
@@ -32,8 +32,6 @@ pub struct ListenerOptions {
     pub is_tls_optional: bool,
 }
 
-/// Connections that the kernel completes before they are accepted.
-const BACKLOG: i32 = 4096;
 /// Pause after the process has run out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -113,12 +111,7 @@ pub struct Bound {
 impl Bound {
     /// Binds `address`. Clients can connect from now on, and wait in the backlog.
     pub fn bind(address: SocketAddr) -> Result<Self, BindError> {
-        let error = |source| BindError::new(address, source);
-        let listener = StdListener::bind(address).map_err(error)?;
-        let address = listener.local_addr().map_err(error)?;
-        let listener = OwnedFd::from(listener);
-        lengthen_backlog(&listener).map_err(error)?;
-        Ok(Self { listener, address: Some(address), file: None })
+        Self::bind_shared(address, Sharing::default())
     }
 
     /// A second descriptor of the same socket. The file of a unix socket stays with the first one.
@@ -126,20 +119,12 @@ impl Bound {
         Ok(Self { file: None, listener: self.listener.try_clone()?, address: self.address })
     }
 
-    /// As [`Bound::bind`], with `SO_REUSEPORT`: several sockets may share the address, and each gets some connections.
-    pub fn bind_shared(address: SocketAddr) -> Result<Self, BindError> {
-        let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-        let bind = || {
-            let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-            sockopt::set_socket_reuseaddr(&socket, true)?;
-            sockopt::set_socket_reuseport(&socket, true)?;
-            net::bind(&socket, &address)?;
-            net::listen(&socket, BACKLOG)?;
-            let listener = StdListener::from(socket);
-            Ok((listener.local_addr()?, listener.into()))
-        };
-        let (address, listener) = bind().map_err(|source| BindError::new(address, source))?;
-        Ok(Self { listener, address: Some(address), file: None })
+    /// As [`Bound::bind`], beside other listeners with the same port.
+    pub fn bind_shared(address: SocketAddr, sharing: Sharing) -> Result<Self, BindError> {
+        let error = |source| BindError::new(address, source);
+        let listener = tcp::listen(address, sharing).map_err(error)?;
+        let address = SocketAddr::new(address.ip(), listener.local_addr().map_err(error)?.port());
+        Ok(Self { listener: listener.into(), address: Some(address), file: None })
     }
 
     /// As [`Bound::bind`], for a unix socket. As in etcd, the umask decides the file's permissions. The file is removed
@@ -147,7 +132,8 @@ impl Bound {
     pub fn bind_unix(path: &Path) -> Result<Self, BindError> {
         let error = |source| BindError::of_socket(path, source);
         let (listener, file) = socket::bind_unix(path).map_err(error)?;
-        lengthen_backlog(&listener).map_err(error)?;
+        // A second `listen` lengthens the backlog.
+        rustix::net::listen(&listener, tcp::BACKLOG).map_err(|errno| error(errno.into()))?;
         Ok(Self { listener, address: None, file: Some(file) })
     }
 
@@ -160,11 +146,6 @@ impl Bound {
     pub fn listen(self) -> Listener {
         Listener { listener: self.listener.into(), _file: self.file }
     }
-}
-
-/// The standard library's backlog is too short for a thousand clients that connect at once. A second `listen` changes it.
-fn lengthen_backlog(listener: &OwnedFd) -> io::Result<()> {
-    Ok(net::listen(listener, BACKLOG)?)
 }
 
 /// A listening socket on an executor.

@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use super::frame::{Deframer, Hello, Kind, Malformed};
 use super::refused;
 use crate::lookup;
 use crate::runtime::{self, TcpStream};
+use crate::tcp;
 use crate::tls::{self, Identity};
 
 pub type Stream = tls::Stream<TcpStream>;
@@ -177,7 +179,8 @@ pub(super) async fn connect(
     identity: Option<&Identity>,
     time: Duration,
 ) -> io::Result<Stream> {
-    let stream = open(address, time).await?;
+    let local = identity.and_then(|identity| identity.settings().local_address);
+    let stream = open(address, local, time).await?;
     if !address.is_encrypted {
         return Ok(Stream::Plain(stream));
     }
@@ -189,16 +192,16 @@ pub(super) async fn connect(
                 "connected to a member without TLS, though its peer URL says https: set TLS up, or correct the URL by \
                  `member update`"
             );
-            Ok(Stream::Plain(open(address, time).await?))
+            Ok(Stream::Plain(open(address, local, time).await?))
         }
         encrypted => encrypted,
     }
 }
 
-async fn open(address: &Address, time: Duration) -> io::Result<TcpStream> {
+async fn open(address: &Address, local: Option<IpAddr>, time: Duration) -> io::Result<TcpStream> {
     match &address.endpoint {
         Endpoint::Unix(path) => TcpStream::connect_unix(path),
-        Endpoint::Tcp { host, port } => connect_tcp(host, *port, time).await,
+        Endpoint::Tcp { host, port } => connect_tcp(host, *port, local, time).await,
     }
 }
 
@@ -236,13 +239,36 @@ pub async fn accept_tls(stream: TcpStream, identity: &Identity) -> io::Result<St
     Stream::accept(stream, Arc::new(config)).await
 }
 
-async fn connect_tcp(host: &str, port: u16, time: Duration) -> io::Result<TcpStream> {
+async fn connect_tcp(
+    host: &str,
+    port: u16,
+    local: Option<IpAddr>,
+    time: Duration,
+) -> io::Result<TcpStream> {
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     for address in lookup::addresses(host, port).await? {
-        match TcpStream::connect_timeout(address, time).await {
+        match connect_from(local, address, time).await {
             Ok(stream) => return Ok(stream),
             Err(failed) => error = failed,
         }
     }
     Err(error)
+}
+
+/// Connects from `local`, if this machine has that address and `remote` is of its family.
+async fn connect_from(
+    local: Option<IpAddr>,
+    remote: SocketAddr,
+    time: Duration,
+) -> io::Result<TcpStream> {
+    static WARNING: Once = Once::new();
+    if let Some(local) = local.filter(|local| local.is_ipv4() == remote.is_ipv4()) {
+        match lookup::on_thread(move || tcp::connect_from((local, 0).into(), remote, time)).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => WARNING.call_once(|| {
+                tracing::warn!(%local, "SetMemberLocalAddr has no effect: this machine does not have the advertised address");
+            }),
+            connected => return connected.map(TcpStream::from),
+        }
+    }
+    TcpStream::connect_timeout(remote, time).await
 }

@@ -148,7 +148,10 @@ impl Remote {
         let is_refused = refusal.as_ref().is_some_and(|it| it.reason != RefusalReason::Stopping);
         match self.logged.is_new(&text) {
             true if is_refused => {
-                tracing::warn!(member = %self.id, "a member refuses connections of this one: {text}");
+                // etcd's field. Entry scripts search for it.
+                let other_cluster = refusal.iter().find(|it| it.reason == RefusalReason::Cluster);
+                let error = other_cluster.map(|_| "cluster ID mismatch");
+                tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {text}");
             }
             true => {
                 tracing::info!(member = %self.id, ?purpose, "no connection to a member: {text}");
@@ -181,6 +184,12 @@ impl Remote {
     ) -> Result<(), Broken> {
         if purpose == Purpose::Control {
             self.outgoing_since.set(Some(Instant::now()));
+            // etcd's text. Entry scripts wait for it.
+            tracing::info!(
+                "local-member-id" = %shared.options.member,
+                "remote-peer-id" = %self.id,
+                "established TCP streaming connection with remote peer"
+            );
         }
         let sent = async {
             match self.queue(purpose) {

@@ -18,6 +18,7 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 
 use crate::server::{ServiceManager, raise_limits};
+use crate::tcp::{self, Sharing};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle time before the first TCP keepalive probe, and interval between probes, as in etcd's gateway.
@@ -80,7 +81,10 @@ impl Gateway {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         LocalSet::new().block_on(&runtime, async {
             let listen = self.listen;
-            let listener = TcpListener::bind(listen).await;
+            let listener = tcp::listen(listen, Sharing::default()).and_then(|listener| {
+                listener.set_nonblocking(true)?;
+                TcpListener::from_std(listener)
+            });
             let listener = listener.map_err(|source| GatewayError::Listen { listen, source })?;
             let endpoints: Vec<String> = self
                 .endpoints

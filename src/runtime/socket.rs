@@ -124,11 +124,14 @@ impl TcpStream {
         Ok(rustix::net::sockopt::set_tcp_nodelay(self, is_on)?)
     }
 
+    /// The address of the other side. An IPv4 client of a listener for both families has `10.0.0.1`, not `::ffff:10.0.0.1`.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        match &self.0 {
-            Stream::Uring(stream) => Ok(stream.peer_addr()?),
-            Stream::Epoll(stream) => stream.file().peer_addr(),
-        }
+        let mut address = match &self.0 {
+            Stream::Uring(stream) => stream.peer_addr()?,
+            Stream::Epoll(stream) => stream.file().peer_addr()?,
+        };
+        address.set_ip(address.ip().to_canonical());
+        Ok(address)
     }
 }
 

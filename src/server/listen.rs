@@ -1,5 +1,7 @@
 //! Opens the ports and unix sockets that the flags name.
 
+use std::net::SocketAddr;
+
 use super::certificates::Certificates;
 use super::error::RunError;
 use super::stop::Stop;
@@ -7,6 +9,7 @@ use crate::api::Scope;
 use crate::config::{Config, ListenAddress, ListenUrl};
 use crate::limits;
 use crate::net::{BindError, Bound, ListenerOptions};
+use crate::tcp::Sharing;
 
 /// An open port or socket, and how to serve its connections.
 pub type Listening = (Bound, ListenerOptions);
@@ -64,7 +67,7 @@ fn open(
 ) -> Result<Vec<Listening>, RunError> {
     let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
     let open = |url: &ListenUrl| {
-        let bound = bind(url.address(), config.network.reuses_ports, stop)?
+        let bound = bind(url.address(), config, stop)?
             .map_err(|source| RunError::Listen { purpose: scope.flag(), source })?;
         let identity = match scope {
             Scope::Peers => Some(&certificates.peer),
@@ -81,12 +84,11 @@ fn open(
 /// removed the io_uring of that process.
 fn bind(
     address: &ListenAddress,
-    reuses_ports: bool,
+    config: &Config,
     stop: &Stop,
 ) -> Result<Result<Bound, BindError>, RunError> {
     let bind = || match address {
-        ListenAddress::Tcp(tcp) if reuses_ports => Bound::bind_shared(*tcp),
-        ListenAddress::Tcp(tcp) => Bound::bind(*tcp),
+        ListenAddress::Tcp(tcp) => Bound::bind_shared(*tcp, sharing(*tcp, config)),
         ListenAddress::Unix(path) => Bound::bind_unix(path),
     };
     let bound = stop.retry(limits::BIND_TIMEOUT, || match bind() {
@@ -94,4 +96,19 @@ fn bind(
         bound => Some(bound),
     })?;
     Ok(bound.unwrap_or_else(bind))
+}
+
+/// `0.0.0.0` includes IPv6, unless another URL has an IPv6 address with the same port.
+fn sharing(address: SocketAddr, config: &Config) -> Sharing {
+    let urls = [
+        &config.listen_client_urls,
+        &config.listen_client_http_urls,
+        &config.listen_metrics_urls,
+        &config.listen_peer_urls,
+    ];
+    let other_family = urls.into_iter().flatten().any(|url| {
+        matches!(url.address(), ListenAddress::Tcp(other)
+            if other.port() == address.port() && other.is_ipv4() != address.is_ipv4())
+    });
+    Sharing { address: config.network.reuses_ports, other_family }
 }

@@ -28,16 +28,19 @@ fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64>
     for line in groups.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
-        let (root, name) = if controllers.is_empty() {
-            ("/sys/fs/cgroup", "memory.max")
+        let (root, names): (_, &[_]) = if controllers.is_empty() {
+            // Above `memory.high` the kernel throttles a process until it hardly runs.
+            ("/sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|controller| controller == "memory") {
-            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         } else {
             continue;
         };
         // The path may be the host's, where a container sees only its own group, as the root.
         let above = Path::new(path.trim_start_matches('/')).ancestors();
-        files.extend(above.map(|group| Path::new(root).join(group).join(name)));
+        for group in above {
+            files.extend(names.iter().map(|name| Path::new(root).join(group).join(name)));
+        }
     }
     // Without a limit the file has `max`, or a huge number.
     files.iter().filter_map(|file| read(file)?.trim().parse().ok()).min()
@@ -69,6 +72,8 @@ mod tests {
         ];
         assert_eq!(limit(pod, &files), Some(268_435_456));
         assert_eq!(limit("0::/\n", &[("/sys/fs/cgroup/memory.max", "1000")]), Some(1000));
+        let high = [files[1], ("/sys/fs/cgroup/kubepods/pod1/c/memory.high", "1000")];
+        assert_eq!(limit(pod, &high), Some(1000));
         let first = "9:name=systemd:/\n4:memory:/docker/1\n3:cpuset:/\n0::/\n";
         let files = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "2000")];
         assert_eq!(limit(first, &files), Some(2000));

@@ -40,7 +40,7 @@ pub fn shared(
     cpus: &[usize],
     etcd: Option<Client>,
 ) -> Result<Shared, RunError> {
-    let metrics = Metrics::new(cpus.len());
+    let metrics = Metrics::new(cpus.len()).with_features(config.features());
     Ok(Shared {
         observers: Observers::start(config, &metrics, cpus)?,
         identity: Identity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) },

@@ -1,5 +1,6 @@
 //! The TLS flags.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::ciphers::{CipherSuite, Version};
@@ -31,6 +32,8 @@ pub struct Settings {
     pub skip_server_verification: bool,
     /// A domain that servers' certificates may name instead of the host.
     pub server_domain: Option<ServerDomain>,
+    /// The address that outgoing connections come from, so that it matches the certificate. `None`: the kernel chooses.
+    pub local_address: Option<IpAddr>,
     /// Cipher suites of TLS 1.2 that may be used. Empty: all that are supported.
     pub cipher_suites: Vec<CipherSuite>,
     pub min_version: Version,
@@ -61,6 +64,7 @@ impl Default for Settings {
             skip_client_san_verification: false,
             skip_server_verification: false,
             server_domain: None,
+            local_address: None,
             cipher_suites: Vec::new(),
             min_version: Version::Tls12,
             max_version: Version::Tls13,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::table::etcds_flags;
 use crate::config::flag::{Flag, Support};
+use crate::config::gates::{Effect, GATES};
 use crate::config::table::FLAGS;
 
 const COMMAND: &str = "URD_WRITE_DOCS=1 cargo test --workspace --lib config::tests::compatibility";
@@ -35,6 +36,14 @@ fn meaning(flag: &Flag) -> String {
     }
 }
 
+fn gates() -> String {
+    let rows = GATES.iter().map(|(gate, _, effect)| match effect {
+        Effect::Used(help) => format!("| `{gate}` | {help} |\n"),
+        Effect::Fixed(_, why) => format!("| `{gate}` | *no effect:* {why} |\n"),
+    });
+    format!("| gate | here |\n|---|---|\n{}", rows.collect::<String>())
+}
+
 /// Returns the page with new tables between its markers.
 fn updated(page: &str) -> String {
     let is_etcds = |flag: &&Flag| etcds_flags().any(|name| name == flag.name);
@@ -49,6 +58,7 @@ fn updated(page: &str) -> String {
     let mut page = page.to_owned();
     for (name, table) in [
         ("etcd 3.7", table(FLAGS.iter().filter(is_etcds))),
+        ("gates", gates()),
         ("former", table(FLAGS.iter().filter(is_former))),
         ("own", table(FLAGS.iter().filter(is_own))),
     ] {

@@ -241,7 +241,7 @@ fn the_key_config_file_is_ignored() {
 fn keys_have_the_checks_of_their_flags() {
     for (text, start) in [
         (
-            "client-transport-security: { ca-file: /c }",
+            "client-transport-security: { ca-file: /c, cert-file: /d }",
             "--ca-file (client-transport-security.ca-file in FILE, line 1) cannot be used: etcd",
         ),
         (
@@ -344,10 +344,9 @@ fn errors_about_several_keys_contain_all_lines() {
          (election-timeout in FILE, line 2)"
     );
     assert_eq!(
-        failure("corrupt-check-time: 1\n\nexperimental-corrupt-check-time: 1\n"),
-        "cannot set --experimental-corrupt-check-time and --corrupt-check-time at the same time, \
-         please use --corrupt-check-time only (corrupt-check-time in FILE, line 1) \
-         (experimental-corrupt-check-time in FILE, line 3)"
+        failure("heartbeat-interval: 70\n\nelection-timeout: 300\n"),
+        "--election-timeout[300ms] should be at least as 5 times as --heartbeat-interval[70ms] \
+         (election-timeout in FILE, line 3) (heartbeat-interval in FILE, line 1)"
     );
 }
 

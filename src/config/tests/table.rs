@@ -138,10 +138,11 @@ fn old_names_have_the_effect_of_the_new_ones() {
         warnings.insert(0, format!("--{name} is now called {shown}"));
         assert_eq!(run(&format!("--{name}={value}"), &[]), (expected, warnings));
 
-        let variable = format!("{}={value}", flag.variable());
-        let both = failure(&now, &[&variable]).to_string();
+        let both = failure(&format!("{now} --{name}={value}"), &[]).to_string();
         assert!(both.starts_with(&conflict), "{both}");
-        assert!(both.ends_with(&format!(" (from {})", flag.variable())), "{both}");
+        let (config, warnings) = run(&now, &[&format!("{}={value}", flag.variable())]);
+        assert_eq!(config, run(&now, &[]).0);
+        assert!(warnings[0].ends_with("is ignored: its new name is set too"), "{warnings:?}");
         renamed += 1;
     }
     assert!(renamed > 20, "only {renamed} flags are renamed: is the test looking at the table?");
@@ -157,7 +158,7 @@ fn refused_flags_give_an_error_with_the_reason() {
         assert_eq!(text, format!("--{name} cannot be used: {why}"));
         refused += 1;
     }
-    assert!(refused > 3, "only {refused} flags are refused: is the test looking at the table?");
+    assert!(refused > 2, "only {refused} flags are refused: is the test looking at the table?");
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn a_response_may_have_pieces() {
         let mut raw = server.raw().await;
         write(&mut raw, b"GET /pieces HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let head = read_until(&mut raw, b"\r\n\r\n").await;
-        assert!(head.contains("transfer-encoding: chunked"), "{head}");
+        assert!(head.contains("Transfer-Encoding: chunked"), "{head}");
         // Longer than the timeout of idle connections.
         runtime::sleep(Duration::from_millis(60)).await;
         for nth in 1..=3 {
@@ -141,9 +141,12 @@ fn a_second_server_gets_an_error_that_the_address_is_in_use() {
     let address = first.local_address().unwrap();
     let error = Bound::bind(address).unwrap_err().to_string();
     assert!(error.starts_with(&format!("cannot listen on {address}: the address is in use")));
-    assert!(Bound::bind_shared(address).unwrap_err().is_in_use(), "the first one does not share");
-    let first = Bound::bind_shared("127.0.0.1:0".parse().unwrap()).unwrap();
-    Bound::bind_shared(first.local_address().unwrap()).expect("both share");
+    let shared = |address| {
+        Bound::bind_shared(address, crate::tcp::Sharing { address: true, other_family: false })
+    };
+    assert!(shared(address).unwrap_err().is_in_use(), "the first one does not share");
+    let first = shared("127.0.0.1:0".parse().unwrap()).unwrap();
+    shared(first.local_address().unwrap()).expect("both share");
     let error = Bound::bind("192.0.2.1:0".parse().unwrap()).unwrap_err().to_string();
     assert!(error.contains("no such address"), "{error}");
 }
