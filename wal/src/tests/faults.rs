@@ -64,7 +64,7 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
         let disk = MemoryDisk::new(BLOCK);
         let (mut log, _) = open(&disk);
         log.let_writes_wait_for_space();
-        disk.fail_at(disk.operations() + 1, Fault::Short);
+        disk.fail_at(disk.operations(), Fault::Short);
         let first = log.append_waiting(waiting, None, &entry(1, &[7; 1800])).unwrap();
         let mut first = Box::pin(first.done);
         assert!(block_on(poll_once(&mut first)).is_none());
