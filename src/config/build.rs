@@ -94,15 +94,6 @@ fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {
     })
 }
 
-/// `None` means that the member chooses.
-fn io(settings: &Settings) -> Option<Io> {
-    match settings.text("io") {
-        "uring" => Some(Io::Uring),
-        "epoll" => Some(Io::Epoll),
-        _ => None,
-    }
-}
-
 /// As in etcd, zero means the default.
 fn quota_bytes(settings: &Settings) -> Result<i64, Failure> {
     match settings.read("quota-backend-bytes", values::integer)? {
