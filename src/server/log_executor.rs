@@ -117,7 +117,6 @@ impl LogExecutor {
         let world = self.world(inbox, &ports, transport, &driver);
         let defragmentations = Arc::clone(&self.shared.defragment);
         let settings = self.member_settings();
-        driver.log().let_writes_wait_for_space();
         let member = Member::new(world, settings, driver, checkpoint, defragmentations)?;
         let (tick, stop) = (self.config.heartbeat_interval, self.stop.flag());
         let placement = Rc::new(Placement::new(std::mem::take(&mut self.connections)));
@@ -175,7 +174,10 @@ impl LogExecutor {
             ..self.shared.advertised.clone()
         });
         let archive = self.archive.take();
-        Data::open(config, &self.raft, &self.claim.identity, archive, alone, &self.cpus).await
+        let own = &self.claim.identity;
+        let mut data = Data::open(config, &self.raft, own, archive, alone, &self.cpus).await?;
+        data.driver.log().let_writes_wait_for_space();
+        Ok(data)
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
