@@ -22,7 +22,7 @@
 //! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
-//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases |
+//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
 //!
 //! # How to add a feature
 //!
@@ -96,6 +96,8 @@ pub enum Feature {
     DeepTransactions,
     /// The mark of a guest in a write of the v2 API, by which the store rejects it after v3's authentication was enabled.
     GuestsOfV2,
+    /// The mark of an entry from etcd's log. A cluster that has taken over etcd's data begins with this version.
+    EntriesOfEtcd,
 }
 
 impl Feature {
@@ -115,6 +117,7 @@ impl Feature {
             Self::MigrationHold => Version(10),
             Self::DeepTransactions => Version(10),
             Self::GuestsOfV2 => Version(10),
+            Self::EntriesOfEtcd => Version(10),
         }
     }
 }

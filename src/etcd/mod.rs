@@ -6,6 +6,7 @@
 //! - [`import`]: a stopped member's data: its database, [log](wal), [`.snap`](snap) file and [v2 keys](v2).
 //! - [`new_member`]: writes a data directory for etcd.
 //! - [`snapshot`]: a snapshot file, which is a database with its SHA-256 at the end.
+//! - [`tail`]: translates uncommitted entries of Urd's log for etcd's.
 //! - [`restore`]: builds a store from a database.
 //!
 //! The formats are those of etcd 3.4 to 3.7.
@@ -29,6 +30,7 @@ pub mod new_member;
 pub mod restore;
 pub mod snap;
 pub mod snapshot;
+pub mod tail;
 pub mod v2;
 pub mod wal;
 

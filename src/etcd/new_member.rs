@@ -14,8 +14,9 @@ use thiserror::Error;
 use super::export::Plan;
 use super::snap::{self, Snapshot};
 use super::v2::{self, request::member_path};
-use super::wal::message::{HardState, Owner, Position};
+use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
 use super::wal::write::{Writer, file_name};
+use crate::ids::MemberId;
 use crate::store::View;
 use crate::store::v2::Node;
 
@@ -35,9 +36,31 @@ pub enum Error {
     Io { path: PathBuf, source: io::Error },
 }
 
+/// The part of raft's state that is not in a store.
+#[derive(Clone, Debug)]
+pub struct RaftState {
+    pub owner: Owner,
+    pub term: u64,
+    /// 0: none.
+    pub vote: u64,
+    /// The entries after the store's last one.
+    pub tail: Vec<Entry>,
+}
+
 /// Writes `directory` completely or not at all. The members of `view` are those of the new cluster, none of them a learner;
 /// `owner` is this member. `has_v2`: includes v2's keys, which an etcd 3.6 rejects.
 pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Result<(), Error> {
+    let raft = RaftState { owner, term: view.term().0, vote: 0, tail: Vec::new() };
+    write_with(view, &raft, has_v2, directory)
+}
+
+/// Like [`write()`], for a member that continues its cluster. `view` may have learners and removed members.
+pub fn write_with(
+    view: &View,
+    raft: &RaftState,
+    has_v2: bool,
+    directory: &Path,
+) -> Result<(), Error> {
     // Removes a trailing slash.
     let directory = directory.components().as_path();
     if !is_free(directory) {
@@ -52,7 +75,7 @@ pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Resul
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
     }
-    let written = files(view, owner, has_v2, &building)
+    let written = files(view, raft, has_v2, &building)
         .and_then(|()| fs::rename(&building, directory))
         .and_then(|()| sync(parent(directory)));
     if written.is_err() {
@@ -67,7 +90,7 @@ fn is_free(directory: &Path) -> bool {
     fs::symlink_metadata(directory).map_or(true, |found| found.is_dir() && is_empty())
 }
 
-fn files(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> io::Result<()> {
+fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::Result<()> {
     let (snap, wal) = (directory.join("member/snap"), directory.join("member/wal"));
     for folder in [&snap, &wal] {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -75,14 +98,17 @@ fn files(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> io::Resul
     database(view, &snap.join("db"))?;
 
     let position = Position { index: view.applied().0, term: view.term().0 };
-    let voters: Vec<u64> = view.members().voters().map(|member| member.id).collect();
+    let (voters, learners) = view.members().conf();
+    let ids = |members: Vec<MemberId>| members.iter().map(|id| id.0).collect();
+    let conf_state = ConfState { voters: ids(voters), learners: ids(learners), auto_leave: false };
     let store = v2::write::store(view, &cluster(view)?, has_v2);
-    let mut log = Writer::new(owner);
+    let mut log = Writer::new(raft.owner);
     log.snapshot(Position::default(), &[]);
-    log.snapshot(position, &voters);
-    let snapshot = Snapshot { position, data: store.into() }.encode(voters);
+    log.snapshot_of(position, &conf_state);
+    let snapshot = Snapshot { position, data: store.into() }.encode_with(conf_state);
     create(&snap.join(snap::file_name(position)), &snapshot)?;
-    log.state(HardState { term: position.term, vote: 0, commit: position.index });
+    raft.tail.iter().for_each(|entry| log.entry(entry));
+    log.state(HardState { term: raft.term, vote: raft.vote, commit: position.index });
     create(&wal.join(file_name(0, 0)), &log.finish())?;
     let member = directory.join("member");
     [&snap, &wal, &member, directory].into_iter().try_for_each(sync)
@@ -117,7 +143,10 @@ fn cluster(view: &View) -> io::Result<Vec<Node>> {
         let (name, client_urls) = (member.name.clone(), member.client_ur_ls.clone());
 
         let attributes = serde_json::json!({ "name": name, "clientURLs": client_urls });
-        let raft = serde_json::json!({ "peerURLs": member.peer_ur_ls });
+        let mut raft = serde_json::json!({ "peerURLs": member.peer_ur_ls });
+        if member.is_learner {
+            raft["isLearner"] = true.into();
+        }
         for (record, value) in [("attributes", attributes), ("raftAttributes", raft)] {
             nodes.push(Node {
                 key: member_path(member.id, record),
@@ -127,6 +156,10 @@ fn cluster(view: &View) -> io::Result<Vec<Node>> {
             });
         }
     }
+    let (removed, path) = (view.removed_members(), format!("{}/removed_members", v2::CLUSTER));
+    nodes.extend(removed.first().map(|_| directory(&path)));
+    nodes
+        .extend(removed.iter().map(|id| Node { dir: false, ..directory(&format!("{path}/{id}")) }));
     Ok(nodes)
 }
 

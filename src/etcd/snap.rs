@@ -84,8 +84,12 @@ impl Snapshot {
 
     /// The file's bytes. `voters`: the cluster's members.
     pub fn encode(self, voters: Vec<u64>) -> Vec<u8> {
+        self.encode_with(ConfState { voters, ..ConfState::default() })
+    }
+
+    /// Like [`Snapshot::encode`], for a cluster that may have learners.
+    pub fn encode_with(self, conf_state: ConfState) -> Vec<u8> {
         let Position { index, term } = self.position;
-        let conf_state = ConfState { voters, auto_leave: false };
         let metadata = Metadata { conf_state, index, term };
         let message = Bytes::from(RaftSnapshot { data: self.data, metadata }.encode_to_vec());
         File::new(message).encode_to_vec()

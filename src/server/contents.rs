@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use super::certificates;
 use super::data_dir::{
-    CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, OfEtcd, StoredIdentity,
-    etcd_paths, flat, has_log, io_error, is_of_log, log_owner, make_private, names,
+    CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, StoredIdentity, etcd_paths,
+    flat, has_log, io_error, is_of_log, log_owner, make_private, names,
 };
 use crate::config::{self, Config, MEMBER, command_line};
 
@@ -39,7 +39,8 @@ pub fn with_data_dir(config: &Config) -> Config {
     config
 }
 
-/// Checks the directories, and moves the files of an earlier release. A refusal changes nothing.
+/// Checks the directories, and moves the files of an earlier release. A refusal changes nothing. The data of an etcd must be
+/// taken over before.
 pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
     if data_dir.layout() != Layout::Current {
         if let Some(other) = data_in_member(config)? {
@@ -50,9 +51,6 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
             find_log(config, &config.data_dir)?;
         }
         data_dir.move_to_member(config.wal_dir.as_deref())?;
-    }
-    if let Some(found) = of_etcd(config) {
-        return Err(DataDirError::OfEtcd(found));
     }
     data_dir.link_flat();
     match data_dir.stored_identity()? {
@@ -119,15 +117,12 @@ fn outside_log(config: &Config) -> Option<&Path> {
     config.wal_dir.as_deref().filter(|log| !is_default(log))
 }
 
-/// The data of an etcd, if there is no member of Urd.
-fn of_etcd(config: &Config) -> Option<OfEtcd> {
-    if config.state_dir().join(IDENTITY).exists() {
-        return None;
-    }
-    let data_dir = etcd_paths::data(&config.data_dir).map(|_| config.data_dir.clone());
-    let wal_dir = config.wal_dir.clone().filter(|log| etcd_paths::has_log(log));
-    let directory = data_dir.as_ref().map(|path| path.join(MEMBER)).or(wal_dir.clone())?;
-    Some(OfEtcd { directory, data_dir, wal_dir })
+/// Whether there are data of an etcd, and no member of Urd.
+pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
+    let has_member =
+        data_dir.layout() != Layout::Current || config.state_dir().join(IDENTITY).exists();
+    let has_log = config.wal_dir.as_deref().is_some_and(etcd_paths::has_log);
+    !has_member && (has_log || etcd_paths::data(&config.data_dir).is_some())
 }
 
 /// A path in `member` that has data, of whichever program. A log of Urd in `--wal-dir` does not count.

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use urd_wal::disk::make_directory;
 
-pub use self::error::{DataDirError, OfEtcd};
+pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
 pub use self::flat::Layout;
 pub(super) use self::identity::IDENTITY;

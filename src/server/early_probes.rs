@@ -27,7 +27,12 @@ pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
     /// `None` without listeners, or if the system refuses a descriptor or a thread. The start goes on in any case.
-    pub fn start(listeners: &[Listening], cpus: &[usize], stop: &Stop) -> Option<Self> {
+    pub fn start(
+        listeners: &[Listening],
+        reason: &'static str,
+        cpus: &[usize],
+        stop: &Stop,
+    ) -> Option<Self> {
         // The log shard has the first CPU.
         let (cpu, stop) = (*cpus.last().filter(|_| !listeners.is_empty())?, stop.clone());
         let start = || -> io::Result<Self> {
@@ -39,7 +44,13 @@ impl EarlyProbes {
                 if ended.recv_timeout(DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
-                match spawn("urd-probes", cpu, &stop, || {}, move || serve(listeners, ended)) {
+                match spawn(
+                    "urd-probes",
+                    cpu,
+                    &stop,
+                    || {},
+                    move || serve(listeners, reason, ended),
+                ) {
                     Ok(executor) => drop(executor.join()),
                     Err(error) => warn(&error),
                 }
@@ -60,9 +71,9 @@ impl Drop for EarlyProbes {
     }
 }
 
-async fn serve(listeners: Vec<Listening>, ended: Receiver<()>) {
+async fn serve(listeners: Vec<Listening>, reason: &'static str, ended: Receiver<()>) {
     let connections = net::Connections::new(net::Options::default());
-    let accepting = accept_all(listeners, &Rc::new(Starting), &connections);
+    let accepting = accept_all(listeners, &Rc::new(Starting { reason }), &connections);
     while ended.try_recv() == Err(TryRecvError::Empty) {
         sleep(POLL_INTERVAL).await;
     }

@@ -19,6 +19,8 @@ pub enum RunError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
+    TakeOver(#[from] super::takeover::Error),
+    #[error(transparent)]
     Missing(#[from] Missing),
     #[error("--io=uring: {0}; or use --io=auto, which then runs on epoll")]
     NoRing(#[from] crate::runtime::NoRing),

@@ -151,7 +151,7 @@ pub async fn run(
             if let Some(end) = member.stop(is_signalled) {
                 member.world().transport.stop().await;
                 recorder.finish(member.driver().durable_end());
-                member.into_driver().into_log().close().await.map_err(Failure::Close)?;
+                member.into_driver().close().await.map_err(Failure::Close)?;
                 return Ok(end);
             }
             if member.needs_pass() {

@@ -16,11 +16,11 @@ use std::sync::mpsc;
 use std::thread;
 
 use futures_lite::future::block_on;
-use raft::eraftpb::HardState;
+use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
-use urd_wal::Log;
 use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
+use urd_wal::{AppendError, Log};
 
 use super::data_dir::{
     self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
@@ -29,7 +29,7 @@ use super::data_dir::{
 use super::{bootstrap, contents};
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 use crate::limits;
-use crate::member::raft::entry::encode_hard_state;
+use crate::member::raft::entry::{encode_hard_state, encode_head};
 use crate::random;
 use crate::store::{Fault, Store};
 use crate::tree::build::{Build, Built};
@@ -38,6 +38,8 @@ use crate::tree::{Format, checkpoint};
 /// Chunks of a checkpoint that are built, but not written.
 const CHUNKS_WAITING: usize = 16;
 const FLUSH_BYTES: usize = 64 << 20;
+/// Entries are joined to writes of about this size.
+const WRITE_BYTES: usize = 1 << 20;
 
 /// The place and identity of a new member.
 #[derive(Clone, Debug)]
@@ -169,11 +171,28 @@ impl NewMember {
     pub fn finish(self, mut store: Store) -> Result<(), Error> {
         let members = &self.target.identity.initial_members;
         store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>());
+        let hard_state =
+            HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
+        self.finish_with(Some(store), &hard_state, &[])
+    }
+
+    /// Completes the directory of a member that continues its cluster. `entries` follow the store's last one. Without a store,
+    /// the member joins the cluster at its start.
+    ///
+    /// # Errors
+    /// For example, the disk is full.
+    pub fn finish_with(
+        self,
+        store: Option<Store>,
+        hard_state: &HardState,
+        entries: &[Entry],
+    ) -> Result<(), Error> {
         let built_log = self.log_directory();
         data_dir::make_private(&built_log)?;
         log_owner::set_aside(&built_log)?;
         log_owner::bind(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
-        let written = block_on(self.write(store, &built_log)).and_then(|()| self.install());
+        let written = block_on(self.write(store, (hard_state, entries), &built_log))
+            .and_then(|()| self.install());
         if written.is_err() && !state_dir(&self.target.data_dir).exists() {
             log_owner::remove(&built_log);
         }
@@ -199,18 +218,33 @@ impl NewMember {
         self.building.starts_with(&self.target.data_dir)
     }
 
-    async fn write(&self, mut store: Store, log_directory: &Path) -> Result<(), Error> {
-        let tree_directory = self.tree_dir();
-        let disk = PlainDisk::open(&tree_directory)
-            .map_err(|source| io_error("open", &tree_directory, source))?;
+    /// Returns whether the first release cannot read the checkpoint.
+    async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
+        let directory = self.tree_dir();
+        let Some(mut store) = store else {
+            let path = directory.join(CHECKPOINT_FILE);
+            fs::remove_file(&path).map_err(|source| io_error("remove", &path, source))?;
+            return Ok(false);
+        };
+        let disk =
+            PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?;
         let file = checkpoint::open(disk, CHECKPOINT_FILE).await?.file;
         let checkpoint = store.begin_checkpoint();
         let is_for_newer = checkpoint.format() > Format::V1;
         // The store is dropped here, so it does not have to know that the checkpoint is durable.
         checkpoint.write(&file).await?;
-        let hard_state =
-            HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
-        write_log(log_directory, &hard_state).await.map_err(|reason| {
+        Ok(is_for_newer)
+    }
+
+    async fn write(
+        &self,
+        store: Option<Store>,
+        (hard_state, entries): (&HardState, &[Entry]),
+        log_directory: &Path,
+    ) -> Result<(), Error> {
+        let applied = store.as_ref().map_or(0, |store| store.applied().0);
+        let is_for_newer = self.write_checkpoint(store).await?;
+        write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
             let directory = log_directory.to_owned();
             Error::Log { directory, reason }
         })?;
@@ -261,18 +295,51 @@ fn write_pages(file: &fs::File, pages: mpsc::Receiver<Vec<u8>>) -> io::Result<()
     Ok(())
 }
 
-/// Writes an empty log that continues after the store's last entry.
-async fn write_log(directory: &Path, hard_state: &HardState) -> Result<(), String> {
+/// Writes a log that continues after the entry `applied`.
+async fn write_log(
+    directory: &Path,
+    applied: u64,
+    hard_state: &HardState,
+    entries: &[Entry],
+) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let disk = PlainDisk::open(directory).map_err(|error| text(&error))?;
     let salt = random::unpredictable().map_err(|error| text(&error))?;
     let options =
         urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, ..urd_wal::Options::new(salt) };
     let (mut log, _) = Log::open(disk, options).await.map_err(|error| text(&error))?;
-    log.restart(hard_state.commit);
-    let write = log.append(Some(&encode_hard_state(hard_state)), &[]);
-    let written = write.map_err(|error| text(&error))?.done.await;
-    log.completed(written.map_err(|error| text(&error))?);
+    log.restart(applied);
+    let hard_state = encode_hard_state(hard_state);
+    let heads: Vec<Vec<u8>> = entries.iter().map(encode_head).collect();
+    let records = entries.iter().zip(&heads);
+    let records: Vec<urd_wal::Entry<'_>> = records
+        .map(|(entry, head)| urd_wal::Entry { index: entry.index, payload: [head, &entry.data] })
+        .collect();
+    let mut rest = &records[..];
+    loop {
+        let mut bytes = 0;
+        let fitting = rest.iter().take_while(|record| {
+            let before = bytes;
+            bytes += record.payload.iter().map(|part| part.len()).sum::<usize>();
+            before < WRITE_BYTES
+        });
+        let (next, later) = rest.split_at(fitting.count());
+        match log.append(Some(&hard_state), next) {
+            Err(AppendError::NotReady) => {
+                let prepare = log.prepare().ok_or_else(|| text(&AppendError::NotReady))?;
+                log.prepared(prepare.run().await).map_err(|error| text(&error))?;
+                continue;
+            }
+            write => {
+                let written = write.map_err(|error| text(&error))?.done.await;
+                log.completed(written.map_err(|error| text(&error))?);
+            }
+        }
+        rest = later;
+        if rest.is_empty() {
+            break;
+        }
+    }
     log.close().await.map_err(|error| text(&error))
 }
 
@@ -355,6 +422,20 @@ mod tests {
         check_place(&data_dir, Some(&wal_dir)).unwrap();
         NewMember::begin(target).unwrap().finish(store()).unwrap();
         assert_made(&data_dir, &wal_dir);
+    }
+
+    #[test]
+    fn uncommitted_entries_may_need_several_segments() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = bytes::Bytes::from(vec![1; 900 << 10]);
+        let entry = |index| Entry { index, term: 1, data: data.clone(), ..Entry::default() };
+        let entries: Vec<Entry> = (2..=7).map(entry).collect();
+        let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
+        let member = NewMember::begin(target(directory.path())).unwrap();
+        member.finish_with(Some(store()), &hard_state, &entries).unwrap();
+        let disk = ReadOnlyDisk::new(log_dir(&state_dir(directory.path()), None));
+        let log = block_on(urd_wal::Offline::open(disk)).unwrap();
+        assert_eq!((log.entries().first(), log.entries().last()), (2, 7));
     }
 
     #[test]

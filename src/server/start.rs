@@ -24,8 +24,10 @@ use super::service_manager::ServiceManager;
 use super::shard::{Shard, Shared};
 use super::stop::Stop;
 use super::supervisor::{Report, Supervisor};
+use super::takeover::{self, TakeOver};
 use super::uplink::Uplink;
 use super::{archiving, contents, migration, options, resources};
+use crate::api::http::starting::STARTING;
 use crate::client::Client;
 use crate::config::{Config, Discovery};
 use crate::limits;
@@ -66,14 +68,25 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let config = &contents::with_data_dir(config);
     manager.starting("waiting for another process that uses the data directory");
     let mut data_dir = lock(config, stop)?;
-    contents::prepare(config, &mut data_dir)?;
+    takeover::finish_interrupted(config)?;
+    let of_etcd = match contents::is_of_etcd(config, &data_dir) {
+        true => Some(TakeOver::open(config, stop)?),
+        false => contents::prepare(config, &mut data_dir).map(|()| None)?,
+    };
 
     // 3. The certificates, and the listeners for metrics.
-    let is_first_start = data_dir.stored_identity()?.is_none();
+    let is_first_start = of_etcd.is_none() && data_dir.stored_identity()?.is_none();
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::for_metrics(config, &certificates, stop)?;
-    let early_probes = EarlyProbes::start(&metrics, &cpus, stop);
+    let reason = if of_etcd.is_some() { takeover::STATUS } else { STARTING };
+    let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
+    if let Some(of_etcd) = of_etcd {
+        // A start that cannot listen leaves the data to etcd.
+        drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
+        of_etcd.run(stop)?;
+        contents::prepare(config, &mut data_dir)?;
+    }
 
     // 4. The identity.
     if let (true, Some(Discovery::Registry(_))) = (is_first_start, &config.discovery) {

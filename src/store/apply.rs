@@ -31,6 +31,8 @@ use crate::version::Feature;
 pub(super) struct Application {
     ahead: WrittenKeys,
     paused: Option<Box<Paused>>,
+    /// Whether the current entry is [from etcd's log](super::command::FromEtcd).
+    is_from_etcd: bool,
 }
 
 /// An entry that is applied in part.
@@ -76,7 +78,7 @@ impl Store {
             assert_eq!(paused.index, index, "invariant: a paused entry is continued first");
             (paused.outcomes, paused.progress)
         } else {
-            self.begin_entry(index, term);
+            self.begin_entry(index, term, batch);
             (Vec::with_capacity(batch.len()), Progress::default())
         };
         for (at, (command, caller)) in batch.requests().enumerate().skip(outcomes.len()) {
@@ -118,7 +120,7 @@ impl Store {
         batch: &Batch,
         until: Revision,
     ) -> bool {
-        self.begin_entry(index, term);
+        self.begin_entry(index, term, batch);
         for (command, caller) in batch.requests() {
             for part in command.revisions() {
                 if self.state.meta.revision >= until {
@@ -133,12 +135,16 @@ impl Store {
         self.state.meta.revision >= until
     }
 
-    fn begin_entry(&mut self, index: Index, term: Term) {
+    fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) {
         let Meta { applied, term: applied_term, .. } = self.state.meta;
         assert!(index > applied, "entry {index} comes after entry {applied}");
         assert!(term >= applied_term, "entry {index} goes back from term {applied_term} to {term}");
         self.lease_changes.clear();
         self.auth_changes.clear();
+        self.application.is_from_etcd = batch.origin().is_some();
+        if let Some(origin) = batch.origin() {
+            (0..origin.v2_changes.min(2)).for_each(|_| self.add_v2_event(None, false));
+        }
     }
 
     fn end_entry(&mut self, index: Index, term: Term) {
@@ -149,6 +155,9 @@ impl Store {
 
     /// Checks what may forbid a request before it begins.
     fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), Rejected> {
+        if self.application.is_from_etcd && matches!(command, Command::V2(_)) {
+            return Ok(());
+        }
         if let Some(refusal) = self.alarms.refusal(command) {
             return Err(refusal);
         }
@@ -277,7 +286,8 @@ impl Store {
         work: &mut usize,
     ) -> Poll<Outcome> {
         let Progress { changes, drafting, txn, .. } = progress;
-        let limits_compares = self.state.members.version().has(Feature::LimitedCompares);
+        let limits_compares = self.state.members.version().has(Feature::LimitedCompares)
+            && !self.application.is_from_etcd;
         let response = ready!(self.write(values, changes, |writer, meta| {
             txn.apply((writer, drafting), (meta, limits_compares), request, work)
         }))?;

@@ -7,12 +7,14 @@
 //!                     7 lease checkpoints, 8 lease expiry, 9 alarm, 10 member add, 11 member remove,
 //!                     12 member promote, 13 member update, 14 member publish, 15 v2 request, 16 v2 expiry,
 //!                     17 cluster version, 18 caller, 19 change of users and roles, 20 copy of another cluster,
-//!                     21 downgrade, 22 put with a compressed value, 23 transaction with compressed values
+//!                     21 downgrade, 22 put with a compressed value, 23 transaction with compressed values,
+//!                     24 origin
 //!   length   4        little-endian
 //!   message  length   the client's protobuf bytes, or for 5, 7, 8, 10 and from 14 on those of a member
 //! ```
 //!
 //! A caller (18) is not a request: it names the caller of the next request only.
+//! Nor is an origin (24): it marks the entry as one [from etcd's log](FromEtcd).
 //! A change of raft's voters and learners (10 to 12) is the only request of its entry: [`Command::is_conf_change`].
 //! Raft's empty entries (a new leader's first) are batches without requests.
 //!
@@ -85,6 +87,8 @@ pub enum Kind {
 
 /// The kind of record that names the caller of the next request.
 const CALLER: u8 = 18;
+/// The kind of record that is a [`FromEtcd`].
+const FROM_ETCD: u8 = 24;
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Self> {
@@ -159,6 +163,15 @@ pub fn raised_version(entry: &Bytes) -> Option<Version> {
     }
     let message = entry.get(HEADER.len() + REQUEST_HEAD_BYTES..)?;
     ClusterVersion::decode(message).ok().map(|request| request.version())
+}
+
+/// Marks an entry that was translated from etcd's log. Other members may have its result from etcd itself, so it is applied by
+/// etcd's rules: alarms stop no request of v2, and compares have no limit.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct FromEtcd {
+    /// How much etcd raises v2's index for the entry, because it keeps its members in v2's store. At most 2.
+    #[prost(uint32, tag = "1")]
+    pub v2_changes: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -399,6 +412,12 @@ impl BatchBuilder {
         record.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
     }
 
+    /// Marks the entry as one from etcd's log.
+    pub fn append_origin(&mut self, origin: FromEtcd) {
+        self.append_head(FROM_ETCD, origin.encoded_len());
+        origin.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
+    }
+
     pub fn append_v2(&mut self, request: &V2Request) {
         self.append_message(Kind::V2, request);
     }
@@ -449,11 +468,13 @@ pub struct Batch {
     commands: Vec<Command>,
     /// Callers, each with the index of its command, in order.
     callers: Vec<(usize, Caller)>,
+    origin: Option<FromEtcd>,
 }
 
 enum Record {
     Command(Command),
     Caller(Caller),
+    Origin(FromEtcd),
 }
 
 /// Why an entry cannot be read. `at` is the offset of the request within the entry.
@@ -505,7 +526,7 @@ impl Batch {
     /// Decodes an entry. The requests' keys and values share its memory.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut batch = Self::default();
-        Self::for_each_request(entry, |command, caller| {
+        batch.origin = Self::for_each_request(entry, |command, caller| {
             batch.callers.extend(caller.map(|caller| (batch.commands.len(), caller)));
             batch.commands.push(command);
         })?;
@@ -524,13 +545,14 @@ impl Batch {
         if is_readable { Ok((requests, changes)) } else { Err(DecodeError::Value) }
     }
 
+    /// Returns the entry's origin, if it has one.
     fn for_each_request(
         mut entry: Bytes,
         mut each: impl FnMut(Command, Option<Caller>),
-    ) -> Result<(), DecodeError> {
+    ) -> Result<Option<FromEtcd>, DecodeError> {
         let entry_bytes = entry.len();
         if entry.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let found = entry.get_u8();
         if found != FORMAT_VERSION {
@@ -538,15 +560,17 @@ impl Batch {
         }
         // The next request's caller, and its offset.
         let mut caller: Option<(usize, Caller)> = None;
+        let mut origin = None;
         while entry.has_remaining() {
             let at = entry_bytes - entry.remaining();
             match (Self::decode_record(at, &mut entry)?, caller.take()) {
                 (Record::Command(command), caller) => each(command, caller.map(|(_, it)| it)),
                 (Record::Caller(next), None) => caller = Some((at, next)),
-                (Record::Caller(_), Some((at, _))) => return Err(DecodeError::Caller { at }),
+                (Record::Origin(found), None) => origin = Some(found),
+                (_, Some((at, _))) => return Err(DecodeError::Caller { at }),
             }
         }
-        caller.map_or(Ok(()), |(at, _)| Err(DecodeError::Caller { at }))
+        caller.map_or(Ok(origin), |(at, _)| Err(DecodeError::Caller { at }))
     }
 
     fn decode_record(at: usize, entry: &mut Bytes) -> Result<Record, DecodeError> {
@@ -559,6 +583,13 @@ impl Batch {
             let record = record.map_err(|source| DecodeError::Message { at, source })?;
             let CallerRecord { user, revision } = record;
             return Ok(Record::Caller(Caller { user: user.into(), revision }));
+        }
+        if found == FROM_ETCD {
+            require(at, entry, length)?;
+            let origin = FromEtcd::decode(entry.split_to(length));
+            return origin
+                .map(Record::Origin)
+                .map_err(|source| DecodeError::Message { at, source });
         }
         let kind = Kind::from_byte(found).ok_or(DecodeError::Kind { at, found })?;
         require(at, entry, length)?;
@@ -582,6 +613,11 @@ impl Batch {
             command if !command.all_values(|_| true) => Err(DecodeError::Value),
             command => Ok(command),
         }
+    }
+
+    /// Set if the entry is from etcd's log.
+    pub fn origin(&self) -> Option<FromEtcd> {
+        self.origin
     }
 
     pub fn commands(&self) -> &[Command] {

@@ -15,9 +15,9 @@ use super::store::Store;
 use super::v2::meta::Numbers;
 use super::view::View;
 use crate::error::Rejected;
-use crate::ids::{Index, MemberId};
+use crate::ids::{Index, MemberId, Term};
 use crate::tree::{Counted, Cursor, Read, Tree};
-use crate::version::{UNDERSTOOD, Version};
+use crate::version::{Feature, UNDERSTOOD, Version};
 
 struct Change<'a> {
     tree: &'a mut Tree,
@@ -205,6 +205,20 @@ impl Store {
         members.iter().for_each(|member| write(&mut self.tree, member));
         self.read_members();
         self.publish();
+    }
+
+    /// Makes a store with etcd's data continue that cluster, whose log it has up to `index` and `term`. The cluster version is
+    /// fixed, so that all members have the same one, whichever release takes over their data.
+    pub(crate) fn continue_cluster(
+        &mut self,
+        members: &[Member],
+        removed: &[MemberId],
+        (index, term): (Index, Term),
+    ) {
+        removed.iter().for_each(|id| remove(&mut self.tree, *id));
+        self.tree.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0], Counted::No);
+        self.begin_at(index, term);
+        self.set_members(members);
     }
 
     /// Sets the members of a store that an old version without a members table has written. Readers see them at once.

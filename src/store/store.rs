@@ -155,7 +155,7 @@ impl Store {
         self.pending_compaction().is_none()
     }
 
-    /// Sets the position of an empty store in the log.
+    /// Sets the position of a store in a log that begins after it.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }

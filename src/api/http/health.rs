@@ -65,7 +65,7 @@ impl Check {
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
-                Err(super::starting::STARTING.to_owned())
+                Err(format!("{}{}", super::starting::STARTING, super::etcd_peers::hint()))
             }
             // It times out without a leader or a quorum.
             Self::LinearizableRead => {

@@ -2,6 +2,7 @@
 //! it is enabled.
 
 mod command_line;
+mod etcd_peers;
 mod health;
 mod log_level;
 mod pages;

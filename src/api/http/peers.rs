@@ -42,6 +42,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
+    super::etcd_peers::record(request);
     match request.uri().path() {
         "/members" if request.method() != Method::GET => method_not_allowed("GET"),
         "/members" => members(&**node),

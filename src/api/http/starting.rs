@@ -15,7 +15,7 @@ use crate::api::service::Service;
 use crate::error::Unavailable;
 
 /// The reason in a failed probe of a member that does not accept clients yet.
-pub(super) const STARTING: &str = "the member is starting";
+pub const STARTING: &str = "the member is starting";
 
 const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
@@ -27,7 +27,10 @@ etcd_server_is_leader 0
 ";
 
 /// The service of `--listen-metrics-urls` until the data are open.
-pub struct Starting;
+pub struct Starting {
+    /// The reason in failed probes.
+    pub reason: &'static str,
+}
 
 impl Service for Starting {
     fn call(self: &Rc<Self>, call: Call) {
@@ -40,11 +43,11 @@ impl Service for Starting {
         _: &Rc<Client>,
         request: Request<Bytes>,
     ) -> Response<Body> {
-        respond(&request).map(Body::Whole)
+        respond(&request, self.reason).map(Body::Whole)
     }
 }
 
-fn respond(request: &Request<Bytes>) -> Response<Bytes> {
+fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         path if !is_monitoring(path) => not_found(),
@@ -62,7 +65,7 @@ fn respond(request: &Request<Bytes>) -> Response<Bytes> {
         path if path.starts_with("/livez") => text(StatusCode::OK, "ok\n"),
         _ => text(
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("[-]linearizable_read failed: {STARTING}\n\n"),
+            format!("[-]linearizable_read failed: {reason}\n\n"),
         ),
     }
 }

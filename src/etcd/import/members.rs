@@ -1,7 +1,6 @@
 //! The members of an etcd cluster, as the log changes them.
 //!
-//! Urd's store has other members after an import. These provide the member's name and URLs, and whether etcd counted a change
-//! in v2's index, because it keeps its members in v2's store, too.
+//! They also show whether etcd counted a change in v2's index, because it keeps its members in v2's store, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +16,7 @@ pub struct Members {
     /// By id.
     pub members: BTreeMap<u64, Member>,
     /// Ids of removed members. No change names them again.
-    removed: BTreeSet<u64>,
+    pub removed: BTreeSet<u64>,
 }
 
 /// The JSON in a change of the members.

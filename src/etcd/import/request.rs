@@ -124,8 +124,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Decodes an entry.
-    pub fn decode(data: Bytes, hashing: &Hashing<'_>) -> Result<Self, String> {
+    /// Decodes an entry. Without `hashing`, requests of the v3 API are skipped.
+    pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
         if let Some(request) = V2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
         }
@@ -139,6 +139,7 @@ impl Request {
         if request.cluster_version_set.is_some() {
             return Ok(Self::ClusterVersion);
         }
+        let Some(hashing) = hashing else { return Ok(Self::None) };
         let header = request.header.clone().unwrap_or_default();
         Ok(match request.command(hashing)? {
             None => Self::None,
@@ -151,6 +152,25 @@ impl Request {
             }
         })
     }
+}
+
+/// The data of an entry with a request about keys, leases or alarms. `None` for other requests.
+pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
+    let header = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
+    // etcd 3.4 needs a header in every request.
+    let header = Some(caller.map(header).unwrap_or_default());
+    let mut request = Internal { header, ..Internal::default() };
+    match command.clone() {
+        Command::Put(put) => request.put = Some(put),
+        Command::DeleteRange(delete) => request.delete_range = Some(delete),
+        Command::Txn(txn) => request.txn = Some(txn.encode_to_vec().into()),
+        Command::Compaction(compaction) => request.compaction = Some(compaction),
+        Command::LeaseGrant(grant) => request.lease_grant = Some(grant),
+        Command::LeaseRevoke(revoke) => request.lease_revoke = Some(revoke),
+        Command::Alarm(alarm) => request.alarm = Some(alarm),
+        _ => return None,
+    }
+    Some(request.encode_to_vec())
 }
 
 impl Internal {

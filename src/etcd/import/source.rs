@@ -1,14 +1,17 @@
 //! The files of a stopped etcd member.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::effect::LearnerLimit;
 use super::error::Error;
-use super::replay::{Replay, Report};
+use super::replay::{Continuation, Replay, Report, Resumption};
 use crate::etcd::Unreadable;
-use crate::etcd::bolt::read::Database;
+use crate::etcd::bolt::read::{Bucket, Database};
 use crate::etcd::buckets::{self, Member, cluster, meta};
 use crate::etcd::snap::{self, Snapshot};
+use crate::etcd::wal::message::{HardState, Position};
 use crate::etcd::wal::{self, Log};
 use crate::store::Store;
 
@@ -100,17 +103,64 @@ impl Source {
 
     /// Completes a store that has the database's content; see [`Replay::apply`].
     pub fn complete(&self, store: &mut Store, now: i64) -> Result<Report, Error> {
-        // Otherwise the .snap file and the log have all members.
-        let is_log_cut = self.begin > 0 && self.snapshot.is_none();
-        let replay = Replay {
+        self.replay()?.apply(store, now)
+    }
+
+    /// Completes a store that has the database's content, for a member that continues etcd's cluster: with the committed entries,
+    /// the members and the position in the log. `learners_max` is the flag `--max-learners`.
+    pub fn resume(
+        &self,
+        store: &mut Store,
+        now: i64,
+        learners_max: u64,
+    ) -> Result<Continuation, Error> {
+        let removed = self.ids(buckets::MEMBERS_REMOVED)?;
+        let accepted = &self.ids(buckets::MEMBERS)? | &removed;
+        // A restored snapshot of Urd has v2's keys in the database, and no cluster version until an etcd has run.
+        let is_of_urd = self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
+        let resumption = Resumption {
+            // Later versions make up v2's store for each .snap file, so its index differs between members.
+            has_v2: !self.is_without_v2()? && !is_of_urd,
+            learners: LearnerLimit { max: learners_max, accepted },
+            known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
+        };
+        self.replay()?.resume(store, now, resumption)
+    }
+
+    /// The hard state with which the member would start, and the position of its last entry.
+    pub fn end(&self) -> Result<(HardState, Position), Error> {
+        self.replay()?.end()
+    }
+
+    fn replay(&self) -> Result<Replay<'_>, Error> {
+        Ok(Replay {
             log: &self.log,
             snapshot: self.snapshot.clone(),
             begin: self.begin,
             consistent_index: self.consistent_index,
-            known_members: if is_log_cut { self.known_members()? } else { Vec::new() },
+            known_members: if self.is_log_cut() { self.known_members()? } else { Vec::new() },
             is_before_3_5: self.is_before_3_5()?,
-        };
-        replay.apply(store, now)
+        })
+    }
+
+    /// Whether only the database has the earlier members, and neither a `.snap` file nor the log.
+    fn is_log_cut(&self) -> bool {
+        self.begin > 0 && self.snapshot.is_none()
+    }
+
+    fn bucket(&self, name: &str) -> Result<Option<Bucket<'_>>, Error> {
+        self.database.bucket(name.as_bytes()).map_err(|source| Error::database(&self.path, source))
+    }
+
+    /// The keys of a bucket of members.
+    fn ids(&self, name: &str) -> Result<BTreeSet<u64>, Error> {
+        let mut ids = BTreeSet::new();
+        let Some(bucket) = self.bucket(name)? else { return Ok(ids) };
+        for entry in bucket.entries() {
+            let (key, _) = entry.map_err(|source| Error::database(&self.path, source))?;
+            ids.extend(buckets::member_id(key));
+        }
+        Ok(ids)
     }
 
     fn is_without_v2(&self) -> Result<bool, Error> {
@@ -134,10 +184,7 @@ impl Source {
     /// The members in the database.
     fn known_members(&self) -> Result<Vec<Member>, Error> {
         let failed = |source| Error::Database { path: self.path.clone(), source };
-        let Some(bucket) = self.database.bucket(buckets::MEMBERS.as_bytes()).map_err(failed)?
-        else {
-            return Ok(Vec::new());
-        };
+        let Some(bucket) = self.bucket(buckets::MEMBERS)? else { return Ok(Vec::new()) };
         let members = bucket.entries().map(|entry| {
             let (key, value) = entry.map_err(failed)?;
             let member = serde_json::from_slice(value);

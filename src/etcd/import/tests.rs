@@ -1,18 +1,23 @@
 //! Applies logs of etcd to a store.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 use urd_proto::etcdserverpb::{
-    AuthUserAddRequest, AuthUserChangePasswordRequest, CompactionRequest, LeaseCheckpoint,
-    LeaseCheckpointRequest, LeaseGrantRequest, PutRequest,
+    AlarmRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, CompactionRequest,
+    LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, PutRequest,
 };
 
-use super::{Error, Replay, Report};
+use super::effect::LearnerLimit;
+use super::replay::Resumption;
+use super::{Continuation, Error, Replay, Report};
 use crate::etcd::v2::request::Request as V2Request;
 use crate::etcd::wal::Log;
 use crate::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position};
 use crate::etcd::wal::write::{Writer, file_name};
-use crate::ids::{LeaseId, Revision};
+use crate::ids::{Index, LeaseId, MemberId, Revision, Term};
 use crate::store::Store;
+use crate::store::command::Batch;
 use crate::store::v2::Path;
 
 const OWNER: Owner = Owner { member: 1, cluster: 9 };
@@ -92,6 +97,101 @@ fn a_killed_member_may_not_have_written_its_commit_index() {
     // A log that ends before the commit index is damaged.
     let error = apply(&log(1, &requests, 5), 0).unwrap_err();
     assert!(matches!(error, Error::LogEnds { last: 4, committed: 5 }) && error.is_damage());
+}
+
+fn resume(log: &Log, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
+    let (snapshot, known_members, is_before_3_5) = (None, Vec::new(), false);
+    let replay = Replay { log, snapshot, begin: 0, consistent_index, known_members, is_before_3_5 };
+    let learners = LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() };
+    let resumption = Resumption { has_v2: true, learners, known_removed: BTreeSet::new() };
+    let mut store = Store::new();
+    let continuation = replay.resume(&mut store, 0, resumption).unwrap();
+    (store, continuation)
+}
+
+/// A log with these entries from index 1 on: term, kind and data.
+fn log_of(entries: &[(u64, u64, Vec<u8>)], state: HardState) -> Log {
+    let mut writer = Writer::new(OWNER);
+    for ((term, kind, data), index) in entries.iter().cloned().zip(1..) {
+        writer.entry(&Entry { index, term, kind, data: data.into() });
+    }
+    writer.state(state);
+    Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
+}
+
+fn change(kind: u64, id: u64, more: &str) -> (u64, u64, Vec<u8>) {
+    let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}{kind}"]{more}}}"#).into();
+    (2, Entry::CONF_CHANGE, ConfChange { kind, member: id, context }.encode_to_vec())
+}
+
+/// Members may know different commit indexes when their data are taken over.
+#[test]
+fn translated_entries_have_the_same_result_as_committed_ones() {
+    let v2 = |path: &str, value: &'static str| {
+        let (method, path, value) = ("PUT".to_owned(), path.to_owned(), value.into());
+        V2Request { method, path, value, ..V2Request::default() }.encode_to_vec()
+    };
+    let normal = |data| (2, Entry::REQUEST, data);
+    let entries = [
+        change(ConfChange::ADD, 1, ""),
+        normal(Vec::new()),
+        normal(v2("/0/members/1/attributes", r#"{"name":"one"}"#)),
+        normal(v2("/0/version", "3.4.0")),
+        change(ConfChange::ADD_LEARNER, 2, r#","isLearner":true"#),
+        change(ConfChange::ADD_LEARNER, 3, r#","isLearner":true"#),
+        change(ConfChange::ADD, 2, r#","isPromote":true"#),
+        change(ConfChange::UPDATE, 2, ""),
+        change(ConfChange::ADD, 4, ""),
+        change(ConfChange::REMOVE, 4, ""),
+        normal(put("a")),
+        normal(request(10, &AlarmRequest { action: 1, member_id: 1, alarm: 1 })),
+        normal(put("refused")),
+        normal(v2("/1/despite-the-alarm", "1")),
+        (3, Entry::REQUEST, Vec::new()),
+    ];
+    let results = (1..=entries.len() as u64).map(|commit| {
+        let log = log_of(&entries, HardState { term: 2, vote: 1, commit });
+        let (mut store, Continuation { state, tail }) = resume(&log, 0, &[]);
+        assert_eq!(state, HardState { term: 3, vote: 0, commit }, "the last entry has a new term");
+        assert!(store.applied().0 <= commit && store.applied().0 + tail.len() as u64 == 15);
+        for (at, batch) in tail {
+            store.apply(Index(at.index), Term(at.term), &Batch::decode(batch).unwrap());
+        }
+        let view = store.publish();
+        assert_eq!(store.check(), []);
+        let node = view.v2_get(&Path::new("/despite-the-alarm"), false, 0).unwrap().node;
+        (view.members().clone(), view.removed_members(), view.revision(), node.created_index)
+    });
+    let results: Vec<_> = results.collect();
+    assert!(results.iter().all(|result| *result == results[0]), "{results:#?}");
+    let (members, removed, revision, v2_index) = &results[0];
+    assert_eq!(members.conf(), (vec![MemberId(1), MemberId(2)], Vec::new()));
+    assert_eq!((&removed[..], *revision, *v2_index), (&[MemberId(4)][..], Revision(2), 10));
+}
+
+#[test]
+fn the_database_shows_which_learners_etcd_has_accepted() {
+    let learner = |id| change(ConfChange::ADD_LEARNER, id, r#","isLearner":true"#);
+    let entries = [change(ConfChange::ADD, 1, ""), learner(2), learner(3), learner(4)];
+    let log = log_of(&entries, HardState { term: 2, vote: 1, commit: 1 });
+    let (store, continuation) = resume(&log, 4, &[1, 2, 4]);
+    assert_eq!(store.members().conf().1, [MemberId(2), MemberId(4)]);
+    assert_eq!((continuation.state.commit, continuation.tail.len()), (4, 0));
+}
+
+#[test]
+fn replaced_entries_after_a_snapshot_are_not_in_the_log() {
+    for is_overwritten in [false, true] {
+        let mut writer = Writer::new(OWNER);
+        let entry = |index, term| Entry { index, term, ..Entry::default() };
+        (1..=4).for_each(|index| writer.entry(&entry(index, 1)));
+        match is_overwritten {
+            true => writer.entry(&entry(2, 2)),
+            false => writer.snapshot(Position { index: 2, term: 2 }, &[1]),
+        }
+        let log = Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
+        assert_eq!((log.entries_after(2).unwrap().len(), log.term(2)), (0, Some(2)));
+    }
 }
 
 #[test]

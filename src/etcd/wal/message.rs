@@ -58,11 +58,13 @@ pub struct Position {
     pub term: u64,
 }
 
-/// Raft's configuration. No learners are written.
+/// Raft's configuration.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfState {
     #[prost(uint64, repeated, packed = "false", tag = "1")]
     pub voters: Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "2")]
+    pub learners: Vec<u64>,
     #[prost(bool, required, tag = "5")]
     pub auto_leave: bool,
 }
@@ -114,9 +116,10 @@ mod tests {
         let theirs = eraftpb::HardState::parse_from_bytes(&state.encode_to_vec()).unwrap();
         assert_eq!((theirs.term, theirs.vote, theirs.commit), (1, u64::MAX, 7));
 
-        let conf_state = ConfState { voters: vec![5, u64::MAX], auto_leave: false };
+        let conf_state =
+            ConfState { voters: vec![5, u64::MAX], learners: vec![7], auto_leave: false };
         let theirs = eraftpb::ConfState::parse_from_bytes(&conf_state.encode_to_vec()).unwrap();
-        assert_eq!(theirs.voters, [5, u64::MAX]);
+        assert_eq!((theirs.voters, theirs.learners), (vec![5, u64::MAX], vec![7]));
 
         let change = ConfChange { kind: ConfChange::REMOVE, member: 9, context: "{}".into() };
         let theirs = eraftpb::ConfChange::parse_from_bytes(&change.encode_to_vec()).unwrap();

@@ -133,7 +133,11 @@ impl Log {
     /// The entries after index `after`, without replaced ones.
     pub(crate) fn entries_after(&self, after: u64) -> Result<Vec<&Entry>, Error> {
         let mut entries: Vec<&Entry> = Vec::new();
-        for entry in self.entries.iter().filter(|entry| entry.index > after) {
+        for entry in &self.entries {
+            if entry.index <= after {
+                entries.clear();
+                continue;
+            }
             let expected = after + 1 + entries.len() as u64;
             if entry.index > expected {
                 return Err(Error::Entry { expected, found: entry.index });
@@ -141,7 +145,19 @@ impl Log {
             entries.truncate(usize::try_from(entry.index - after - 1).unwrap_or(usize::MAX));
             entries.push(entry);
         }
+        // A snapshot from the leader has replaced the entries after it, too, if they are of an earlier term.
+        let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.index == after);
+        if entries.first().zip(snapshot).is_some_and(|(first, it)| first.term < it.term) {
+            entries.clear();
+        }
         Ok(entries)
+    }
+
+    /// The term of a committed entry, or of the snapshot that ends with it. `None` if the log has neither.
+    pub(crate) fn term(&self, index: u64) -> Option<u64> {
+        let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.index == index);
+        let entry = || self.entries.iter().rfind(|entry| entry.index == index);
+        snapshot.map(|snapshot| snapshot.term).or_else(|| entry().map(|entry| entry.term))
     }
 
     fn file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), Error> {

@@ -62,12 +62,16 @@ impl Writer {
 
     /// Records a snapshot, which must already be on disk. `voters`: the cluster's members as of the snapshot.
     pub fn snapshot(&mut self, position: Position, voters: &[u64]) {
+        self.snapshot_of(position, &ConfState { voters: voters.to_vec(), ..ConfState::default() });
+    }
+
+    /// Like [`Writer::snapshot`], for a cluster that may have learners.
+    pub fn snapshot_of(&mut self, position: Position, conf_state: &ConfState) {
         /// etcd has the members in this field since 3.5.
         const CONF_STATE: u32 = 3;
         let mut data = position.encode_to_vec();
-        if !voters.is_empty() {
-            let conf_state = ConfState { voters: voters.to_vec(), auto_leave: false };
-            prost::encoding::message::encode(CONF_STATE, &conf_state, &mut data);
+        if !conf_state.voters.is_empty() {
+            prost::encoding::message::encode(CONF_STATE, conf_state, &mut data);
         }
         self.record(SNAPSHOT, Some(data));
     }

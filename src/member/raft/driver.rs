@@ -16,7 +16,7 @@ use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message};
 use urd_wal::disk::Disk;
-use urd_wal::{Completed, Entries, Log, Recovered, Waiting};
+use urd_wal::{CloseError, Completed, Entries, Log, Recovered, Waiting};
 
 pub use self::checkpoints::LogSize;
 pub use self::elections::Follower;
@@ -351,8 +351,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         &mut self.log
     }
 
-    /// Ends the driver, to close its log. No write may be in flight.
-    pub fn into_log(self) -> Log<D> {
-        self.log
+    /// Closes the log with the newest commit index, so that tools know which entries are committed. No write may be in flight.
+    pub async fn close(mut self) -> Result<(), CloseError> {
+        // All entries of a sole member count as committed.
+        let state = self.writes.take_hard_state().filter(|_| !self.is_alone());
+        let state = state.map(|it| entry::encode_hard_state(&it));
+        // On a full disk the log keeps the former commit index, as after a crash.
+        if let Some(Ok(write)) = state.map(|state| self.log.append(Some(&state), &[])) {
+            let completed = write.done.await?;
+            self.log.completed(completed);
+        }
+        self.log.close().await
     }
 }

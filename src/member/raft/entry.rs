@@ -8,10 +8,14 @@
 //! ```
 
 use bytes::Bytes;
+use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use thiserror::Error;
 
+use super::conf_state;
+use super::pending::ProposalId;
 use crate::limits::NUMBER_MAX;
+use crate::store::command::{Batch, DecodeError};
 use crate::version::NEWER;
 
 /// Size of an entry's head without the context.
@@ -35,6 +39,24 @@ pub struct MalformedRecord {
 
 fn name(index: u64) -> String {
     if index == 0 { "hard state".to_owned() } else { format!("entry {index}") }
+}
+
+/// Makes an entry that no member has proposed: a change of the members if `batch` has one, and otherwise a normal entry.
+///
+/// # Errors
+/// The batch is invalid.
+pub fn of_batch(index: u64, term: u64, batch: Bytes) -> Result<Entry, DecodeError> {
+    let entry = Entry { index, term, ..Entry::default() };
+    let decoded = Batch::decode(batch.clone())?;
+    let Some(change) = decoded.commands().first().and_then(conf_state::proposed_change) else {
+        return Ok(Entry { data: batch, ..entry });
+    };
+    Ok(Entry {
+        entry_type: EntryType::EntryConfChangeV2,
+        data: change.write_to_bytes().expect("invariant: it has no required fields").into(),
+        context: [&[0; ProposalId::BYTES][..], &batch[..]].concat().into(),
+        ..entry
+    })
 }
 
 /// Encodes all of an entry but its data, which the log stores after it without a copy.

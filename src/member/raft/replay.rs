@@ -131,7 +131,7 @@ pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<Vec<Outcome>, Fat
 }
 
 /// Decodes the entry that `store` applies next.
-pub(super) fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
+pub(crate) fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
     if Term(entry.term) < store.term() {
         return Err(Fatal::InvalidEntry { index: entry.index, source: InvalidEntry::Term });
     }

@@ -71,56 +71,11 @@ pub enum DataDirError {
     )]
     LostLogEnd { record: PathBuf, lost: urd_wal::LostEnd },
     #[error(
-        "{} holds the data of an etcd, which this server does not use itself. Stop that etcd, make a data directory of Urd from \
-         its own with `{}`, and start with the new one as --data-dir. To begin without these data, choose another, empty \
-         --data-dir",
-        .0.directory.display(),
-        .0.import_command()
-    )]
-    OfEtcd(OfEtcd),
-    #[error(
         "{directory} is not empty ({}), and holds no member of Urd: begin with an empty directory, or move these files \
          away",
         listed(names)
     )]
     NotEmpty { directory: PathBuf, names: Vec<String> },
-}
-
-/// An etcd's data, found by a first start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OfEtcd {
-    /// The directory with the data.
-    pub directory: PathBuf,
-    /// etcd's data directory. `None` if only its log was found.
-    pub data_dir: Option<PathBuf>,
-    /// The directory with its log, if that is not in the data directory.
-    pub wal_dir: Option<PathBuf>,
-}
-
-impl OfEtcd {
-    /// The command that makes a data directory of Urd from the data.
-    fn import_command(&self) -> String {
-        let from = self.data_dir.as_deref().map_or("ETCD-DATA-DIR".to_owned(), shell_word);
-        let log = self.wal_dir.as_deref();
-        let log = log.map_or(String::new(), |log| format!(" --from-wal-dir {}", shell_word(log)));
-        let new = self.data_dir.as_deref().map_or("NEW-DATA-DIR".to_owned(), |data_dir| {
-            let name = data_dir.as_os_str().to_string_lossy();
-            let name = name.trim_end_matches('/');
-            let stem = name.strip_suffix(".etcd").unwrap_or(name);
-            shell_word(Path::new(&format!("{stem}.urd")))
-        });
-        format!("urdutl import --from {from}{log} --data-dir {new}")
-    }
-}
-
-/// A path as one word of a shell command.
-fn shell_word(path: &Path) -> String {
-    let path = path.to_string_lossy();
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:,@%=".contains(&byte);
-    if !path.is_empty() && path.bytes().all(is_plain) {
-        return path.into_owned();
-    }
-    format!("'{}'", path.replace('\'', r"'\''"))
 }
 
 fn where_else(other: &Option<PathBuf>) -> String {
@@ -153,24 +108,4 @@ pub(in crate::server) fn io_error(
         return DataDirError::NotADirectory(other.to_owned());
     }
     DataDirError::Io { context, path: path.to_owned(), source }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_import_command_can_be_pasted_into_a_shell() {
-        let command = |data_dir: &str, wal_dir: Option<&str>| {
-            let data_dir = Some(data_dir).filter(|it| !it.is_empty()).map(PathBuf::from);
-            let wal_dir = wal_dir.map(PathBuf::from);
-            OfEtcd { directory: PathBuf::new(), data_dir, wal_dir }.import_command()
-        };
-        let expected = "urdutl import --from /var/lib/etcd --data-dir /var/lib/etcd.urd";
-        assert_eq!(command("/var/lib/etcd", None), expected);
-        let expected = "urdutl import --from m.etcd/ --from-wal-dir '/fast disk' --data-dir m.urd";
-        assert_eq!(command("m.etcd/", Some("/fast disk")), expected);
-        assert!(command("it's", None).contains(r"--from 'it'\''s' "));
-        assert!(command("", Some("/wal")).contains(" --from ETCD-DATA-DIR --from-wal-dir /wal "));
-    }
 }

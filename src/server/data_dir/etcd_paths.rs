@@ -49,13 +49,18 @@ fn to_checkpoint() -> PathBuf {
     tree_dir(Path::new("../urd")).join(CHECKPOINT_FILE)
 }
 
+/// Makes an etcd end that is started on the data directory.
+pub(in crate::server) fn block_etcd(data_dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
+}
+
 /// Creates the paths that are missing. They are not synced, since each start does this.
 pub(in crate::server) fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     if data(data_dir).is_some() {
         return Ok(());
     }
     let member = data_dir.join(MEMBER);
-    fs::create_dir_all(member.join("snap/.touch"))?;
+    block_etcd(data_dir)?;
     let (database, log) = (member.join("snap/db"), member.join("wal"));
     if !database.is_symlink() {
         // A copy of the checkpoint, if it exists.

@@ -1,13 +1,13 @@
 //! `urdutl`: reads a member's data directory that no server uses, and creates one from a backup. It has the commands and
 //! the grammar of etcdutl, and under that name also its exit codes.
 //!
-//! Each command has a file: [`status`], [`check`], [`defrag`], [`export`], [`hashkv`], [`import`], [`snapshot`],
+//! Each command has a file: [`status`], [`check`], [`defrag`], [`export`], [`hashkv`], [`import`], [`revert`], [`snapshot`],
 //! [`wal_dump`], [`tree_dump`], and two in [`archive`]. [`member`] and [`backup`] open the data, [`failure`] has the exit
 //! codes, [`show`] prints requests, [`output`] prints documents. Commands that create a directory get its flags from
 //! [`target`].
 //!
-//! Only `defrag` changes existing data. A directory is locked against a server while a command runs. A server ends when it
-//! reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
+//! Only `defrag` and `revert` change existing data. A directory is locked against a server while a command runs. A server ends
+//! when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
 mod backup;
@@ -19,6 +19,7 @@ mod hashkv;
 mod import;
 mod member;
 mod output;
+mod revert;
 mod show;
 mod snapshot;
 mod status;
@@ -45,7 +46,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(50);
 
 /// Reads a data directory of Urd that no server uses, and restores backups.
 ///
-/// Only defrag changes existing data. Exit codes: 0, success; 1, data is damaged; 2, the command line is wrong, or
+/// Only defrag and revert change existing data. Exit codes: 0, success; 1, data is damaged; 2, the command line is wrong, or
 /// the directory cannot be read (it is missing, or a server uses it). Under the name etcdutl they are those of etcdutl.
 #[derive(Debug, Parser)]
 #[command(name = "urdutl", version, infer_subcommands = true)]
@@ -68,6 +69,7 @@ enum Command {
     Export(export::Args),
     Hashkv(hashkv::Args),
     Import(import::Args),
+    Revert(revert::Args),
     /// Print the status of a backup, or restore it
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -184,6 +186,7 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
         Command::Export(args) => export::run(args, out),
         Command::Hashkv(args) => hashkv::run(args, format, out),
         Command::Import(args) => import::run(args, out),
+        Command::Revert(args) => revert::run(args, out),
         Command::Snapshot(command) => snapshot::run(command, format, out),
         Command::Restore(args) => archive::run_restore(args, out),
         Command::Archive(command) => archive::run(command, format.of_document()?, out),

@@ -232,7 +232,7 @@ fn acknowledged_puts_survive_restarts() {
             assert_eq!(acknowledged(&settle(&mut driver)), [proposal]);
         }
         proposals += 20;
-        block_on(driver.into_log().close()).unwrap();
+        block_on(driver.close()).unwrap();
     }
 }
 

@@ -134,7 +134,7 @@ impl Member {
     pub(super) fn close(&mut self) -> Result<bool, String> {
         let Some(process) = self.process.take() else { return Ok(true) };
         self.is_raised |= process.is_raised();
-        let closed = drive(&self.disk, process.into_driver().into_log().close());
+        let closed = drive(&self.disk, process.into_driver().close());
         closed.map_or(Ok(false), |closed| closed.map(|()| true).map_err(|it| it.to_string()))
     }
 

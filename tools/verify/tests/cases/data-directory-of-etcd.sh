@@ -1,5 +1,5 @@
 #!/bin/bash
-# The user replaced etcd by Urd and kept --data-dir. Urd cannot read etcd's data in it, and must not start with an empty
+# The user replaced etcd by Urd and kept --data-dir. etcd's data in it are damaged. Urd must not start with an empty
 # store.
 . "$(dirname "$0")/preamble.sh"
 mkdir -p "$T/data/member/snap" "$T/data/member/wal"

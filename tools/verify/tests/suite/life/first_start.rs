@@ -27,7 +27,7 @@ fn a_directory_with_other_data_is_refused() {
     fs::create_dir_all(directory.path().join("member/snap")).expect("a directory of ours");
     fs::write(directory.path().join("member/snap/db"), "bolt").expect("a file of ours");
     let start = || Launch::new(Program::Subject).member("a", directory.path());
-    refuses_to_start(start(), &["data of an etcd", "--data-dir", "urdutl import --from"]);
+    refuses_to_start(start(), &["cannot take over the data of etcd", "member/snap/db"]);
     let left: Vec<_> = fs::read_dir(directory.path()).expect("list it").flatten().collect();
     assert_eq!(left.len(), 1, "nothing was written there: {left:?}");
 

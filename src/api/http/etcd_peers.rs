@@ -1,0 +1,39 @@
+//! Reports members that still run etcd. They connect to the peer port with etcd's protocol, which Urd does not have.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::Request;
+
+/// etcd connects again several times a second. After this long without a request, the member does not run etcd any more.
+const SILENCE: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+const REASON: &str =
+    "another member still runs etcd, and only members that run Urd count for a majority";
+
+/// The times of the last request and of the last warning. A process has one member.
+static LAST: Mutex<Option<(Instant, Instant)>> = Mutex::new(None);
+
+/// Records a request to the peer port, if it is a raft stream of etcd.
+pub(super) fn record(request: &Request<Bytes>) {
+    let from = request.headers().get("x-server-from").and_then(|id| id.to_str().ok());
+    let from = from.and_then(|id| u64::from_str_radix(id, 16).ok());
+    let Some(from) = from.filter(|_| request.uri().path().starts_with("/raft")) else { return };
+    let (now, mut last) = (Instant::now(), LAST.lock().unwrap_or_else(PoisonError::into_inner));
+    let warned = last.map(|(_, warned)| warned).filter(|at| at.elapsed() < WARNING_INTERVAL);
+    *last = Some((now, warned.unwrap_or(now)));
+    if warned.is_none() {
+        let member = format!("{from:x}");
+        tracing::warn!(member, "{REASON}: stop etcd there, and start Urd on its data directory");
+    }
+}
+
+/// A text to append to the reason why this member is not ready. Empty unless a member runs etcd.
+pub(super) fn hint() -> String {
+    match *LAST.lock().unwrap_or_else(PoisonError::into_inner) {
+        Some((seen, _)) if seen.elapsed() < SILENCE => format!(": {REASON}"),
+        _ => String::new(),
+    }
+}

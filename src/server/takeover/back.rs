@@ -1,0 +1,140 @@
+//! Replaces the files of a stopped member by those of etcd, in the same data directory.
+//!
+//! This is a take-over in the other direction, and safe for the same reasons: ids, term and vote stay, the committed entries are
+//! etcd's database, and the later ones its log. If raft's state has not changed since the take-over, etcd gets its own files
+//! back.
+//!
+//! Not every entry [can be translated](crate::etcd::tail). A member may drop such uncommitted entries only after the other
+//! members have elected a leader and committed an entry without it. Then they have all acknowledged writes, and no leader
+//! counts on this member's log. The operator has to confirm that.
+
+use std::path::{Path, PathBuf};
+
+use raft::eraftpb::{Entry, HardState};
+use thiserror::Error;
+
+use super::files::Files;
+use crate::etcd::import::Source;
+use crate::etcd::new_member::{self, RaftState};
+use crate::etcd::tail;
+use crate::etcd::wal::message::{Owner, Position};
+use crate::member::raft::{Fatal, replay};
+use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths};
+use crate::store::Store;
+
+/// Why a member was not reverted.
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Write(#[from] new_member::Error),
+    #[error(transparent)]
+    Log(#[from] Fatal),
+    #[error(
+        "this member has no complete data yet: it has not joined its cluster, or copies another one. Remove it from the cluster, \
+         and add it again with an empty data directory"
+    )]
+    NoData,
+    #[error(
+        "entry {0} of the log may be uncommitted, and etcd's log has no form for it. Nothing was changed. Either revert the \
+         other members, wait until etcd serves there, and repeat this command with --drop-uncommitted; or start Urd on all \
+         members without clients, stop it with SIGTERM, and repeat this command on each"
+    )]
+    Uncommitted(u64),
+}
+
+/// The data of a member of Urd.
+pub struct Member {
+    pub identity: StoredIdentity,
+    pub hard_state: HardState,
+    /// With all entries that are known to be committed.
+    pub store: Store,
+    /// The later entries.
+    pub tail: Vec<Entry>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Includes v2's keys, which an etcd 3.6 rejects.
+    pub has_v2: bool,
+    /// Drops the log from the first entry on that cannot be translated.
+    pub drops_uncommitted: bool,
+}
+
+/// A data directory to revert. The caller has locked it.
+pub struct Revert {
+    data_dir: PathBuf,
+    files: Files,
+}
+
+impl Revert {
+    #[must_use]
+    pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
+        Self { data_dir: data_dir.to_owned(), files: Files::new(data_dir, wal_dir) }
+    }
+
+    /// Completes an interrupted attempt or take-over. Returns whether the directory has etcd's data now.
+    ///
+    /// # Errors
+    /// A file cannot be moved.
+    pub fn is_done(&self) -> Result<bool, Error> {
+        self.files.finish_interrupted()?;
+        let has_member = crate::config::state_dir(&self.data_dir).exists();
+        Ok(!has_member && etcd_paths::data(&self.data_dir).is_some())
+    }
+
+    /// Returns the directory in which Urd's files are kept.
+    ///
+    /// # Errors
+    /// See [`enum@Error`].
+    pub fn run(&self, member: Member, options: Options) -> Result<PathBuf, Error> {
+        if let Some(other) = etcd_paths::data(&self.data_dir) {
+            let state = crate::config::state_dir(&self.data_dir);
+            return Err(DataDirError::BesideMember { state, other }.into());
+        }
+        self.files.remove_exported()?;
+        if !self.is_unchanged(&member) {
+            self.export(member, options)?;
+        }
+        self.files.switch_to_etcd()?;
+        Ok(self.files.reverted())
+    }
+
+    /// Whether etcd's kept files have the member's term, vote and last entry, and so the same log.
+    fn is_unchanged(&self, member: &Member) -> bool {
+        let Member { identity, hard_state, store, tail } = member;
+        let applied = Position { index: store.applied().0, term: store.term().0 };
+        let last = tail.last().map_or(applied, |it| Position { index: it.index, term: it.term });
+        let Some(log) = self.files.kept_log() else { return false };
+        let Ok(kept) = Source::open(&self.files.kept(), Some(&log)) else { return false };
+        kept.log.owner == owner(identity)
+            && kept.end().is_ok_and(|(state, end)| {
+                (state.term, state.vote, end) == (hard_state.term, hard_state.vote, last)
+            })
+    }
+
+    fn export(&self, member: Member, options: Options) -> Result<(), Error> {
+        let Member { identity, hard_state, mut store, tail } = member;
+        let view = store.view();
+        if view.members().is_empty() || view.mirror().is_some() {
+            return Err(Error::NoData);
+        }
+        let HardState { term, vote, .. } = hard_state;
+        let mut raft = RaftState { owner: owner(&identity), term, vote, tail: Vec::new() };
+        for entry in tail {
+            let position = Position { index: entry.index, term: entry.term };
+            let batch = replay::decode_next(&store, entry)?;
+            match tail::translate(&mut store, position, &batch) {
+                Some(entry) => raft.tail.push(entry),
+                None if options.drops_uncommitted => break,
+                None => return Err(Error::Uncommitted(position.index)),
+            }
+        }
+        Ok(new_member::write_with(&view, &raft, options.has_v2, &self.files.exported())?)
+    }
+}
+
+fn owner(identity: &StoredIdentity) -> Owner {
+    Owner { member: identity.member_id, cluster: identity.cluster_id }
+}

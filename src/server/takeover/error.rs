@@ -1,0 +1,63 @@
+//! Why the data of an etcd are not taken over. They are unchanged after each of these errors.
+
+use std::path::PathBuf;
+
+use thiserror::Error;
+
+use crate::etcd::import;
+use crate::server::data_dir::DataDirError;
+use crate::server::new_member;
+
+const MEGABYTE: u64 = 1_000_000;
+
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error(
+        "an etcd still runs on the data directory {0}: stop it, and start again. Nothing was changed"
+    )]
+    EtcdRuns(PathBuf),
+    #[error(
+        "not enough free space to take over the data of etcd: {path} has {} MB free, and about {} MB are needed, because \
+         etcd's files are kept. Free some space, or enlarge the volume. Nothing was changed",
+        free / MEGABYTE,
+        needed.div_ceil(MEGABYTE)
+    )]
+    NoRoom { path: PathBuf, free: u64, needed: u64 },
+    #[error(
+        "cannot take over the data of etcd: its database {path} is missing. Give the --data-dir that etcd had. To begin \
+         without data, remove the directory `member` and etcd's log in {log}"
+    )]
+    NoDatabase { path: PathBuf, log: PathBuf },
+    #[error(
+        "cannot take over the data of etcd: there is a database, but no log in {0}. Give the --wal-dir that etcd had. If the \
+         database is a backup, make a data directory from it with `urdutl snapshot restore --skip-hash-check`"
+    )]
+    NoLog(PathBuf),
+    #[error("cannot take over the data of etcd: the log in {0} does not name its member")]
+    NoOwner(PathBuf),
+    #[error("cannot take over the data of etcd, which are unchanged: {0}")]
+    Read(Box<import::Error>),
+    #[error("cannot take over the data of etcd, which are unchanged: {0}")]
+    Write(Box<new_member::Error>),
+}
+
+impl From<import::Error> for Error {
+    fn from(error: import::Error) -> Self {
+        match error {
+            import::Error::NoLog(path) => Self::NoLog(path),
+            error => Self::Read(Box::new(error)),
+        }
+    }
+}
+
+impl From<new_member::Error> for Error {
+    fn from(error: new_member::Error) -> Self {
+        Self::Write(Box::new(error))
+    }
+}
+
+impl From<DataDirError> for Error {
+    fn from(error: DataDirError) -> Self {
+        new_member::Error::from(error).into()
+    }
+}

@@ -1,0 +1,244 @@
+//! Exchanges etcd's files in `member` for Urd's, and back, in steps that survive a kill.
+//!
+//! | in `member` | has |
+//! |---|---|
+//! | `.takeover` | a data directory that is being built |
+//! | `urd.new` | the complete member from it |
+//! | `etcd` | etcd's files after a take-over. A log on another file system stays there, in `.etcd` |
+//! | `etcd.new` | a data directory for etcd with Urd's data |
+//! | `urd.reverting` | the member while etcd's files are moved to their places |
+//! | `urd.reverted` | the member after that, until the next take-over |
+//!
+//! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `urd` becomes `urd.reverting`. All later steps
+//! can be repeated. The caller has locked the data directory.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use crate::config::{MEMBER, state_dir};
+use crate::server::data_dir::{
+    DataDirError, etcd_paths, io_error, log_owner, make_private, names, sync,
+};
+
+const BUILDING: &str = ".takeover";
+const BUILT: &str = "urd.new";
+const KEPT: &str = "etcd";
+const KEPT_IN_PLACE: &str = ".etcd";
+const EXPORTED: &str = "etcd.new";
+const REVERTING: &str = "urd.reverting";
+const REVERTED: &str = "urd.reverted";
+
+/// The paths of a member.
+pub(super) struct Files {
+    data_dir: PathBuf,
+    member: PathBuf,
+    wal_dir: Option<PathBuf>,
+}
+
+impl Files {
+    pub(super) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
+        let (member, wal_dir) = (data_dir.join(MEMBER), wal_dir.map(Path::to_owned));
+        Self { data_dir: data_dir.to_owned(), member, wal_dir }
+    }
+
+    pub(super) fn member(&self) -> &Path {
+        &self.member
+    }
+
+    pub(super) fn snap(&self) -> PathBuf {
+        self.member.join("snap")
+    }
+
+    pub(super) fn kept(&self) -> PathBuf {
+        self.member.join(KEPT)
+    }
+
+    pub(super) fn building(&self) -> PathBuf {
+        self.member.join(BUILDING)
+    }
+
+    pub(super) fn exported(&self) -> PathBuf {
+        self.member.join(EXPORTED)
+    }
+
+    pub(super) fn reverted(&self) -> PathBuf {
+        self.member.join(REVERTED)
+    }
+
+    pub(super) fn is_reverting(&self) -> bool {
+        self.member.join(REVERTING).exists()
+    }
+
+    fn default_log(&self) -> PathBuf {
+        self.member.join("wal")
+    }
+
+    /// The directory of etcd's log. A restore without `--wal-dir` has it in `member`, whatever the server's flag is.
+    pub(super) fn etcd_log(&self) -> PathBuf {
+        let default = self.default_log();
+        self.wal_dir.clone().filter(|_| !etcd_paths::has_log(&default)).unwrap_or(default)
+    }
+
+    fn kept_logs(&self) -> impl Iterator<Item = PathBuf> + use<> {
+        let in_place = self.wal_dir.clone().into_iter().chain([self.default_log()]);
+        [self.kept().join("wal")].into_iter().chain(in_place.map(|log| log.join(KEPT_IN_PLACE)))
+    }
+
+    /// The directory of etcd's log after a take-over.
+    pub(super) fn kept_log(&self) -> Option<PathBuf> {
+        self.kept_logs().find(|log| etcd_paths::has_log(log))
+    }
+
+    pub(super) fn finish_interrupted(&self) -> Result<(), DataDirError> {
+        if self.is_reverting() {
+            return self.finish_revert();
+        }
+        if self.member.join(BUILT).exists() && self.kept().join("snap").exists() {
+            tracing::info!("completing an interrupted take-over of etcd's data");
+            return self.finish_takeover();
+        }
+        Ok(())
+    }
+
+    /// Removes the files of a take-over that was not decided.
+    pub(super) fn remove_building(&self) -> Result<(), DataDirError> {
+        remove(&self.member.join(BUILT))?;
+        remove(&self.member.join(format!("{BUILDING}.incomplete")))?;
+        remove(&self.building())
+    }
+
+    /// Replaces etcd's files by the member in [`Files::building`].
+    pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
+        // Those of an earlier take-over go first: with `urd.new`, they would mean that this one is decided.
+        let earlier = self.kept_logs().chain([self.kept(), self.reverted(), self.exported()]);
+        earlier.into_iter().try_for_each(|path| remove(&path))?;
+        make_private(&self.kept())?;
+        sync(&self.member)?;
+        rename(&state_dir(&self.building()), &self.member.join(BUILT))?;
+        rename(&self.snap(), &self.kept().join("snap"))?;
+        self.finish_takeover()
+    }
+
+    fn finish_takeover(&self) -> Result<(), DataDirError> {
+        etcd_paths::block_etcd(&self.data_dir)
+            .map_err(|source| io_error("create a directory in", &self.snap(), source))?;
+        let default = self.default_log();
+        let is_given = |log: &PathBuf| is_within(log, &default);
+        if etcd_paths::has_log(&default) && !self.wal_dir.as_ref().is_some_and(is_given) {
+            // A mount point cannot be renamed. Then its files move within it.
+            rename(&default, &self.kept().join("wal")).ok();
+        }
+        for log in self.wal_dir.iter().chain([&default]) {
+            move_log(log, &log.join(KEPT_IN_PLACE))?;
+        }
+        remove(&self.building())?;
+        rename(&self.member.join(BUILT), &state_dir(&self.data_dir))
+    }
+
+    pub(super) fn remove_exported(&self) -> Result<(), DataDirError> {
+        remove(&self.exported())
+    }
+
+    /// Replaces Urd's member by the one in [`Files::exported`], or by the kept files if there is none.
+    pub(super) fn switch_to_etcd(&self) -> Result<(), DataDirError> {
+        remove(&self.reverted())?;
+        rename(&state_dir(&self.data_dir), &self.member.join(REVERTING))?;
+        self.finish_revert()
+    }
+
+    fn finish_revert(&self) -> Result<(), DataDirError> {
+        let (snap, from) = match self.exported().join(MEMBER) {
+            exported if exported.exists() => (exported.join("snap"), Some(exported.join("wal"))),
+            _ => (self.kept().join("snap"), self.kept_log()),
+        };
+        if snap.exists() {
+            let default = self.default_log();
+            // The link to Urd's log has no target any more.
+            if !default.exists() {
+                remove(&default)?;
+            }
+            let log = self.wal_dir.clone().unwrap_or(default);
+            if !log.exists() {
+                make_private(&log)?;
+                self.give_to_owner(&log)?;
+            }
+            log_owner::set_aside(&log)?;
+            from.iter().try_for_each(|from| move_log(from, &log))?;
+            let files = names(&log).filter(|name| is_of_etcd_log(name)).map(|name| log.join(name));
+            let files = files.chain(names(&snap).map(|name| snap.join(name)));
+            files.chain([snap.clone()]).try_for_each(|path| self.give_to_owner(&path))?;
+            remove(&self.snap())?;
+            rename(&snap, &self.snap())?;
+        }
+        rename(&self.member.join(REVERTING), &self.reverted())?;
+        for emptied in self.kept_logs().chain([self.kept()]) {
+            fs::remove_dir(emptied).ok();
+        }
+        self.remove_exported()
+    }
+
+    /// Gives a file that root has made to the owner of `member`, as which etcd runs.
+    fn give_to_owner(&self, path: &Path) -> Result<(), DataDirError> {
+        let give = || {
+            let (member, file) = (fs::metadata(&self.member)?, fs::symlink_metadata(path)?);
+            if file.uid() != 0 || member.uid() == 0 || !rustix::process::geteuid().is_root() {
+                return Ok(());
+            }
+            lchown(path, Some(member.uid()), Some(member.gid()))
+        };
+        give().map_err(|source| io_error("change the owner of", path, source))
+    }
+}
+
+fn is_within(path: &Path, directory: &Path) -> bool {
+    let resolved = fs::canonicalize(path).and_then(|path| Ok((path, fs::canonicalize(directory)?)));
+    resolved.is_ok_and(|(path, directory)| path.starts_with(directory))
+}
+
+/// Whether this is the name of a file of etcd's log, or of the next one, which etcd allocates ahead.
+fn is_of_etcd_log(name: &str) -> bool {
+    name.ends_with(".wal") || ["0.tmp", "1.tmp"].contains(&name)
+}
+
+/// Moves the files of etcd's log, also to another file system.
+fn move_log(from: &Path, to: &Path) -> Result<(), DataDirError> {
+    let files: Vec<String> = names(from).filter(|name| is_of_etcd_log(name)).collect();
+    if files.is_empty() {
+        return Ok(());
+    }
+    make_private(to)?;
+    for name in files {
+        let (old, new) = (from.join(&name), to.join(&name));
+        let copy = || -> io::Result<()> {
+            fs::copy(&old, &new)?;
+            File::open(&new)?.sync_all()?;
+            File::open(to)?.sync_all()?;
+            fs::remove_file(&old)
+        };
+        let moved = match fs::rename(&old, &new) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => copy(),
+            moved => moved,
+        };
+        moved.map_err(|source| io_error("move etcd's log to", &new, source))?;
+    }
+    sync(to)?;
+    sync(from)
+}
+
+/// Renames durably.
+fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
+    fs::rename(from, to).map_err(|source| io_error("move", from, source))?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
+}
+
+/// Removes a directory or a link, if it exists.
+fn remove(path: &Path) -> Result<(), DataDirError> {
+    match fs::remove_dir_all(path) {
+        Err(source) if source.kind() != ErrorKind::NotFound => {
+            Err(io_error("remove", path, source))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,217 @@
+//! Takes over the data of an etcd that a start finds in its data directory, and gives them [`back`].
+//!
+//! # The protocol
+//!
+//! A take-over is a restart of one raft member with other file formats. Each member converts its own files, alone:
+//!
+//! | in etcd | in Urd |
+//! |---|---|
+//! | ids of the member and the cluster; term and vote | the same |
+//! | the entries known to be committed: up to the log's commit index, or the database's if that is higher | applied: the checkpoint, with the members as of that entry |
+//! | the later entries, which may or may not be committed | not applied: the log, one entry for each, with the same index and term |
+//!
+//! Then raft goes on. Its election compares the logs, and the leader commits or replaces the uncommitted entries.
+//!
+//! # Why it is safe
+//!
+//! The conversion keeps all that raft requires a member to keep across a restart. Members that run etcd and members that run Urd
+//! cannot exchange messages, which raft treats as a partition. So there is only one raft group, and its guarantees hold:
+//!
+//! - **No acknowledged write is lost.** It is in the logs of a majority, so every later leader has it.
+//! - **Two majorities never decide differently.** They share a member, which runs one program at a time and has one term, one
+//!   vote and one log. As long as most members run etcd, they go on, and the others lag.
+//! - **A late member** may have a longer log than the leader, or entries of a higher term than the leader's etcd had. These were
+//!   never committed, so they are not in its checkpoint. The leader replaces them, or sends a snapshot. If the member's own
+//!   term is higher, there is one more election, which it cannot win without the committed entries.
+//! - **An uncommitted change of the members** is such a change in Urd's log. Both programs use it only once it is applied.
+//! - **TLS between members** needs nothing special, because there are no other messages than raft's.
+//!
+//! One member may have an entry's result from etcd's database, while another applies its translation. So the translation must
+//! have etcd's result, and depend only on the log before it (`etcd::import`).
+//!
+//! A member that was added and has not received the entry that adds it drops its log, and joins like a new member. No leader has
+//! counted on that log.
+//!
+//! # Kills
+//!
+//! The member is built beside etcd's files, and one rename decides which of the two counts (`files`). A start begins again if it
+//! was killed before that rename, and completes the moves if it was killed after it.
+
+pub mod back;
+mod error;
+mod files;
+
+use std::io;
+use std::path::Path;
+use std::time::Instant;
+
+use raft::eraftpb::HardState;
+
+pub use self::error::Error;
+use self::files::Files;
+use super::data_dir::{DataDirError, StoredIdentity, log_owner, names};
+use super::error::RunError;
+use super::new_member::{NewMember, Target};
+use super::shard::unix_nanoseconds;
+use super::stop::Stop;
+use crate::config::Config;
+use crate::etcd::bolt::read::Database;
+use crate::etcd::import::{self, Continuation, Source};
+use crate::etcd::wal::message::Owner;
+use crate::etcd::{self, restore};
+use crate::ids::MemberId;
+use crate::limits;
+use crate::member::raft::entry;
+
+/// What the log and the probes report meanwhile.
+pub(super) const STATUS: &str = "taking over the data of etcd";
+
+/// Free space for the two small segments that the log has after a start, and for the first checkpoints.
+const SPARE_BYTES: u64 = 16 << 20;
+
+/// Completes the moves of a take-over or of `urdutl revert`, if a process was killed between them.
+pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
+    Files::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
+}
+
+/// The data of a stopped etcd. No etcd can start on them while this exists.
+pub(super) struct TakeOver<'a> {
+    config: &'a Config,
+    files: Files,
+    /// Holds the lock that etcd takes at its start.
+    database: Database,
+}
+
+impl<'a> TakeOver<'a> {
+    /// Locks etcd's database. Waits for a while if an etcd has it, since a stop takes some time.
+    pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
+        let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
+        let (path, state) = (files.snap().join("db"), config.state_dir());
+        if !path.exists() {
+            return Err(Error::NoDatabase { path, log: files.etcd_log() }.into());
+        }
+        if names(&state).next().is_some() {
+            return Err(DataDirError::BesideMember { state, other: files.snap() }.into());
+        }
+        if let Some(log) = &config.wal_dir {
+            log_owner::check_free(log, &config.data_dir)?;
+        }
+        let opened = stop.retry(limits::LOCK_TIMEOUT, || match Database::open(&path) {
+            Err(etcd::Error::InUse) => None,
+            opened => Some(opened),
+        })?;
+        let opened = opened.ok_or_else(|| Error::EtcdRuns(config.data_dir.clone()))?;
+        let database =
+            opened.map_err(|source| Error::from(import::Error::database(&path, source)))?;
+        Ok(Self { config, files, database })
+    }
+
+    /// Makes a member of Urd from the data, and moves etcd's files aside. An error before the moves changes nothing.
+    pub(super) fn run(self, stop: &Stop) -> Result<(), RunError> {
+        let (begun, files) = (Instant::now(), &self.files);
+        tracing::info!(path = ?self.config.data_dir, "{STATUS}");
+        files.remove_building()?;
+        if let Err(error) = self.build(stop) {
+            files.remove_building().ok();
+            stop.check()?;
+            return Err(error.into());
+        }
+        files.switch_to_urd()?;
+        tracing::info!(
+            took = ?begun.elapsed(),
+            kept = ?files.kept(),
+            "took over the data of etcd: the cluster serves once most members run Urd, and `urdutl revert` goes back"
+        );
+        Ok(())
+    }
+
+    fn build(&self, stop: &Stop) -> Result<(), Error> {
+        let mut room = self.room()?;
+        let source = Source::open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
+        if let Some(torn) = &source.log.torn {
+            let (file, offset) = (&torn.file, torn.offset);
+            tracing::warn!(file, offset, "skipping an incomplete record at the end of etcd's log");
+        }
+        let (_, last) = source.end()?;
+        let Owner { member: own, cluster } = source.log.owner;
+        if own == 0 {
+            return Err(Error::NoOwner(self.files.etcd_log()));
+        }
+        let (data_dir, identity) =
+            (self.files.building(), StoredIdentity::new(cluster, own, Vec::new()));
+        let member = NewMember::begin(Target { data_dir, wal_dir: None, identity })?;
+        let mut store = member.build(|write| {
+            let built = restore::build(&source.database, 0, |pages| {
+                room = room.checked_sub(pages.len() as u64).ok_or(io::ErrorKind::StorageFull)?;
+                if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { write(pages) }
+            });
+            built.map_err(|error| match error {
+                etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
+                    self.no_room()
+                }
+                error => import::Error::database(&source.path, error).into(),
+            })
+        })?;
+        let Continuation { state, tail } =
+            source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
+        let hard_state = HardState { term: state.term, vote: state.vote, ..HardState::default() };
+
+        if store.members().get(MemberId(own)).is_none() && !store.is_removed(MemberId(own)) {
+            tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
+            return Ok(member.finish_with(None, &hard_state, &[])?);
+        }
+        tracing::info!(
+            member = %MemberId(own),
+            revision = store.revision().0,
+            committed = state.commit,
+            last_index = last.index,
+            last_term = last.term,
+            "converted etcd's database and log"
+        );
+        let entries = tail.into_iter().map(|(at, batch)| {
+            entry::of_batch(at.index, at.term, batch).map_err(|error| import::Error::Entry {
+                index: at.index,
+                reason: error.to_string(),
+            })
+        });
+        let entries = entries.collect::<Result<Vec<_>, _>>()?;
+        Ok(member.finish_with(
+            Some(store),
+            &HardState { commit: state.commit, ..hard_state },
+            &entries,
+        )?)
+    }
+
+    /// Bytes that the checkpoint may take. Its size is not known before it is built: etcd's file may be mostly free pages.
+    fn room(&self) -> Result<u64, Error> {
+        let log = self.config.wal_dir.as_deref().filter(|log| log.exists());
+        let needed = u64::from(limits::SEGMENT_BYTES) + SPARE_BYTES;
+        if let Some(log) = log.filter(|log| free_bytes(log) < needed) {
+            return Err(Error::NoRoom { path: log.to_owned(), free: free_bytes(log), needed });
+        }
+        free_bytes(self.files.member()).checked_sub(self.reserve()).ok_or_else(|| self.no_room())
+    }
+
+    /// Bytes that must stay free in the data directory.
+    fn reserve(&self) -> u64 {
+        let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev).ok();
+        let log = self.config.wal_dir.as_deref().and_then(device);
+        let is_log_apart = log.is_some() && log != device(self.files.member());
+        SPARE_BYTES + if is_log_apart { 0 } else { limits::SEGMENT_BYTES.into() }
+    }
+
+    fn no_room(&self) -> Error {
+        // The incomplete checkpoint does not count.
+        self.files.remove_building().ok();
+        let path = self.files.member().to_owned();
+        let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
+        // Many small keys take more space than in etcd.
+        Error::NoRoom { path, free, needed: needed.max(free + self.reserve()) }
+    }
+}
+
+/// Free space of a directory's file system. Unlimited if that does not report it.
+fn free_bytes(directory: &Path) -> u64 {
+    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
+    found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))
+}

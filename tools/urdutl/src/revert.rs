@@ -1,0 +1,73 @@
+//! `urdutl revert`: replaces a member's files by those of etcd, in the same data directory.
+
+use crate::failure::Failure;
+use crate::member::{Member, Place};
+use std::io::Write;
+use urd::config;
+use urd::member::raft::{Fatal, replay};
+use urd::server::data_dir::DataDir;
+use urd::server::takeover::back::{self, Error, Options, Revert};
+
+/// Turn a stopped member's data directory into one for etcd 3.4 to 3.7
+///
+/// Run this on each member, and start etcd with the same flags. It is the same cluster then, with all writes that Urd
+/// has acknowledged. Urd's files are kept in member/urd.reverted.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+    /// Omit the v2 keys: etcd 3.6 does not start with them
+    #[arg(long)]
+    without_v2: bool,
+    /// Drop uncommitted entries that etcd cannot have. Safe only while etcd serves on a majority of the members
+    #[arg(long)]
+    drop_uncommitted: bool,
+}
+
+pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
+    let (path, wal_dir) = (&args.place.data_dir, args.place.wal_dir.as_deref());
+    let (data_dir, place) = (DataDir::open_existing(path)?, path.display());
+    if data_dir.state_dir() != config::state_dir(path) {
+        let text = format!("{place} is from an earlier release: start this release on it once");
+        return Err(Failure::Unusable(text));
+    }
+    let revert = Revert::new(path, wal_dir);
+    if revert.is_done()? {
+        return Ok(writeln!(out, "{place} is a data directory of etcd")?);
+    }
+    let member = Member::of(data_dir, wal_dir);
+    let data = read(&member)?;
+    let revision = data.store.revision();
+    let options = Options { has_v2: !args.without_v2, drops_uncommitted: args.drop_uncommitted };
+    let kept = revert.run(data, options)?;
+    writeln!(out, "{place} is a data directory of etcd, at revision {revision} or later")?;
+    Ok(writeln!(out, "Urd's files are kept in {}", kept.display())?)
+}
+
+fn read(member: &Member) -> Result<back::Member, Failure> {
+    let missing = || Failure::Unusable("the data directory has no member".to_owned());
+    let identity = member.identity()?.ok_or_else(missing)?;
+    let (log, mut store) = (member.log()?, member.store()?);
+    crate::member::replay(Some(&identity), &log, &mut store)?;
+    crate::member::check_store(&store)?;
+    let entries = log.entries();
+    let hard_state = replay::hard_state(&entries, log.hard_state(), &store)?;
+    let mut tail = Vec::new();
+    if replay::follows(&entries, &store)? {
+        replay::for_each_entry(&entries, store.applied().0 + 1, entries.last(), |entry| {
+            tail.push(entry);
+            Ok::<_, Fatal>(())
+        })?;
+    }
+    Ok(back::Member { identity, hard_state, store, tail })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::DataDir(error) => error.into(),
+            Error::Log(error) => error.into(),
+            error => Failure::Unusable(error.to_string()),
+        }
+    }
+}
