@@ -19,7 +19,7 @@ pub mod plain;
 mod probe;
 pub mod read_only;
 pub mod real;
-pub mod uring;
+mod uring;
 
 use std::fs;
 use std::future::Future;

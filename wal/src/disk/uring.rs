@@ -11,8 +11,6 @@ pub(super) use glommio::io::DmaBuffer as Buffer;
 use glommio::io::{DmaFile, OpenOptions};
 use rustix::fs::{Dev, OFlags};
 
-pub use super::make_directory;
-
 /// The numbers that glommio reads from a disk's folder `queue` in `/sys`.
 const QUEUE_NUMBERS: [&str; 7] = [
     "rotational",
