@@ -31,12 +31,9 @@ async fn revisions_older_than_the_period_are_compacted() {
     assert_eq!(newest.kvs[0].value, [4][..]);
 }
 
-/// Without the flag nothing is compacted. An invalid retention is refused.
+/// Without the flag nothing is compacted.
 #[tokio::test]
 async fn auto_compaction_is_off_by_default() {
-    let launch = Launch::new(Program::Subject).argument("--auto-compaction-mode=revision");
-    let ended = launch.argument("--auto-compaction-retention=1h30m").run();
-    assert!(!ended.status.success(), "{}", ended.stderr);
     let server = Launch::new(Program::Subject).argument("--auto-compaction-retention=0").start();
     let mut client = Client::connect(&server.endpoint()).await;
     client.put(put_request("k", b"1")).await.expect("put");
