@@ -86,8 +86,7 @@ async fn silence() {
                 connections.push(connection);
             }
         }
-        // Open while the other client works.
-        std::thread::sleep(Duration::from_millis(500));
+        connections
     })
     .await;
 }

@@ -153,6 +153,7 @@ async fn clients_that_stop_reading() {
         }
         // Time for the server to prepare responses, while the other client works.
         std::thread::sleep(Duration::from_secs(2));
+        connections
     })
     .await;
 }
@@ -192,6 +193,7 @@ async fn requests_that_never_end() {
             connections.push(connection);
         }
         std::thread::sleep(Duration::from_millis(500));
+        connections
     })
     .await;
 }
