@@ -73,6 +73,11 @@ fn calm(bytes: &[u8]) -> Option<String> {
     })
 }
 
+/// Options with which no second passes for the budgets of frames, so that a flood exceeds them on a slow machine, too.
+fn without_refills() -> Options {
+    Options { tick: Duration::from_secs(3600), ..Options::default() }
+}
+
 /// Writes `flood` repeatedly until the server ends the connection. Returns what the server has sent.
 async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<u8>) -> Vec<u8> {
     let mut raw = server.raw().await;
@@ -178,12 +183,12 @@ fn floods_of_settings_empty_data_and_unknown_frames_end_the_connection() {
         raw_frame(2, 0, 1, b"12345"),
         raw_frame(0xbb, 0, 0, b"?"),
     ] {
-        with_server(Options::default(), async |server| {
+        with_server(without_refills(), async |server| {
             let response = flood(&server, b"", |_| frame.repeat(50)).await;
             assert_eq!(calm(&response).as_deref(), Some("too_many_control_frames"));
         });
     }
-    with_server(Options::default(), async |server| {
+    with_server(without_refills(), async |server| {
         let begin = raw_frame(HEADERS, END_HEADERS, 1, &headers(PUT));
         flood(&server, &begin, |_| raw_frame(DATA, 0, 1, b"").repeat(50)).await;
         assert_eq!(server.toy.taken.get(), 0);
@@ -192,7 +197,7 @@ fn floods_of_settings_empty_data_and_unknown_frames_end_the_connection() {
 
 #[test]
 fn streams_opened_and_reset_in_a_loop_end_the_connection() {
-    with_server(Options { streams_max: 100, ..Options::default() }, async |server| {
+    with_server(Options { streams_max: 100, ..without_refills() }, async |server| {
         let response = flood(&server, b"", |round| {
             let stream = 2 * round + 1;
             let reset = raw_frame(RESET, 0, stream, &[0, 0, 0, 8]);
@@ -207,7 +212,7 @@ fn streams_opened_and_reset_in_a_loop_end_the_connection() {
 
 #[test]
 fn an_endless_header_block_ends_the_connection() {
-    with_server(Options::default(), async |server| {
+    with_server(without_refills(), async |server| {
         let begin = raw_frame(HEADERS, 0, 1, &headers(PUT));
         flood(&server, &begin, |_| raw_frame(CONTINUATION, 0, 1, b"").repeat(50)).await;
         let begin = raw_frame(HEADERS, 0, 1, &headers(PUT));
