@@ -1,7 +1,5 @@
 //! Bytes that are not HTTP/2 or break its framing. Only their connection may end.
 
-use std::time::Duration;
-
 use fastrand::Rng;
 
 use super::attack;
