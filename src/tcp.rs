@@ -15,7 +15,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// Time between probes without a response: Go's.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What a listener leaves to other listeners with the same port.
+/// How a listener shares its port with other listeners.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sharing {
     /// `SO_REUSEPORT`: other sockets may listen on the same address, and each gets some of the connections.

@@ -14,7 +14,7 @@ pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
 const ALL_ALPHA: &str = "AllAlpha";
 
-/// What a gate does here.
+/// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Effect {
     /// It is off by default. The text says what it turns on.

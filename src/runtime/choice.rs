@@ -88,7 +88,7 @@ fn switched_off() -> Option<u8> {
     value.trim().parse().ok().filter(|value| *value != 0)
 }
 
-/// What the executors of this process use.
+/// The kernel interface of this process's executors.
 #[derive(Debug)]
 pub struct Choice {
     pub io: Io,

@@ -96,7 +96,7 @@ impl Drop for Executor {
         if let Kind::Epoll(runtime, timers) = &mut self.0
             && let Some(runtime) = runtime.take()
         {
-            // What the tasks own may start tasks when it is dropped.
+            // Destructors of the tasks' values may spawn new tasks.
             let _entered = Entered::new(timers);
             // Like glommio, this does not wait for blocking work.
             runtime.shutdown_background();

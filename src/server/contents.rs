@@ -196,7 +196,7 @@ fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
     Err(DataDirError::NoLog { directory, other })
 }
 
-/// Names that keep a restore from using `data_dir`, ascending. What stays after `member` is removed does not count.
+/// Sorted names of the files that keep a restore from using `data_dir`. Leftovers of a removed `member` do not count.
 pub(super) fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut found = entries(data_dir)?;
     let has_member = !entries(&data_dir.join(MEMBER)).is_ok_and(|names| names.is_empty());

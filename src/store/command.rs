@@ -14,7 +14,7 @@
 //! ```
 //!
 //! A caller (18) is not a request: it names the caller of the next request only.
-//! Nor is an origin (24): it marks the entry as one [from etcd's log](FromEtcd).
+//! An origin (24) is not a request: it marks the entry as one [from etcd's log](FromEtcd).
 //! A change of raft's voters and learners (10 to 12) is the only request of its entry: [`Command::is_conf_change`].
 //! Raft's empty entries (a new leader's first) are batches without requests.
 //!

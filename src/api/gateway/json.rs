@@ -3,7 +3,7 @@
 //! `pbjson` generates a fast conversion for each message (`proto/build.rs`). It rejects some forms that etcd accepts:
 //! `null` for a default value, integers written as fractions (`5.0`, `1e3`), enumeration numbers without a name, loose
 //! base64. Such requests are read again by `prost-reflect`, which accepts them, and whose errors name the expected
-//! type. What that rejects, too, is rewritten by [`lenient`] and read a third time.
+//! type. If it also rejects a request, [`lenient`] rewrites the request for a third attempt.
 
 use std::any::Any;
 use std::sync::LazyLock;

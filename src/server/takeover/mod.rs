@@ -63,7 +63,7 @@ use crate::ids::MemberId;
 use crate::limits;
 use crate::member::raft::entry;
 
-/// What the log and the probes report meanwhile.
+/// The status in the log and the probes during a take-over.
 pub(super) const STATUS: &str = "taking over the data of etcd";
 
 /// Free space for the two small segments that the log has after a start, and for the first checkpoints.
