@@ -62,13 +62,15 @@ impl Url {
         }
         let authority_len = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, tail) = rest.split_at(authority_len);
-        let (host, port) = split_host_port(authority)
+        // As in etcd, a user, a query and a fragment are only part of the text.
+        let address = authority.rsplit_once('@').map_or(authority, |(_, address)| address);
+        let (host, port) = split_host_port(address)
             .ok_or_else(|| format!("URL address does not have the form \"host:port\": {text}"))?;
         if tail.starts_with('/') {
             return Err(format!("URL must not contain a path: {text}"));
         }
-        if !tail.is_empty() || host.contains(['@', ' ']) {
-            return Err(format!("URL must be only a scheme, a host and a port: {text}"));
+        if authority.contains(' ') {
+            return Err(format!("URL must not contain a space: {text}"));
         }
         let port = port.parse().map_err(|_| format!("URL port must be 0 to 65535: {text}"))?;
         let text = format!("{}://{rest}", scheme.as_str());

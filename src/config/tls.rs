@@ -110,7 +110,7 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
     let version = |name, default| {
         settings.read(name, |text| if text.is_empty() { Ok(default) } else { Version::parse(text) })
     };
-    let min_version = version("tls-min-version", default.min_version)?;
+    let mut min_version = version("tls-min-version", default.min_version)?;
     let max_version = version("tls-max-version", default.max_version)?;
     if min_version > max_version {
         return invalid(format!(
@@ -133,7 +133,12 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
     if !lacking.is_empty() {
         let names: Vec<&str> = lacking.iter().map(|suite| suite.name()).collect();
         let names = names.join(",");
-        if supported.is_empty() {
+        if supported.is_empty() && max_version == Version::Tls13 {
+            // Other suites of TLS 1.2 must stay off.
+            min_version = Version::Tls13;
+            warnings
+                .push("--cipher-suites has no supported suite: only TLS 1.3 is used".to_owned());
+        } else if supported.is_empty() {
             return invalid(format!(
                 "--cipher-suites has only unsupported suites: {names}; use suites with ECDHE and GCM \
                  or CHACHA20, or remove the flag"
@@ -187,8 +192,19 @@ impl Flags {
                 .read(self.skip_client_san_verification, values::boolean)?,
             ..common.clone()
         };
-        if !is_auto || given.has_certificate() {
+        if given.has_certificate() {
             return Ok((given, is_auto));
+        }
+        if !is_auto {
+            // etcd checks these flags only with a certificate.
+            let Err(reason) = self.validate(&given) else { return Ok((given, false)) };
+            warnings.push(format!("{reason}: they are ignored without --{}", self.cert_file));
+            let tls::Settings { trusted_ca_file, client_cert_auth, crl_file, .. } = given;
+            let rest = common.clone();
+            return Ok((
+                tls::Settings { trusted_ca_file, client_cert_auth, crl_file, ..rest },
+                false,
+            ));
         }
         warnings.extend(self.unchecked(&given));
         Ok((common.clone(), true))
@@ -264,7 +280,9 @@ impl Config {
     /// Checks the TLS flags against each other and the URLs.
     pub(super) fn validate_tls(&self) -> Result<(), Failure> {
         let Tls { client, peer, client_auto, peer_auto, self_signed_years } = &self.tls;
-        CLIENT.validate(client).map_err(Failure::Invalid)?;
+        if self.has_encrypted_clients() {
+            CLIENT.validate(client).map_err(Failure::Invalid)?;
+        }
         PEER.validate(peer).map_err(Failure::Invalid)?;
         if *self_signed_years == 0 && (*client_auto || *peer_auto) {
             let text = "selfSignedCertValidity is invalid,it should be greater than 0: set \

@@ -161,7 +161,7 @@ fn tls_versions_and_cipher_suites_must_match() {
         ),
         ("--cipher-suites X", "unexpected TLS cipher suite \"X\""),
         (
-            "--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA",
+            "--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA --tls-max-version TLS1.2",
             "has only unsupported suites: TLS_RSA_WITH_AES_128_CBC_SHA",
         ),
         (
@@ -171,5 +171,23 @@ fn tls_versions_and_cipher_suites_must_match() {
     ] {
         let text = failure(arguments, &[]).to_string();
         assert!(text.contains(part), "{arguments}: {text}");
+    }
+}
+
+#[test]
+fn without_a_supported_cipher_suite_only_tls_1_3_is_used() {
+    let (config, warnings) = run("--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA", &[]);
+    assert_eq!(config.tls.peer.min_version, crate::tls::Version::Tls13);
+    assert!(warnings.iter().any(|it| it.contains("only TLS 1.3")), "{warnings:?}");
+}
+
+#[test]
+fn conflicting_flags_are_refused_only_where_tls_is_used() {
+    let names = "--peer-cert-allowed-cn a --peer-cert-allowed-hostname b";
+    for (flags, part) in [(names, "exclusive"), ("--peer-client-cert-file /c", "both be present")] {
+        let (_, warnings) = run(flags, &[]);
+        assert!(warnings.iter().any(|it| it.contains(part)), "{flags}: {warnings:?}");
+        let used = format!("{flags} --peer-cert-file /c --peer-key-file /k");
+        assert!(failure(&used, &[]).to_string().contains(part), "{used}");
     }
 }

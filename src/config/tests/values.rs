@@ -235,6 +235,10 @@ fn urls_are_read_into_their_parts() {
         let url = Url::parse(text).unwrap_or_else(|reason| panic!("{text}: {reason}"));
         assert_eq!((url.scheme(), url.host(), url.port()), (scheme, host, port), "{text}");
     }
+    for text in ["http://a:1?b", "http://a:1#b", "http://u:p@a:1"] {
+        let url = Url::parse(text).unwrap();
+        assert_eq!((url.as_str(), url.host(), url.port()), (text, "a", 1));
+    }
     assert_eq!(Url::parse(" HTTP://a:1 ").unwrap().as_str(), "http://a:1");
 }
 
@@ -243,7 +247,7 @@ fn errors_contain_the_invalid_url() {
     let scheme = "URL scheme must be http, https, unix, or unixs: ";
     let form = "URL address does not have the form \"host:port\": ";
     let path = "URL must not contain a path: ";
-    let only = "URL must be only a scheme, a host and a port: ";
+    let space = "URL must not contain a space: ";
     let port = "URL port must be 0 to 65535: ";
     for (text, reason) in [
         ("", scheme),
@@ -257,9 +261,8 @@ fn errors_contain_the_invalid_url() {
         ("http://a/b", form),
         ("http://a:1/", path),
         ("http://a:1/b?c", path),
-        ("http://a:1?b", only),
-        ("http://a:1#b", only),
-        ("http://u@a:1", only),
+        ("http://a b:1", space),
+        ("http://u:1@a", form),
         ("http://a:", port),
         ("http://a:65536", port),
         ("http://a:x", port),
