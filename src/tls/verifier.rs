@@ -15,6 +15,7 @@ use rustls::{
 use super::certificate::{Certificate, Violation};
 use super::ciphers::Version;
 use super::extensions::Purpose;
+use super::failure::Failure;
 use super::names::Names;
 use super::rules::Rules;
 use super::signature::HANDSHAKE_SCHEMES;
@@ -73,6 +74,23 @@ fn check_signature(
 fn parse_all(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, Violation> {
     let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
     sent.iter().filter(|der| seen.insert(der)).map(|der| Certificate::parse(der)).collect()
+}
+
+/// Checks a client's certificates as a handshake does, and returns its names. `sent` are the certificates after the leaf.
+///
+/// # Errors
+/// A certificate is unreadable, or there is no valid chain.
+pub fn check_client(
+    leaf: &CertificateDer<'_>,
+    sent: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Result<Names, Failure> {
+    let check = || {
+        let verifier = ClientVerifier::new(Some(parse_all(trusted)?.into()), Rules::default());
+        verifier.verify_client_cert(leaf, sent, UnixTime::now())?;
+        Ok(Names::of(&Certificate::parse(leaf)?))
+    };
+    check().map_err(Failure)
 }
 
 #[derive(Debug)]

@@ -369,3 +369,25 @@ fn an_invalid_server_name_is_hidden_in_records_of_any_size() {
         assert!(hidden != message && *server_name::restored(&hidden) == *message);
     }
 }
+
+#[test]
+fn hiding_a_name_changes_nothing_else_in_damaged_records() {
+    let name = ServerName::try_from("a.example").unwrap();
+    let mut client = ClientConnection::new(Files::new().identity("a").client(), name).unwrap();
+    let mut valid = Vec::new();
+    client.write_tls(&mut valid).unwrap();
+    let (mut random, mut hidden) = (fastrand::Rng::with_seed(1), 0);
+    for _ in 0..20_000 {
+        let mut sent = valid.clone();
+        for _ in 0..random.usize(1..20) {
+            sent[random.usize(5..valid.len())] = random.u8(..);
+        }
+        let mut records = sent.clone();
+        if server_name::hide(&mut records) == Hello::Hidden {
+            hidden += 1;
+            records.splice(5.., server_name::restored(&records[5..]).into_owned());
+        }
+        assert_eq!(records, sent);
+    }
+    assert!(hidden > 0);
+}

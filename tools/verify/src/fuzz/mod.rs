@@ -13,6 +13,7 @@
 //! | `v2` | requests to the v2 API over HTTP/1.1 | no panic; responses are HTTP and JSON; the store is consistent |
 //! | `gateway` | requests to the JSON gateway | no panic; responses are JSON; the store is consistent |
 //! | `etcd` | the log and the `.snap` file of an etcd member | no panic; the store that imports them is consistent |
+//! | `certificate` | a client's certificate, or the extensions of a signed chain | the client's names, or an error |
 //! | `config` | flags, variables and a configuration file | a valid configuration, or an error |
 //!
 //! A [`Target`] is deterministic: the same input gives the same [`Outcome`], a line of text about the run, such as the
@@ -26,6 +27,7 @@
 
 mod backup;
 mod batch;
+mod certificate;
 mod checkpoint;
 mod config;
 #[cfg(urd_coverage)]
@@ -81,7 +83,7 @@ pub trait Target {
 type Make = fn() -> Box<dyn Target>;
 
 /// The targets by name. Creating one can take a while, because it prepares the data that inputs change.
-const TARGETS: [(&str, Make); 12] = [
+const TARGETS: [(&str, Make); 13] = [
     ("http2", || Box::new(http2::Http2)),
     ("grpc", || Box::new(grpc::Grpc)),
     ("peer", || Box::new(peer::Peer::new())),
@@ -93,6 +95,7 @@ const TARGETS: [(&str, Make); 12] = [
     ("v2", || Box::new(v2::V2::new())),
     ("gateway", || Box::new(gateway::Gateway)),
     ("etcd", || Box::new(etcd::target())),
+    ("certificate", || Box::new(certificate::Certificates::new())),
     ("config", || Box::new(config::ConfigTarget)),
 ];
 

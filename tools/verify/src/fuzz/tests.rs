@@ -151,6 +151,11 @@ fn v2_target_runs() {
 }
 
 #[test]
+fn certificate_target_runs() {
+    check("certificate", 500);
+}
+
+#[test]
 fn config_target_runs() {
     check("config", 1000);
 }
