@@ -26,7 +26,16 @@ tests:
       - { series: 'urd_put_stage_duration_seconds_bucket{job="urd", instance="a", stage="queue", le="+Inf"}', values: '0+60x30' }
       - { series: 'urd_audit_lines_lost_total{job="urd", instance="a"}', values: '0x30' }
       - { series: 'urd_audit_lines_lost_total{job="urd", instance="b"}', values: '0x10 7x30' }
+      - { series: 'urd_certificate_expiry_timestamp_seconds{job="urd", instance="a", file="c"}', values: '86400x30' }
+      - { series: 'urd_certificate_expiry_timestamp_seconds{job="urd", instance="b", file="c"}', values: '8640000x30' }
     alert_rule_test:
+      - eval_time: 1m
+        alertname: UrdCertificateExpires
+        exp_alerts:
+          - exp_labels: { severity: warning, job: urd, instance: a, file: c }
+            exp_annotations:
+              summary: 'The certificate in c of a expires within two weeks, or has expired.'
+              description: 'Replace the file. The member reads it again without a restart.'
       - eval_time: 1m
         alertname: UrdMemberDown
       - eval_time: 15m

@@ -128,6 +128,14 @@ groups:
           summary: 'Member {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.'
           description: 'Without descriptors it accepts no connections. Close connections, or raise the limit (LimitNOFILE in systemd).'
 
+      - alert: UrdCertificateExpires
+        expr: urd_certificate_expiry_timestamp_seconds{job="urd"} - time() < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The certificate in {{ $labels.file }} of {{ $labels.instance }} expires within two weeks, or has expired.'
+          description: 'Replace the file. The member reads it again without a restart.'
+
       - alert: UrdAuditLinesLost
         expr: increase(urd_audit_lines_lost_total{job="urd"}[10m]) > 0
         labels:
