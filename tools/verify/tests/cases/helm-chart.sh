@@ -117,10 +117,13 @@ ready urd-0
 runc exec --env 'ETCDCTL_PASSWORD=a:b c' "urd-0-$$" urdctl user list > /dev/null || wrong 'root has another password'
 answers 2379 "$server" && ! answers 2379 || wrong 'a client needs no certificate'
 
-# Five members without TLS and authentication.
+# Five members without TLS and authentication. Two of them have the profile that allows io_uring.
 lose urd-0
 render "${quick[@]}" --set members=5,tls.enabled=false,auth.enabled=false
-for pod in urd-{0..4}; do start "$pod"; done
+for pod in urd-{0..2}; do start "$pod"; done
+for pod in urd-{3..4}; do SECCOMP=$top/packaging/container/seccomp.json start "$pod"; done
 ready urd-{0..4}
+io() { curl -sm 5 "http://${address[$1]}:2379/metrics" | grep -o 'io="[a-z]*"'; }
+[ "$(io urd-0) $(io urd-4)" = 'io="epoll" io="uring"' ] || wrong "the members run on $(io urd-0) and $(io urd-4)"
 patiently inside urd-0 urdctl put key value > /dev/null || wrong 'a guest cannot write'
 has_value urd-4

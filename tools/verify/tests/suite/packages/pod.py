@@ -7,6 +7,8 @@ has the image's files in `image`, and the cluster's host names in `hosts`. This 
   names        the pod's host names, from the Services that select it
   urls         port and path of each probe and of the PodMonitor, a line each
   volumes/     the Secrets' files; and the claims, which stay from one start to the next
+
+The variable SECCOMP names another seccomp profile.
 """
 
 import base64
@@ -136,6 +138,8 @@ config = {
         },
     },
 }
+if os.environ.get("SECCOMP"):
+    config["linux"]["seccomp"] = json.loads(pathlib.Path(os.environ["SECCOMP"]).read_text())
 bundle.mkdir(exist_ok=True)
 (bundle / "config.json").write_text(json.dumps(config))
 (bundle / "names").write_text(" ".join(host_names()))
