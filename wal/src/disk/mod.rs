@@ -83,6 +83,14 @@ pub trait Disk: ReadDisk + Clone + 'static {
     fn remove(&self, name: &str) -> impl Future<Output = io::Result<()>>;
 
     fn sync_directory(&self) -> impl Future<Output = io::Result<()>>;
+
+    /// Runs work that takes long or reads mapped files. A disk for an executor runs it on another thread.
+    fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        async { work() }
+    }
 }
 
 /// An open file.

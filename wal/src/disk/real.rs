@@ -254,6 +254,13 @@ impl<T: Threads> Disk for RealDisk<T> {
         self.0.threads.run_in_order(move || fs::remove_file(path)).await
     }
 
+    fn compute<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> impl Future<Output = R> {
+        self.0.threads.run(work)
+    }
+
     async fn sync_directory(&self) -> io::Result<()> {
         let directory = Arc::clone(&self.0.directory);
         self.0.threads.run(move || directory.sync_all()).await

@@ -1,0 +1,223 @@
+//! The bytes of a run or a segment: in the heap, or in a file with a checksum for each page.
+
+use std::ops::Range;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use memmap2::Advice;
+
+use crate::damage::Damage;
+use crate::map::Map;
+use crate::numbers::Input;
+
+pub(crate) const PAGE_BYTES: usize = 4096;
+const MAGIC: [u8; 4] = *b"urdf";
+/// The length of the body, the fingerprint, and [`MAGIC`].
+const TRAILER_BYTES: usize = 16;
+/// Sequential readers request this much from the disk at a time.
+const READ_AHEAD_BYTES: usize = 2 << 20;
+
+pub(crate) type Checked<T> = Result<T, Box<Damage>>;
+
+/// Identifies a file and its contents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FileId {
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
+    /// The checksum of the pages' checksums.
+    pub(crate) fingerprint: u32,
+}
+
+pub(crate) enum Storage {
+    Heap(Vec<u8>),
+    Mapped(Map),
+}
+
+pub(crate) struct Blob {
+    storage: Storage,
+    body_bytes: usize,
+    file: Option<Box<File>>,
+}
+
+struct File {
+    id: FileId,
+    /// The path, for messages.
+    name: String,
+    /// A bit for each page of the body that has been verified.
+    verified: Box<[AtomicU64]>,
+}
+
+impl Blob {
+    /// A body without a file.
+    pub(crate) fn in_memory(body: Vec<u8>) -> Self {
+        Self { body_bytes: body.len(), storage: Storage::Heap(body), file: None }
+    }
+
+    /// Reads the trailer of a file. No page is verified yet.
+    pub(crate) fn of_file(name: String, number: u64, storage: Storage) -> Checked<Self> {
+        let mut blob = Self { storage, body_bytes: 0, file: None };
+        let bytes = blob.all().len();
+        let trailer = || {
+            let mut input = Input(blob.all().last_chunk::<TRAILER_BYTES>()?);
+            let (body, fingerprint) = (usize::try_from(input.u64()?).ok()?, input.u32()?);
+            let fits = input.0 == MAGIC && body < bytes && file_bytes(body) == bytes;
+            fits.then_some((body, fingerprint))
+        };
+        let Some((body_bytes, fingerprint)) = trailer() else {
+            let what = "the file does not end with a valid trailer".to_owned();
+            let offset = bytes.saturating_sub(TRAILER_BYTES) as u64;
+            return Err(Box::new(Damage { file: name, offset, what }));
+        };
+        let verified = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
+        let id = FileId { number, bytes: bytes as u64, fingerprint };
+        blob.file = Some(Box::new(File { id, name, verified: verified.collect() }));
+        blob.body_bytes = body_bytes;
+        Ok(blob)
+    }
+
+    pub(crate) fn file(&self) -> Option<FileId> {
+        self.file.as_ref().map(|file| file.id)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.body_bytes
+    }
+
+    /// Bytes in the heap or on the disk.
+    pub(crate) fn size(&self) -> u64 {
+        self.all().len() as u64
+    }
+
+    #[inline]
+    fn all(&self) -> &[u8] {
+        match &self.storage {
+            Storage::Heap(bytes) => bytes,
+            Storage::Mapped(map) => map.bytes(),
+        }
+    }
+
+    #[cold]
+    pub(crate) fn damage(&self, offset: usize, what: &str) -> Box<Damage> {
+        let file = self.file.as_ref().map_or("memory", |file| &file.name).to_owned();
+        Box::new(Damage { file, offset: offset as u64, what: what.to_owned() })
+    }
+
+    /// Bytes of the body, for a caller that has its own checksum.
+    #[inline]
+    pub(crate) fn unverified(&self, range: Range<usize>) -> Checked<&[u8]> {
+        let bytes = self.all().get(range.clone()).filter(|_| range.end <= self.body_bytes);
+        bytes.ok_or_else(|| self.damage(range.start, "a reference beyond the end of the file"))
+    }
+
+    /// Bytes of the body. Each page is verified at its first read.
+    #[inline]
+    pub(crate) fn get(&self, range: Range<usize>) -> Checked<&[u8]> {
+        let bytes = self.unverified(range.clone())?;
+        if let Some(file) = &self.file {
+            for page in pages(&range) {
+                let (word, bit) = (&file.verified[page / 64], 1 << (page % 64));
+                if word.load(Relaxed) & bit == 0 {
+                    self.verify_page(page)?;
+                    word.fetch_or(bit, Relaxed);
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Bytes of the body that are about to be copied. Their pages are verified even if they were read before.
+    pub(crate) fn verified(&self, range: Range<usize>) -> Checked<&[u8]> {
+        let bytes = self.unverified(range.clone())?;
+        if self.file.is_some() {
+            pages(&range).try_for_each(|page| self.verify_page(page))?;
+        }
+        Ok(bytes)
+    }
+
+    /// The last bytes of the body.
+    pub(crate) fn footer(&self, bytes: usize) -> Checked<Input<'_>> {
+        let begin = self.len().checked_sub(bytes);
+        let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
+        self.get(begin..self.len()).map(Input)
+    }
+
+    #[inline(never)]
+    fn verify_page(&self, page: usize) -> Checked<()> {
+        let (all, begin) = (self.all(), page * PAGE_BYTES);
+        let found = crc32fast::hash(&all[begin..self.body_bytes.min(begin + PAGE_BYTES)]);
+        if all[self.body_bytes + 4 * page..].starts_with(&found.to_le_bytes()) {
+            return Ok(());
+        }
+        Err(self.damage(begin, "the checksum of the page is wrong"))
+    }
+
+    /// Requests bytes from the disk, without waiting for them.
+    pub(crate) fn request(&self, range: Range<usize>) {
+        if let Storage::Mapped(map) = &self.storage {
+            // The kernel reads only a limited amount for one request.
+            let step = 128 << 10;
+            for begin in range.clone().step_by(step) {
+                map.advise(Advice::WillNeed, begin..range.end.min(begin + step));
+            }
+        }
+    }
+
+    /// Requests what follows, for a sequential reader that moves from `from` to `to`.
+    #[inline]
+    pub(crate) fn read_ahead(&self, from: usize, to: usize) {
+        let (before, window) = (from / READ_AHEAD_BYTES, to / READ_AHEAD_BYTES);
+        if from == 0 || before != window {
+            let first = if from == 0 { window } else { window + 1 };
+            self.request(first * READ_AHEAD_BYTES..self.len().min((window + 2) * READ_AHEAD_BYTES));
+        }
+    }
+
+    pub(crate) fn expect_scattered_reads(&self, is_so: bool) {
+        if let Storage::Mapped(map) = &self.storage {
+            map.advise(if is_so { Advice::Random } else { Advice::Normal }, 0..usize::MAX);
+        }
+    }
+}
+
+#[inline]
+fn pages(range: &Range<usize>) -> Range<usize> {
+    range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
+}
+
+fn file_bytes(body_bytes: usize) -> usize {
+    (body_bytes + 4 * body_bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES).next_multiple_of(PAGE_BYTES)
+}
+
+/// Turns a body into a file, in pieces of whole pages.
+#[derive(Default)]
+pub(crate) struct Sealer {
+    checksums: Vec<u8>,
+    /// Bytes of the file so far.
+    pub(crate) offset: u64,
+    /// Known after the last piece.
+    pub(crate) fingerprint: u32,
+}
+
+impl Sealer {
+    /// Takes the whole pages of `body`. If these are its last bytes, takes all of them and adds the rest of the file.
+    pub(crate) fn piece(&mut self, body: &mut Vec<u8>, is_last: bool) -> Vec<u8> {
+        let taken = if is_last { body.len() } else { body.len() / PAGE_BYTES * PAGE_BYTES };
+        let mut rest = Vec::with_capacity(if is_last { 0 } else { body.len() + 2 * PAGE_BYTES });
+        rest.extend(body.drain(taken..));
+        let mut piece = std::mem::replace(body, rest);
+        for page in piece.chunks(PAGE_BYTES) {
+            self.checksums.extend_from_slice(&crc32fast::hash(page).to_le_bytes());
+        }
+        if is_last {
+            let (before, body_bytes) = (self.offset as usize, self.offset as usize + taken);
+            self.fingerprint = crc32fast::hash(&self.checksums);
+            piece.extend_from_slice(&self.checksums);
+            piece.resize(file_bytes(body_bytes) - TRAILER_BYTES - before, 0);
+            piece.extend_from_slice(&(body_bytes as u64).to_le_bytes());
+            piece.extend_from_slice(&self.fingerprint.to_le_bytes());
+            piece.extend_from_slice(&MAGIC);
+        }
+        self.offset += piece.len() as u64;
+        piece
+    }
+}

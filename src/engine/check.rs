@@ -1,0 +1,136 @@
+//! Checks all data. Afterwards no read and no job meets anything that it cannot handle.
+//!
+//! Every file is read in its order. The index and the history are compared by the sum of a hash of each change, so neither is
+//! searched.
+
+use std::hash::Hasher;
+
+use crate::blob::{Blob, Checked};
+use crate::change::ChangeId;
+use crate::damage::Damage;
+use crate::history::{Part, cost};
+use crate::index::Index;
+use crate::reader::{RECORD_BYTES, Reader, merged};
+use crate::run::Entry;
+
+/// `previous` is the version that the change replaces, if no sweep has read the change yet.
+fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
+    let mut hasher = twox_hash::XxHash64::with_seed(0);
+    std::hash::Hash::hash(&(entry.key, entry.id, entry.is_live, entry.payload, previous), &mut hasher);
+    hasher.finish()
+}
+
+fn mismatch(what: &str) -> Box<Damage> {
+    Box::new(Damage { file: "checkpoint".to_owned(), offset: 0, what: what.to_owned() })
+}
+
+impl Reader {
+    /// The pages with a wrong checksum, up to `most` of them. It is for snapshots only.
+    pub fn damaged_pages(&self, most: usize) -> Vec<Damage> {
+        let pages = |blob: &'_ Blob| {
+            let pages = (0..blob.len()).step_by(crate::blob::PAGE_BYTES);
+            let damaged = pages.filter_map(|offset| {
+                blob.read_ahead(offset, offset + crate::blob::PAGE_BYTES);
+                blob.verified(offset..offset + 1).err()
+            });
+            damaged.take(most).collect::<Vec<_>>()
+        };
+        self.blobs().flat_map(pages).map(|damage| *damage).take(most).collect()
+    }
+
+    /// Verifies the runs of the tables, so that they can be read. It takes time for each record of the tables.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn check_tables(&self) -> Result<(), Box<Damage>> {
+        self.tables.runs.iter().try_for_each(|run| run.check())
+    }
+
+    /// It is for snapshots only.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn check(&self) -> Result<(), Box<Damage>> {
+        if let Some(damage) = self.damaged_pages(1).pop() {
+            return Err(Box::new(damage));
+        }
+        self.check_tables()?;
+        self.keys.runs.iter().try_for_each(|run| run.check())?;
+        let mut bytes = 0;
+        chains(&self.tables, |entry, is_newest, _| {
+            let size = (entry.key.len() + entry.payload.len()) as u64 + RECORD_BYTES;
+            bytes += if is_newest && entry.is_live { size } else { 0 };
+            entry.id == ChangeId::default()
+        })?;
+        if bytes != self.table_bytes {
+            return Err(mismatch("the tables have another size"));
+        }
+        let (swept, mut sum, mut folded_key) = (self.history.swept, 0_u64, None);
+        chains(&self.keys, |entry, _, older| {
+            let previous = older.filter(|older| older.is_live).map(|older| older.id);
+            if entry.id.revision >= swept {
+                sum = sum.wrapping_add(hash(&entry, previous));
+            } else if folded_key.replace(entry.key) != Some(entry.key) && entry.is_live {
+                sum = sum.wrapping_add(hash(&entry, None));
+            }
+            older.is_none_or(|older| older.id < entry.id)
+        })?;
+        if self.keys.runs.iter().any(|run| run.footer.folded > swept) {
+            return Err(mismatch("a run lacks changes that are not compacted"));
+        }
+        let mut kept_bytes = 0;
+        for part in self.history.parts() {
+            check_part(part, swept, &mut sum, &mut kept_bytes)?;
+        }
+        if sum != 0 || kept_bytes != self.history.kept_bytes {
+            return Err(mismatch("the index and the history have different changes"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that each entry begins where the one before it ends. `accepts` gets each entry, whether it is its key's newest, and
+/// the next older one.
+fn chains<'a>(
+    index: &'a Index,
+    mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,
+) -> Checked<()> {
+    let (mut entries, mut is_newest) = (merged(index, &[]).peekable(), true);
+    while let Some(entry) = entries.next() {
+        let older = entries.peek().copied().filter(|older| older.key == entry.key);
+        let follows = entry.was_live == older.is_some_and(|older| older.is_live);
+        if !follows || !accepts(entry, is_newest, older) {
+            let key = entry.key[..entry.key.len().min(100)].escape_ascii();
+            return Err(mismatch(&format!("the entries of \"{key}\" do not follow each other")));
+        }
+        is_newest = older.is_none();
+    }
+    Ok(())
+}
+
+/// Subtracts the hashes of a segment's changes from `sum`, and adds their cost to `kept_bytes`.
+fn check_part(part: &Part, swept: u64, sum: &mut u64, kept_bytes: &mut u64) -> Checked<()> {
+    let (blob, records) = (&part.segment.blob, part.segment.records());
+    let (mut last, mut dead, mut dead_bytes) = (None, 0, 0);
+    for index in 0..records.len() {
+        let (change, record) = records.read_next(index)?;
+        if last.replace(change.id) >= Some(change.id) {
+            return Err(blob.damage(records.range(index)?.start, "a record is out of order"));
+        }
+        if part.is_dead(index) {
+            (dead, dead_bytes) = (dead + 1, dead_bytes + record.len() as u64 + 12);
+            continue;
+        }
+        *kept_bytes += cost(record.len(), change.key.len());
+        let (key, id, is_live) = (change.key, change.id, change.is_live);
+        // The index need not have a deletion at the compacted revision.
+        if is_live || id.revision + 1 != swept {
+            let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
+            *sum = sum.wrapping_sub(hash(&entry, change.previous.filter(|_| id.revision >= swept)));
+        }
+    }
+    if dead + part.kept() != records.len() as u64 || dead_bytes != part.dead_bytes() {
+        return Err(blob.damage(0, "the marks of its dead records have another size"));
+    }
+    Ok(())
+}

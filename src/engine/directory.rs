@@ -1,0 +1,231 @@
+//! Opens the files of a directory, and writes new ones.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use thiserror::Error;
+use urd_wal::NEWER;
+use urd_wal::disk::{Disk, File, ReadDisk};
+
+use crate::blob::{Blob, Checked, PAGE_BYTES, Storage};
+use crate::damage::Damage;
+use crate::engine::Engine;
+use crate::manifest::{self, FORMAT, Manifest};
+use crate::map::Map;
+use crate::output::{Output, Role};
+
+/// The name of the manifest.
+pub const CHECKPOINT_FILE: &str = "checkpoint";
+/// Bytes that are made, written and flushed at a time. A write to the log waits for no more than these.
+const PIECE_BYTES: usize = if cfg!(test) { 3000 } else { 1 << 20 };
+/// Pieces that a thread writes before it returns to the job.
+const PIECES_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
+
+#[derive(Debug, Error)]
+pub enum Failure {
+    /// The disk is full. Nothing is lost, and a later attempt may succeed.
+    #[error("{action} {file}: {source}")]
+    Full { action: &'static str, file: String, source: io::Error },
+    #[error("{action} {file}: {source}")]
+    Io { action: &'static str, file: String, source: io::Error },
+    #[error("{0}; restore the member from a backup, or remove its data and add it anew")]
+    Damaged(#[from] Box<Damage>),
+    /// A later release has written the file.
+    #[error("{file}: checkpoint format {found}, this program reads format {FORMAT}: {NEWER}")]
+    Newer { file: String, found: u32 },
+    /// A stream is damaged or incomplete.
+    #[error("the incoming data are refused: {0}")]
+    Refused(String),
+    #[error("the job was canceled")]
+    Canceled,
+}
+
+impl Failure {
+    /// Turns an error of the system into one that names the file.
+    pub fn of<D: ReadDisk>(
+        disk: &D,
+        action: &'static str,
+        name: &str,
+    ) -> impl Fn(io::Error) -> Self + use<D> {
+        let file = disk.path(name);
+        move |source| match (urd_wal::is_full(&source), file.clone()) {
+            (true, file) => Self::Full { action, file, source },
+            (false, file) => Self::Io { action, file, source },
+        }
+    }
+}
+
+/// The number in the name of a run or a segment.
+pub(crate) fn file_number(name: &str) -> Option<u64> {
+    let (number, suffix) = name.split_once('.')?;
+    let is_own = number.len() == 16 && Role::ALL.iter().any(|role| role.suffix() == suffix);
+    u64::from_str_radix(number, 16).ok().filter(|_| is_own)
+}
+
+/// Whether the checkpoint is a tree, as releases before the engine have written it. [`open`] does not read that.
+pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
+    let io = Failure::of(disk, "read", CHECKPOINT_FILE);
+    let listed = disk.list().await.map_err(&io)?;
+    let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE) else {
+        return Ok(false);
+    };
+    let beginning = disk.map(CHECKPOINT_FILE, 0..file.bytes.min(2 * PAGE_BYTES as u64)).map_err(&io)?;
+    // A tree has two meta pages, of which one or both may be empty or torn. A manifest is never incomplete.
+    let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
+    let is_old = |page: &&[u8]| manifest::format(page).is_some_and(|format| format < FORMAT);
+    let is_empty = |page: &&[u8]| page.iter().all(|byte| *byte == 0);
+    let has_files = listed.iter().any(|file| file_number(&file.name).is_some());
+    let is_later = pages.first().and_then(|page| manifest::format(page)) >= Some(FORMAT);
+    Ok(pages.iter().any(is_old) || !is_later && !has_files || pages.iter().all(is_empty) && !has_files)
+}
+
+/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without one, the engine is empty.
+pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
+    // A killed process may have left a manifest whose name is not durable. The one before needs other files.
+    disk.sync_directory().await.map_err(Failure::of(disk, "sync the directory of", CHECKPOINT_FILE))?;
+    let engine = read(disk).await?;
+    let files = engine.blobs().filter_map(Blob::file);
+    let used: BTreeSet<u64> = files.map(|file| file.number).collect();
+    remove_if(disk, |name| {
+        file_number(name).is_some_and(|number| !used.contains(&number))
+            || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
+    })
+    .await?;
+    Ok(engine)
+}
+
+/// Reads the newest checkpoint and changes nothing. No process may delete files meanwhile.
+pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, Failure> {
+    read_named(disk, CHECKPOINT_FILE).await
+}
+
+pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, Failure> {
+    let listed = disk.list().await.map_err(Failure::of(disk, "find", name))?;
+    let load = |name: &str| {
+        let bytes = listed.iter().find(|file| file.name == name).map(|file| file.bytes);
+        bytes.map(|bytes| storage(disk, name, bytes)).transpose()
+    };
+    let Some(own) = load(name)? else { return Ok(Engine::new()) };
+    let beginning = match &own {
+        Storage::Heap(bytes) => bytes,
+        Storage::Mapped(map) => map.bytes(),
+    };
+    if let Some(found) = manifest::format(beginning).filter(|found| *found > FORMAT) {
+        return Err(Failure::Newer { file: disk.path(name), found });
+    }
+    let own = Blob::of_file(disk.path(name), 0, own)?;
+    let manifest = Manifest::decode(&own)?;
+    let mut blobs = Vec::new();
+    for file in &manifest.files {
+        let name = file.role.file_name(file.id.number);
+        let missing = || own.damage(0, &format!("it lists {name}, which is missing"));
+        blobs.push(Blob::of_file(disk.path(&name), file.id.number, load(&name)?.ok_or_else(missing)?)?);
+    }
+    let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
+    Ok(Engine::of(manifest.assemble(&own, blobs)?, next_file))
+}
+
+fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
+    let storage = match disk.file_path(name) {
+        Some(path) => Map::open(&path).map(Storage::Mapped),
+        None => disk.map(name, 0..bytes).map(|map| Storage::Heap(map.as_ref().to_vec())),
+    };
+    storage.map_err(Failure::of(disk, "map", name))
+}
+
+pub(crate) async fn remove_if<D: Disk>(disk: &D, is_removed: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    let listed = disk.list().await.map_err(Failure::of(disk, "list the files beside", CHECKPOINT_FILE))?;
+    for file in listed.iter().filter(|file| is_removed(&file.name)) {
+        remove(disk, &file.name).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
+    match disk.remove(name).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Failure::of(disk, "remove", name)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Writes a file and flushes it. Its name is not durable yet. After an error the file is removed.
+pub(crate) async fn write<D: Disk>(
+    disk: &D,
+    output: Output,
+    is_canceled: &AtomicBool,
+) -> Result<(Output, Blob), Failure> {
+    let name = output.role.file_name(output.number);
+    let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
+    let written = fill(disk, (&file, &name), output, is_canceled).await;
+    let closed = file.close().await.map_err(Failure::of(disk, "close", &name));
+    let opened = closed.and(written).and_then(|output| {
+        let id = output.file().expect("invariant: the file is complete");
+        let blob = Blob::of_file(disk.path(&name), id.number, storage(disk, &name, id.bytes)?)?;
+        Ok((output, blob))
+    });
+    if opened.is_err() {
+        remove(disk, &name).await?;
+    }
+    opened
+}
+
+async fn fill<D: Disk>(
+    disk: &D,
+    (file, name): (&D::File, &str),
+    output: Output,
+    is_canceled: &AtomicBool,
+) -> Result<Output, Failure> {
+    let io = Failure::of(disk, "write", name);
+    // A file that cannot fit should not take the last free space from the log.
+    let reserved = output.estimate / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+    if reserved > PIECE_BYTES as u64 {
+        file.allocate(reserved).await.map_err(&io)?;
+    }
+    let shared: Arc<Mutex<Checked<Output>>> = Arc::new(Mutex::new(Ok(output)));
+    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+    while lock().as_ref().is_ok_and(|output| output.file().is_none()) {
+        if is_canceled.load(Relaxed) {
+            return Err(Failure::Canceled);
+        }
+        let shared = Arc::clone(&shared);
+        // The disk's thread makes the pieces.
+        let pieces = std::iter::from_fn(move || {
+            let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let piece = state.as_mut().ok()?.next_piece(PIECE_BYTES);
+            piece.map_err(|damage| *state = Err(damage)).ok()?
+        });
+        let pieces = pieces.take(PIECES_AT_ONCE).filter(|(_, piece)| !piece.is_empty());
+        file.write_pieces(pieces, PIECE_BYTES / 2).await.map_err(|(_, source)| io(source))?;
+    }
+    let taken = Blob::in_memory(Vec::new()).damage(0, "taken");
+    let output = std::mem::replace(&mut *lock(), Err(taken))?;
+    if let Some(id) = output.file().filter(|id| id.bytes < reserved) {
+        file.truncate(id.bytes).await.map_err(&io)?;
+    }
+    file.sync().await.map_err(&io)?;
+    Ok(output)
+}
+
+/// Writes a manifest under another name, and makes it and the names of its files durable.
+pub(crate) async fn write_draft<D: Disk>(disk: &D, name: &str, manifest: Manifest) -> Result<(), Failure> {
+    remove(disk, name).await?;
+    let io = Failure::of(disk, "write", name);
+    let file = disk.open_cached(name).await.map_err(&io)?;
+    let piece = std::iter::once_with(move || (0, manifest.encode()));
+    file.write_pieces(piece, usize::MAX).await.map_err(|(_, source)| io(source))?;
+    file.sync().await.map_err(&io)?;
+    file.close().await.map_err(&io)?;
+    disk.sync_directory().await.map_err(&io)
+}
+
+/// Makes a draft the manifest `name`, durably. After an error it is not known which of the two a start finds.
+pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result<(), Failure> {
+    let io = Failure::of(disk, "replace", name);
+    disk.rename(draft, name).await.map_err(&io)?;
+    disk.sync_directory().await.map_err(&io)
+}

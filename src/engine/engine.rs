@@ -1,0 +1,188 @@
+//! The writer.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::change::ChangeId;
+use crate::history::{Change, History};
+use crate::index::{Index, Merges};
+use crate::plan::Plan;
+use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
+use crate::run::Entry;
+
+/// The tables keep no versions: all their entries are folded.
+pub(crate) const ALL_FOLDED: u64 = u64::MAX;
+/// About the bytes that an entry takes in a run besides its key and payload.
+const ENTRY_BYTES: usize = 14;
+
+/// The only writer. It reads its own changes at once; others see them after [`Engine::publish`].
+#[derive(Default)]
+pub struct Engine {
+    pub(crate) data: Reader,
+    pub(crate) key_merges: Merges,
+    pub(crate) table_merges: Merges,
+    pub(crate) plan: Plan,
+    published: Snapshot,
+}
+
+/// Where the next change of a key goes. It is valid until the next change of any key, or the next publication.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    position: usize,
+    /// The key's newest change, if it is live.
+    previous: Option<ChangeId>,
+    /// The engine's last change.
+    after: Option<ChangeId>,
+}
+
+impl Deref for Engine {
+    type Target = Reader;
+
+    fn deref(&self) -> &Reader {
+        &self.data
+    }
+}
+
+impl fmt::Debug for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Engine").field("statistics", &self.statistics()).finish_non_exhaustive()
+    }
+}
+
+impl Engine {
+    /// An engine without data. Its jobs need an empty directory.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// `next_file` is the number of the first file that it writes.
+    pub(crate) fn of(data: Reader, next_file: u64) -> Self {
+        let mut engine = Self { data, plan: Plan::new(next_file), ..Self::default() };
+        engine.count_files();
+        engine.publish();
+        engine
+    }
+
+    /// Finds the place of a key's next change, and its newest version if it is live.
+    #[inline]
+    pub fn place(&self, key: &[u8]) -> (Place, Option<Entry<'_>>) {
+        let (entry, position) = self.data.keys.find(key, ChangeId::MAX);
+        let entry = entry.filter(|entry| entry.is_live);
+        let (previous, after) = (entry.map(|entry| entry.id), self.data.history.last());
+        (Place { position, previous, after }, entry)
+    }
+
+    /// Adds a version of the key of `place`. `id` must be after all changes, and after the compacted revision. The index gets a
+    /// copy of `head`, which should be short.
+    #[inline]
+    pub fn put(&mut self, place: Place, id: ChangeId, key: &[u8], head: &[u8], value: &[u8]) {
+        self.append(place, &Change { id, key, is_live: true, previous: place.previous, head, value });
+    }
+
+    /// Adds a deletion of the key of `place`, which need not be live.
+    pub fn delete(&mut self, place: Place, id: ChangeId, key: &[u8]) {
+        let previous = place.previous;
+        self.append(place, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
+    }
+
+    #[inline]
+    fn append(&mut self, place: Place, change: &Change<'_>) {
+        let Reader { keys, history, .. } = &mut self.data;
+        assert_eq!(place.after, history.last(), "invariant: a place is used before the next change");
+        let Change { id, key, is_live, previous, head, .. } = *change;
+        self.plan.unwritten_bytes += history.push(change) + (key.len() + head.len() + ENTRY_BYTES) as u64;
+        let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
+        if keys.insert(place.position, &entry) {
+            keys.seal(&mut self.key_merges, history.swept);
+        }
+    }
+
+    /// Removes all versioned keys with their history, and forgets all compactions.
+    pub fn clear_keys(&mut self) {
+        self.plan.abandon(&self.data);
+        (self.data.keys, self.data.history) = (Index::default(), History::default());
+        self.key_merges = Merges::default();
+        self.count_files();
+    }
+
+    /// Inserts or replaces a record of the tables.
+    pub fn insert(&mut self, key: &[u8], value: &[u8]) {
+        self.set(key, Some(value));
+    }
+
+    /// Removes a record of the tables. False if there is none.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.set(key, None)
+    }
+
+    /// Returns whether there was a record.
+    fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+        let Reader { tables, table_bytes, .. } = &mut self.data;
+        let (entry, position) = tables.find(key, ChangeId::MAX);
+        let before = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
+        let (was_live, is_live) = (before.is_some(), value.is_some());
+        if before == value {
+            return was_live;
+        }
+        let bytes = |value: &[u8]| (key.len() + value.len()) as u64 + RECORD_BYTES;
+        *table_bytes = *table_bytes + value.map_or(0, bytes) - before.map_or(0, bytes);
+        let payload = value.unwrap_or_default();
+        self.plan.unwritten_bytes += bytes(payload);
+        let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
+        if tables.insert(position, &entry) {
+            tables.seal(&mut self.table_merges, ALL_FOLDED);
+        }
+        was_live
+    }
+
+    /// Puts all pending changes into runs and segments.
+    pub(crate) fn seal(&mut self) {
+        let Reader { keys, tables, history, .. } = &mut self.data;
+        keys.seal(&mut self.key_merges, history.swept);
+        tables.seal(&mut self.table_merges, ALL_FOLDED);
+        history.seal();
+    }
+
+    /// Makes all changes, and the results of all finished jobs, visible to readers.
+    pub fn publish(&mut self) -> Snapshot {
+        self.seal();
+        let data = &self.data;
+        self.published = Snapshot(Arc::new(Reader {
+            keys: data.keys.share(),
+            tables: data.tables.share(),
+            history: data.history.share(),
+            table_bytes: data.table_bytes,
+            expects_scattered_reads: Arc::clone(&data.expects_scattered_reads),
+        }));
+        self.snapshot()
+    }
+
+    /// The state that was published last.
+    pub fn snapshot(&self) -> Snapshot {
+        self.published.clone()
+    }
+
+    pub fn statistics(&self) -> Statistics {
+        let (plan, data) = (&self.plan, &self.data);
+        let (unwritten_bytes, leaving_bytes) = (plan.unwritten_bytes, plan.leaving_bytes);
+        let (bytes_in_use, obsolete_bytes) = (data.bytes_in_use(), plan.obsolete_bytes());
+        Statistics {
+            bytes: bytes_in_use.max(plan.file_bytes + obsolete_bytes + unwritten_bytes + leaving_bytes),
+            bytes_in_use,
+            records: data.history.kept + data.tables.live,
+            unwritten_bytes,
+            leaving_bytes,
+            obsolete_bytes,
+            files: plan.files,
+            runs: data.keys.files().max(data.tables.files()) as u64,
+        }
+    }
+
+    /// Updates the sizes after a change of the list of files.
+    pub(crate) fn count_files(&mut self) {
+        let files = self.data.blobs().filter_map(|blob| blob.file());
+        (self.plan.files, self.plan.file_bytes) =
+            files.fold((0, 0), |(count, bytes), file| (count + 1, bytes + file.bytes));
+    }
+}

@@ -1,0 +1,253 @@
+//! The history: all changes with their values, in the order of their ids.
+//!
+//! The segments in files come first. Each has marks for the records that a compaction has made *dead*.
+
+mod rewrite;
+mod segment;
+mod sweep;
+
+use std::sync::Arc;
+
+pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
+pub use self::segment::Change;
+use self::segment::{Pending, SLOT_BYTES, SPAN_MAX};
+pub(crate) use self::segment::{Records, Segment, cost};
+pub(crate) use self::sweep::{Sweep, Swept};
+use crate::blob::{Blob, Checked};
+use crate::change::ChangeId;
+use crate::damage::insist;
+
+/// Segments in memory are joined until they have this size.
+const PIECE_BYTES: usize = if cfg!(test) { 512 } else { 128 << 10 };
+
+/// The dead records of a segment.
+#[derive(Clone, Default)]
+pub(crate) struct Marks {
+    /// A bit for each record.
+    pub(crate) bits: Vec<u64>,
+    pub(crate) count: u64,
+    /// The length of these records and their slots.
+    pub(crate) bytes: u64,
+}
+
+impl Marks {
+    #[inline]
+    fn has(&self, index: usize) -> bool {
+        self.bits[index / 64] >> (index % 64) & 1 != 0
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Part {
+    /// The segment's first id, so that a search reads no other segment.
+    first: ChangeId,
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) marks: Option<Arc<Marks>>,
+}
+
+impl Part {
+    pub(crate) fn new(segment: Segment) -> Self {
+        Self { first: segment.first, segment: Arc::new(segment), marks: None }
+    }
+
+    #[inline]
+    pub(crate) fn is_dead(&self, index: usize) -> bool {
+        self.marks.as_ref().is_some_and(|marks| marks.has(index))
+    }
+
+    pub(crate) fn dead_bytes(&self) -> u64 {
+        self.marks.as_ref().map_or(0, |marks| marks.bytes)
+    }
+
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.segment.blob.len() as u64 - self.dead_bytes()
+    }
+
+    /// The number of records that are not dead.
+    pub(crate) fn kept(&self) -> u64 {
+        self.segment.records().len() as u64 - self.marks.as_ref().map_or(0, |marks| marks.count)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    /// Snapshots share this list, which changes rarely.
+    pub(crate) sealed: Arc<Vec<Part>>,
+    /// The newest segments. They are small, and are joined as more come.
+    young: Vec<Part>,
+    pending: Pending,
+    /// The records that are not dead, and their [`cost`].
+    pub(crate) kept: u64,
+    pub(crate) kept_bytes: u64,
+    /// The changes before this revision have been swept. 0 before the first compaction.
+    pub(crate) swept: u64,
+}
+
+impl History {
+    pub(crate) fn of(parts: Vec<Part>, kept_bytes: u64, swept: u64) -> Self {
+        let kept = parts.iter().map(Part::kept).sum();
+        Self { sealed: Arc::new(parts), kept, kept_bytes, swept, ..Self::default() }
+    }
+
+    /// A copy for readers. No record may be pending.
+    pub(crate) fn share(&self) -> Self {
+        assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
+        let (sealed, young) = (Arc::clone(&self.sealed), self.young.clone());
+        Self { sealed, young, pending: Pending::default(), ..*self }
+    }
+
+    pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &Part> {
+        self.sealed.iter().chain(&self.young)
+    }
+
+    /// The number of segments that are in files.
+    pub(crate) fn files(&self) -> usize {
+        self.sealed.partition_point(|part| part.segment.blob.file().is_some())
+    }
+
+    pub(crate) fn last(&self) -> Option<ChangeId> {
+        let pending = (!self.pending.data.is_empty()).then_some(self.pending.slots.last);
+        pending.or_else(|| self.parts().next_back().map(|part| part.segment.last))
+    }
+
+    /// Returns the bytes that the record takes in memory.
+    #[inline]
+    pub(crate) fn push(&mut self, change: &Change<'_>) -> u64 {
+        let id = change.id;
+        assert!(self.last() < Some(id), "invariant: {id:?} is after {:?}", self.last());
+        assert!(id.revision >= self.swept, "invariant: {id:?} is after the compaction");
+        let is_far = id.revision - self.pending.slots.first.revision > SPAN_MAX;
+        if is_far || self.pending.data.len() >= PIECE_BYTES {
+            self.seal();
+        }
+        let bytes = self.pending.push(change);
+        self.kept += 1;
+        self.kept_bytes += cost(bytes, change.key.len());
+        (bytes + SLOT_BYTES) as u64
+    }
+
+    /// Makes a segment of the pending records, and of the young segments that are not much larger.
+    pub(crate) fn seal(&mut self) {
+        if self.pending.data.is_empty() {
+            return;
+        }
+        let (mut bytes, mut first) = (self.pending.data.len(), self.young.len());
+        while let Some(part) = first.checked_sub(1).map(|before| &self.young[before])
+            && bytes < PIECE_BYTES
+            && part.segment.blob.len() <= 2 * bytes + 256
+            && self.pending.slots.last.revision - part.first.revision <= SPAN_MAX
+        {
+            (bytes, first) = (bytes + part.segment.blob.len(), first - 1);
+        }
+        let joined = self.young[first..].iter().map(|part| part.segment.records());
+        let joined: Vec<_> = joined.chain([self.pending.records()]).collect();
+        let segment = insist(Segment::open(Blob::in_memory(insist(segment::join(&joined)))));
+        self.young.truncate(first);
+        self.young.push(Part::new(segment));
+        self.pending.data.clear();
+        self.pending.data.shrink_to(4 * PIECE_BYTES);
+        self.pending.slots.slots.clear();
+        if bytes >= PIECE_BYTES {
+            self.freeze();
+        }
+    }
+
+    /// Ends the joining of the young segments, so that a job can refer to them.
+    pub(crate) fn freeze(&mut self) {
+        if !self.young.is_empty() {
+            Arc::make_mut(&mut self.sealed).append(&mut self.young);
+        }
+    }
+
+    /// Puts a new segment in the place of adjacent ones.
+    pub(crate) fn replace(&mut self, inputs: &[Part], new: Segment) {
+        let first = self.sealed.partition_point(|part| part.first < inputs[0].first);
+        let new = Part::new(new);
+        let kept: u64 = inputs.iter().map(Part::kept).sum();
+        assert_eq!(new.kept(), kept, "invariant: no record is lost");
+        let old = Arc::make_mut(&mut self.sealed).splice(first..first + inputs.len(), [new]);
+        let is_same = |(old, input): (Part, &Part)| {
+            Arc::ptr_eq(&old.segment, &input.segment) && old.kept() == input.kept()
+        };
+        assert!(old.zip(inputs).all(is_same), "invariant: one job at a time changes a segment");
+    }
+
+    /// Segment `number`, with its last id. The pending records follow the last segment.
+    #[inline]
+    fn get(&self, number: usize) -> Option<(Records<'_>, Option<&Part>, ChangeId)> {
+        let young = number.wrapping_sub(self.sealed.len());
+        match self.sealed.get(number).or_else(|| self.young.get(young)) {
+            Some(part) => Some((part.segment.records(), Some(part), part.segment.last)),
+            None if young == self.young.len() && !self.pending.data.is_empty() => {
+                Some((self.pending.records(), None, self.pending.slots.last))
+            }
+            None => None,
+        }
+    }
+
+    /// The segment and the index of the first record that is not before `id`. The index may be the segment's end.
+    #[inline]
+    fn locate(&self, id: ChangeId) -> Checked<(usize, usize)> {
+        let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
+        let is_pending = !self.pending.data.is_empty() && self.pending.slots.first <= id;
+        let number = begun(&self.sealed) + begun(&self.young) + usize::from(is_pending);
+        let number = number.saturating_sub(1);
+        let index = self.get(number).map_or(Ok(0), |(records, _, last)| records.before(id, last))?;
+        Ok((number, index))
+    }
+
+    /// The place of a record, unless it is missing or dead.
+    #[inline]
+    pub(crate) fn find(&self, id: ChangeId) -> Option<(Records<'_>, usize)> {
+        let (number, index) = insist(self.locate(id));
+        let (records, part, _) = self.get(number)?;
+        let is_there = index < records.len() && insist(records.id(index)) == id;
+        (is_there && !part.is_some_and(|part| part.is_dead(index))).then_some((records, index))
+    }
+
+    pub(crate) fn changes(&self, from: ChangeId) -> Changes<'_> {
+        let (number, index) = insist(self.locate(from));
+        Changes { history: self, number, index }
+    }
+}
+
+/// The changes that are not dead, in the order of their ids.
+pub struct Changes<'a> {
+    history: &'a History,
+    number: usize,
+    index: usize,
+}
+
+impl<'a> Changes<'a> {
+    /// Moves to the next record that is not dead.
+    #[inline]
+    fn find(&mut self) -> Option<Records<'a>> {
+        loop {
+            let (records, part, _) = self.history.get(self.number)?;
+            while self.index < records.len() {
+                if !part.is_some_and(|part| part.is_dead(self.index)) {
+                    return Some(records);
+                }
+                self.index += 1;
+            }
+            (self.number, self.index) = (self.number + 1, 0);
+        }
+    }
+
+    /// The id of the next change, without reading its record.
+    #[inline]
+    pub fn peek(&mut self) -> Option<ChangeId> {
+        self.find().map(|records| insist(records.id(self.index)))
+    }
+}
+
+impl<'a> Iterator for Changes<'a> {
+    type Item = Change<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Change<'a>> {
+        let records = self.find()?;
+        self.index += 1;
+        Some(insist(records.read_next(self.index - 1)).0)
+    }
+}

@@ -1,0 +1,78 @@
+//! Copies the records of adjacent segments that are not dead into one segment. They keep their ids, so the index does not change.
+
+use std::ops::Range;
+
+use super::Part;
+use super::segment::{SPAN_MAX, Slots};
+use crate::blob::Checked;
+
+/// Segments are joined up to this size.
+const SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64 << 20 };
+
+pub(crate) struct Rewrite {
+    pub(crate) inputs: Vec<Part>,
+    /// The input and the index of the next record.
+    next: (usize, usize),
+    slots: Slots,
+}
+
+impl Rewrite {
+    pub(crate) fn new(inputs: &[Part]) -> Self {
+        Self { inputs: inputs.to_vec(), next: (0, 0), slots: Slots::default() }
+    }
+
+    /// How many of the first parts fit into one segment. At least one, if there is any.
+    pub(crate) fn fitting(parts: &[Part]) -> usize {
+        let mut bytes = 0;
+        let fit = parts.iter().take_while(|part| {
+            bytes += part.live_bytes();
+            bytes <= SEGMENT_BYTES && part.segment.last.revision - parts[0].first.revision <= SPAN_MAX
+        });
+        fit.count().max(1).min(parts.len())
+    }
+
+    /// Appends about `bytes` to `out`. True if the segment is complete.
+    pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
+        let end = out.len().saturating_add(bytes);
+        while let Some(part) = self.inputs.get(self.next.0) {
+            let records = part.segment.records();
+            if self.next.1 == 0 {
+                // The disk reads the dead records in between faster than it seeks.
+                part.segment.blob.request(0..part.segment.blob.len());
+            }
+            for index in (self.next.1..records.len()).filter(|index| !part.is_dead(*index)) {
+                if out.len() >= end {
+                    self.next.1 = index;
+                    return Ok(false);
+                }
+                let (change, record) = records.read(index)?;
+                out.extend_from_slice(record);
+                self.slots.push(change.id, record.len());
+            }
+            self.next = (self.next.0 + 1, 0);
+        }
+        self.slots.finish(out);
+        Ok(true)
+    }
+}
+
+/// The first segments that are worth a rewrite: those that `is_sparse` names with their small neighbours, or four small ones of
+/// a similar size. So a byte is copied once for a byte that is freed, or for a doubling of its segment.
+pub(crate) fn worth_rewriting(
+    parts: &[Part],
+    is_sparse: impl Fn(&Part) -> bool,
+) -> Option<Range<usize>> {
+    let is_small = |part: &Part| part.live_bytes() <= SEGMENT_BYTES / 8;
+    (0..parts.len()).find_map(|first| {
+        let rest = &parts[first..first + Rewrite::fitting(&parts[first..])];
+        let count = rest.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
+        let (mut sum, mut largest, mut most) = (0, 0, usize::from(is_sparse(&parts[first])));
+        for (before, part) in rest[..count].iter().enumerate() {
+            (sum, largest) = (sum + part.live_bytes(), largest.max(part.live_bytes()));
+            if is_sparse(&parts[first]) && is_sparse(part) || before >= 3 && largest * 2 <= sum {
+                most = before + 1;
+            }
+        }
+        (most > 0).then_some(first..first + most)
+    })
+}

@@ -1,0 +1,287 @@
+//! A segment: the records of consecutive changes, and a directory by which they are found.
+
+use std::ops::Range;
+
+use crate::blob::{Blob, Checked};
+use crate::change::ChangeId;
+use crate::damage::Damage;
+use crate::numbers::{Input, put_numbers, put_varint};
+
+/// A slot of the directory: the revision after the segment's first, the number in it, and the end of the record.
+pub(crate) const SLOT_BYTES: usize = 12;
+const FOOTER_BYTES: usize = 16;
+/// The highest difference of two revisions in a segment.
+pub(crate) const SPAN_MAX: u64 = u32::MAX as u64;
+/// About the bytes that an entry of the index takes besides its key.
+const ENTRY_BYTES: u64 = 20;
+
+const IS_LIVE: u64 = 1;
+const HAS_PREVIOUS: u64 = 2;
+
+/// One change of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change<'a> {
+    pub id: ChangeId,
+    pub key: &'a [u8],
+    /// False for a deletion, which has neither head nor value.
+    pub is_live: bool,
+    /// The version that it replaces or deletes. A compaction may have removed it.
+    pub previous: Option<ChangeId>,
+    /// The part of a version that the index has, too.
+    pub head: &'a [u8],
+    pub value: &'a [u8],
+}
+
+impl<'a> Change<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let begin = out.len();
+        out.extend_from_slice(&[0; 4]);
+        let flags = u64::from(self.is_live) + u64::from(self.previous.is_some()) * HAS_PREVIOUS;
+        put_varint(out, (self.head.len() as u64) << 2 | flags);
+        put_varint(out, self.key.len() as u64);
+        if let Some(previous) = self.previous {
+            put_varint(out, self.id.revision - previous.revision);
+            put_varint(out, previous.sub.into());
+        }
+        [self.key, self.head, self.value].into_iter().for_each(|part| out.extend_from_slice(part));
+        let (checksum, rest) = out[begin..].split_at_mut(4);
+        checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
+    }
+
+    #[inline]
+    fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
+        let mut input = Input(record);
+        if input.u32()? != record_checksum(id, input.0) {
+            return None;
+        }
+        let (tag, key_bytes) = (input.varint()?, input.varint()?);
+        let mut previous = None;
+        if tag & HAS_PREVIOUS != 0 {
+            let revision = id.revision.checked_sub(input.varint()?)?;
+            previous = Some(ChangeId { revision, sub: input.varint()?.try_into().ok()? });
+        }
+        let (key, head) = (input.bytes(key_bytes)?, input.bytes(tag >> 2)?);
+        Some(Self { id, key, is_live: tag & IS_LIVE != 0, previous, head, value: input.0 })
+    }
+}
+
+/// It includes the id, so that a damaged directory does not lead to another valid record.
+#[inline]
+fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
+    let id = (id.revision ^ u64::from(id.sub) << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (twox_hash::XxHash3_64::oneshot(bytes) ^ id >> 32) as u32
+}
+
+/// The bytes that a change takes in the history and in the index.
+pub(crate) fn cost(record_bytes: usize, key_bytes: usize) -> u64 {
+    (record_bytes + SLOT_BYTES + key_bytes) as u64 + ENTRY_BYTES
+}
+
+/// Read access to a segment or to the records that are in none yet.
+#[derive(Clone, Copy)]
+pub(crate) struct Records<'a> {
+    base: u64,
+    data: &'a [u8],
+    slots: &'a [[u8; SLOT_BYTES]],
+    /// Set if the bytes are in a file.
+    file: Option<&'a Blob>,
+}
+
+impl<'a> Records<'a> {
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    #[cold]
+    fn damage(&self, offset: usize, what: &str) -> Box<Damage> {
+        self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
+    }
+
+    #[inline(always)]
+    fn slot(&self, index: usize) -> Checked<[u32; 3]> {
+        if let Some(file) = self.file {
+            let offset = self.data.len() + index * SLOT_BYTES;
+            file.get(offset..offset + SLOT_BYTES)?;
+        }
+        let (numbers, _) = self.slots[index].as_chunks();
+        Ok([0, 1, 2].map(|number| u32::from_le_bytes(numbers[number])))
+    }
+
+    #[inline(always)]
+    pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
+        let [revision, sub, _] = self.slot(index)?;
+        Ok(ChangeId { revision: self.base + u64::from(revision), sub })
+    }
+
+    /// The offsets of a record.
+    #[inline]
+    pub(crate) fn range(&self, index: usize) -> Checked<Range<usize>> {
+        let begin = if index == 0 { 0 } else { self.slot(index - 1)?[2] };
+        Ok(begin as usize..self.slot(index)?[2] as usize)
+    }
+
+    /// A change and its record, whose checksum is verified.
+    #[inline]
+    pub(crate) fn read(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
+        let (id, range) = (self.id(index)?, self.range(index)?);
+        let record = self.data.get(range.clone()).unwrap_or_default();
+        let change = Change::decode(id, record).map(|change| (change, record));
+        change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
+    }
+
+    /// Like [`Records::read`], for a reader that goes on with the next records.
+    #[inline]
+    pub(crate) fn read_next(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
+        if let Some(file) = self.file {
+            let (record, slot) = (self.range(index)?, self.data.len() + index * SLOT_BYTES);
+            file.read_ahead(record.start, record.end);
+            if index.is_multiple_of(8192) {
+                file.request(slot..slot + 2 * 8192 * SLOT_BYTES);
+            }
+        }
+        self.read(index)
+    }
+
+    /// Reads the first and the last byte of a record, so that the CPU loads them while it does other work.
+    #[inline]
+    pub(crate) fn touch(&self, range: Range<usize>) -> u8 {
+        let record = self.data.get(range).unwrap_or_default();
+        record.iter().step_by(64).take(6).fold(0, |sum, byte| sum ^ byte)
+    }
+
+    pub(crate) fn request(&self, range: Range<usize>) {
+        self.file.inspect(|file| file.request(range));
+    }
+
+    /// The number of records before `id`. Revisions are spread evenly in most segments, so the first probes are estimates.
+    #[inline]
+    pub(crate) fn before(&self, id: ChangeId, last: ChangeId) -> Checked<usize> {
+        if id > last || id.revision < self.base {
+            return Ok(if id > last { self.len() } else { 0 });
+        }
+        let density = self.len() as f64 / (last.revision - self.base + 1) as f64;
+        let (mut low, mut high) = (0, self.len());
+        let (mut guess, mut probes) = ((id.revision - self.base) as f64 * density, 0);
+        while low < high {
+            let middle = if probes < 8 { (guess as usize).clamp(low, high - 1) } else { (low + high) / 2 };
+            let found = self.id(middle)?;
+            if found == id {
+                return Ok(middle);
+            }
+            (low, high) = if found < id { (middle + 1, high) } else { (low, middle) };
+            let revisions = id.revision.wrapping_sub(found.revision).cast_signed() as f64;
+            let subs = if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };
+            (guess, probes) = (middle as f64 + 0.5 + revisions * density + subs, probes + 1);
+        }
+        Ok(low)
+    }
+}
+
+pub(crate) struct Segment {
+    pub(crate) blob: Blob,
+    count: usize,
+    pub(crate) first: ChangeId,
+    pub(crate) last: ChangeId,
+}
+
+impl Segment {
+    pub(crate) fn open(blob: Blob) -> Checked<Self> {
+        let numbers = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, base]| {
+            (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count) && base < 1 << 63
+        });
+        let invalid = |blob: &Blob| blob.damage(blob.len(), "the segment's footer is invalid");
+        let [count, base] = numbers.ok_or_else(|| invalid(&blob))?;
+        let first = ChangeId::first_of(base);
+        let mut segment = Self { blob, count: count as usize, first, last: first };
+        let records = segment.records();
+        let (first, last) = (records.id(0)?, records.id(records.len() - 1)?);
+        if first.revision != base || last < first {
+            return Err(invalid(&segment.blob));
+        }
+        (segment.first, segment.last) = (first, last);
+        Ok(segment)
+    }
+
+    #[inline]
+    pub(crate) fn records(&self) -> Records<'_> {
+        let end = self.blob.len() - FOOTER_BYTES;
+        let body = self.blob.unverified(0..end).expect("invariant: it is within the body");
+        let (data, slots) = body.split_at(end - self.count * SLOT_BYTES);
+        let file = self.blob.file().map(|_| &self.blob);
+        Records { base: self.first.revision, data, slots: slots.as_chunks().0, file }
+    }
+}
+
+/// The directory of a segment that is being made.
+#[derive(Default)]
+pub(crate) struct Slots {
+    pub(crate) slots: Vec<[u8; SLOT_BYTES]>,
+    pub(crate) first: ChangeId,
+    pub(crate) last: ChangeId,
+    /// The end of the records.
+    end: usize,
+}
+
+impl Slots {
+    #[inline]
+    pub(crate) fn push(&mut self, id: ChangeId, record_bytes: usize) {
+        if self.slots.is_empty() {
+            (self.first, self.end) = (id, 0);
+        } else {
+            assert!(id > self.last, "invariant: {id:?} is after {:?}", self.last);
+        }
+        (self.last, self.end) = (id, self.end + record_bytes);
+        let fit = |number: u64| u32::try_from(number).expect("invariant: a segment is bounded");
+        let numbers = [fit(id.revision - self.first.revision), id.sub, fit(self.end as u64)];
+        let mut slot = [0; SLOT_BYTES];
+        slot.copy_from_slice(numbers.map(u32::to_le_bytes).as_flattened());
+        self.slots.push(slot);
+    }
+
+    /// Appends the rest of the segment to its records, and begins the next one.
+    pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
+        out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
+        out.extend_from_slice(self.slots.as_flattened());
+        put_numbers(out, &[self.slots.len() as u64, self.first.revision]);
+        self.slots.clear();
+    }
+}
+
+/// Records in the heap that are in no segment yet.
+#[derive(Default)]
+pub(crate) struct Pending {
+    pub(crate) data: Vec<u8>,
+    pub(crate) slots: Slots,
+}
+
+impl Pending {
+    /// Returns the length of the record.
+    #[inline]
+    pub(crate) fn push(&mut self, change: &Change<'_>) -> usize {
+        let begin = self.data.len();
+        change.encode(&mut self.data);
+        self.slots.push(change.id, self.data.len() - begin);
+        self.data.len() - begin
+    }
+
+    pub(crate) fn records(&self) -> Records<'_> {
+        let Slots { slots, first, .. } = &self.slots;
+        Records { base: first.revision, data: &self.data, slots, file: None }
+    }
+}
+
+/// The body of a segment with these records, which are in the heap.
+pub(crate) fn join(parts: &[Records<'_>]) -> Checked<Vec<u8>> {
+    let count = parts.iter().map(Records::len).sum();
+    let bytes: usize = parts.iter().map(|part| part.data.len()).sum();
+    let mut out = Vec::with_capacity(bytes + count * SLOT_BYTES + FOOTER_BYTES);
+    let mut slots = Slots { slots: Vec::with_capacity(count), ..Slots::default() };
+    for part in parts {
+        out.extend_from_slice(part.data);
+        for index in 0..part.len() {
+            slots.push(part.id(index)?, part.range(index)?.len());
+        }
+    }
+    slots.finish(&mut out);
+    Ok(out)
+}

@@ -1,0 +1,122 @@
+//! Marks the records that a compaction makes dead.
+//!
+//! A sweep reads the changes from the last compaction to the new one. Each marks the version that it replaces. A deletion before
+//! the compacted revision also marks itself; one at that revision stays, because a watcher may begin there. So the work grows
+//! with the changes, and not with the keys.
+
+use std::sync::Arc;
+
+use super::segment::{SLOT_BYTES, cost};
+use super::{History, Marks, Part};
+use crate::blob::Checked;
+use crate::change::ChangeId;
+
+/// A sweep ends with the revision of this many changes, so that a checkpoint does not wait long for it.
+const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
+
+pub(crate) struct Sweep {
+    /// All its segments are sealed.
+    history: History,
+    target: u64,
+}
+
+pub(crate) struct Swept {
+    /// The new marks of each segment that has any.
+    marks: Vec<Option<Marks>>,
+    pub(crate) changes: u64,
+    cost: u64,
+    swept: u64,
+}
+
+impl Sweep {
+    pub(crate) fn new(history: &mut History, target: u64) -> Self {
+        assert!(target >= history.swept, "invariant: a compaction is swept once");
+        history.seal();
+        history.freeze();
+        Self { history: history.share(), target }
+    }
+
+    pub(crate) fn run(&self) -> Checked<Swept> {
+        let history = &self.history;
+        let target = self.end()?;
+        let marks = vec![None; history.sealed.len()];
+        let mut swept = Swept { marks, changes: 0, cost: 0, swept: target + 1 };
+        let (first, mut begin) = history.locate(ChangeId::first_of(history.swept.saturating_sub(1)))?;
+        for (number, part) in history.sealed.iter().enumerate().skip(first) {
+            let records = part.segment.records();
+            for index in std::mem::take(&mut begin)..records.len() {
+                if records.id(index)?.revision > target {
+                    return Ok(swept);
+                }
+                if part.is_dead(index) {
+                    continue;
+                }
+                let (change, _) = records.read_next(index)?;
+                if !change.is_live && change.id.revision < target {
+                    swept.mark(history, (number, index), change.key.len())?;
+                }
+                if let Some(previous) = change.previous
+                    && change.id.revision >= history.swept
+                {
+                    let place = history.locate(previous)?;
+                    let found = history.sealed[place.0].segment.records();
+                    let is_there = place.1 < found.len() && found.id(place.1)? == previous;
+                    assert!(is_there, "invariant: {previous:?} is kept until its successor is swept");
+                    swept.mark(history, place, change.key.len())?;
+                }
+            }
+        }
+        Ok(swept)
+    }
+
+    /// The last revision of this sweep.
+    fn end(&self) -> Checked<u64> {
+        let (first, index) = self.history.locate(ChangeId::first_of(self.history.swept))?;
+        let mut index = index + CHANGES_MAX;
+        for part in &self.history.sealed[first..] {
+            let records = part.segment.records();
+            if index < records.len() {
+                return Ok(records.id(index)?.revision.min(self.target));
+            }
+            index -= records.len();
+        }
+        Ok(self.target)
+    }
+}
+
+impl Swept {
+    fn mark(
+        &mut self,
+        history: &History,
+        (number, index): (usize, usize),
+        key_bytes: usize,
+    ) -> Checked<()> {
+        let part = &history.sealed[number];
+        let records = part.segment.records();
+        let marks = self.marks[number].get_or_insert_with(|| {
+            let none = || Marks { bits: vec![0; records.len().div_ceil(64)], ..Marks::default() };
+            part.marks.as_deref().cloned().unwrap_or_else(none)
+        });
+        assert!(!marks.has(index), "invariant: a version has one successor");
+        let bytes = records.range(index)?.len();
+        marks.bits[index / 64] |= 1 << (index % 64);
+        marks.count += 1;
+        marks.bytes += (bytes + SLOT_BYTES) as u64;
+        self.changes += 1;
+        self.cost += cost(bytes, key_bytes);
+        Ok(())
+    }
+
+    /// Gives the marks to the history, whose first segments must be those of the sweep. Returns the segments that are removed
+    /// because all their records are dead.
+    pub(crate) fn install(self, history: &mut History) -> Vec<Part> {
+        let parts = Arc::make_mut(&mut history.sealed);
+        for (part, marks) in parts.iter_mut().zip(self.marks) {
+            part.marks = marks.map(Arc::new).or(part.marks.take());
+        }
+        history.kept -= self.changes;
+        history.kept_bytes -= self.cost;
+        history.swept = self.swept;
+        parts.extract_if(.., |part| part.kept() == 0).collect()
+    }
+}

@@ -1,0 +1,65 @@
+//! Counts the live keys of a range at any change, as the sum of the weights in all runs.
+
+use super::Index;
+use crate::change::ChangeId;
+use crate::run::{Run, Sum};
+
+/// A count that can pause. All its steps must read the same snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Count {
+    /// The runs that are in the sum.
+    runs: usize,
+    /// The offset up to which the next run is in the sum.
+    done: u64,
+    sum: i64,
+}
+
+impl Index {
+    /// Continues a count of the keys from `from` on and before `to`, until it has read `budget` cells.
+    pub(crate) fn count_some(
+        &self,
+        count: &mut Count,
+        (from, to): (&[u8], Option<&[u8]>),
+        until: ChangeId,
+        budget: &mut usize,
+    ) -> Option<u64> {
+        if to.is_some_and(|to| to <= from) {
+            return Some(0);
+        }
+        let bounds = (Some(from).filter(|from| !from.is_empty()), to);
+        let mut sum = Sum { until, budget, done: count.done, sum: count.sum };
+        for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
+            if !sum.add_run(run, bounds) {
+                let is_complete = sum.done > run.root();
+                let (runs, done) = if is_complete { (number + 1, 0) } else { (number, sum.done) };
+                *count = Count { runs, done, sum: sum.sum };
+                return None;
+            }
+            sum.done = 0;
+        }
+        sum.add_leaf(&self.pending(), bounds);
+        Some(sum.sum.try_into().expect("invariant: a key is deleted only while it is live"))
+    }
+
+    /// The number of keys that are live now.
+    pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
+        let count = self.count_some(&mut Count::default(), (from, to), ChangeId::MAX, &mut { usize::MAX });
+        count.expect("invariant: the budget is unbounded")
+    }
+
+    /// The last key of `run` up to which no key is live from `from` on, that key itself excepted.
+    pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Option<&'a [u8]> {
+        let last = run.last_where(|node| {
+            let (mut low, mut high) = (0, node.len());
+            while low < high {
+                let middle = (low + high) / 2;
+                match self.count(from, Some(node.entry(middle).key)) {
+                    0 => low = middle + 1,
+                    _ => high = middle,
+                }
+            }
+            low
+        });
+        last.map(|entry| entry.key)
+    }
+}

@@ -1,0 +1,180 @@
+//! Reads the keys of a range in their order, from all runs at once.
+
+use std::cmp::Ordering;
+
+use super::Index;
+use crate::change::ChangeId;
+use crate::run::{Entry, Run, RunCursor};
+
+/// Deleted keys in a row after which counts find the next live one faster than steps do.
+const DEAD_BEFORE_COUNT: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// Yields each key that has an entry in any run, with the newest entry up to a change. That may be a deletion, or missing.
+/// So the work of a step is bounded.
+pub struct Keys<'a> {
+    index: &'a Index,
+    until: ChangeId,
+    direction: Direction,
+    /// The oldest run first. Each is at the newest entry of a key.
+    cursors: Vec<RunCursor<'a>>,
+    /// The cursors that are not at their end, with their keys. The next one is the last.
+    order: Vec<(&'a [u8], usize)>,
+    /// The run of the last key.
+    last_run: Option<&'a Run>,
+}
+
+impl<'a> Keys<'a> {
+    fn new(index: &'a Index, until: ChangeId, direction: Direction) -> Self {
+        let runs = index.runs.iter().filter(|run| run.footer.oldest <= until.revision);
+        let mut cursors = Vec::with_capacity(index.runs.len() + 1);
+        cursors.extend(runs.map(|run| RunCursor::new(run)));
+        cursors.push(RunCursor::of_leaf(index.pending()));
+        let order = Vec::with_capacity(cursors.len());
+        Self { index, until, direction, cursors, order, last_run: None }
+    }
+
+    pub(crate) fn from(index: &'a Index, from: &[u8], until: ChangeId) -> Self {
+        let mut keys = Self::new(index, until, Direction::Ascending);
+        keys.seek(from);
+        keys
+    }
+
+    /// Descends from the last key before `end`, or from the last one of all.
+    pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Self {
+        let mut keys = Self::new(index, until, Direction::Descending);
+        for number in 0..keys.cursors.len() {
+            keys.cursors[number].seek_before(end);
+            keys.enqueue(number);
+        }
+        keys
+    }
+
+    fn seek(&mut self, from: &[u8]) {
+        self.order.clear();
+        for number in 0..self.cursors.len() {
+            self.cursors[number].seek(from, ChangeId::MAX);
+            self.enqueue(number);
+        }
+    }
+
+    /// Of equal keys, the newer run comes first.
+    #[inline(always)]
+    fn enqueue(&mut self, number: usize) {
+        let Some(Entry { key, .. }) = self.cursors[number].entry else { return };
+        let mut position = self.order.len();
+        self.order.push((key, number));
+        while position > 0 {
+            let (other_key, other) = self.order[position - 1];
+            let order = match self.direction {
+                Direction::Ascending => key.cmp(other_key),
+                Direction::Descending => other_key.cmp(key),
+            };
+            if order.then(other.cmp(&number)) == Ordering::Less {
+                break;
+            }
+            self.order.swap(position - 1, position);
+            position -= 1;
+        }
+    }
+
+    /// The key that [`Iterator::next`] returns next.
+    #[inline]
+    pub fn peek(&self) -> Option<&'a [u8]> {
+        self.order.last().map(|(key, _)| *key)
+    }
+
+    /// The next key before `end` that is live now. However many deleted keys it skips, it takes a few counts for each run.
+    pub fn next_live(&mut self, end: Option<&[u8]>) -> Option<Entry<'a>> {
+        assert!(self.until == ChangeId::MAX && self.direction == Direction::Ascending);
+        let mut dead = 0;
+        while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
+            let (key, entry) = self.next()?;
+            if let Some(live) = entry.filter(|entry| entry.is_live) {
+                return Some(live);
+            }
+            dead += 1;
+            if dead % DEAD_BEFORE_COUNT == 0
+                && let Some(last) = self.last_run.and_then(|run| self.index.last_dead(run, key))
+                && last > key
+            {
+                self.seek(last);
+            }
+        }
+        None
+    }
+}
+
+impl<'a> Iterator for Keys<'a> {
+    type Item = (&'a [u8], Option<Entry<'a>>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (key, mut number) = self.order.pop()?;
+        self.last_run = self.cursors[number].run;
+        let mut visible = None;
+        loop {
+            let cursor = &mut self.cursors[number];
+            let mut is_at_key = true;
+            if visible.is_none() {
+                if cursor.entry.is_some_and(|entry| entry.id > self.until) {
+                    cursor.advance(key, self.until);
+                    is_at_key = cursor.entry.is_some_and(|entry| entry.key == key);
+                }
+                visible = cursor.entry.filter(|_| is_at_key);
+            }
+            match self.direction {
+                Direction::Ascending if is_at_key => cursor.skip(key),
+                Direction::Ascending => {}
+                Direction::Descending => cursor.seek_before(Some(key)),
+            }
+            let same = self.order.pop_if(|(other, _)| *other == key);
+            self.enqueue(number);
+            let Some((_, next)) = same else { return Some((key, visible)) };
+            number = next;
+        }
+    }
+}
+
+/// A position at a record of the tables.
+pub struct Cursor<'a> {
+    keys: Keys<'a>,
+    end: Option<Vec<u8>>,
+    entry: Option<Entry<'a>>,
+}
+
+impl<'a> Cursor<'a> {
+    pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Self {
+        let mut cursor = Self { keys: Keys::from(index, from, ChangeId::MAX), end, entry: None };
+        cursor.next();
+        cursor
+    }
+
+    /// Moves to the first record at or after `key`.
+    pub fn seek(&mut self, key: &[u8]) {
+        self.keys.seek(key);
+        self.next();
+    }
+
+    /// False after the last record.
+    pub fn valid(&self) -> bool {
+        self.entry.is_some()
+    }
+
+    pub fn key(&self) -> &'a [u8] {
+        self.entry.expect("invariant: the cursor is valid").key
+    }
+
+    pub fn value(&self) -> &'a [u8] {
+        self.entry.expect("invariant: the cursor is valid").payload
+    }
+
+    pub fn next(&mut self) {
+        self.entry = self.keys.next_live(self.end.as_deref());
+    }
+}

@@ -1,0 +1,72 @@
+//! An index: runs from the oldest to the newest, and the entries that are in no run yet.
+//!
+//! The runs in files come first. The newest entry of a key hides the older ones.
+
+mod count;
+mod keys;
+mod writer;
+
+use std::sync::Arc;
+
+pub use self::count::Count;
+pub use self::keys::{Cursor, Direction, Keys};
+pub(crate) use self::writer::{Merges, tier};
+use crate::change::ChangeId;
+use crate::run::filter::Hash;
+use crate::run::{Entry, Node, Run};
+
+#[derive(Default)]
+pub(crate) struct Index {
+    pub(crate) runs: Vec<Arc<Run>>,
+    /// The offsets of the pending cells, sorted by entry.
+    slots: Vec<[u8; 4]>,
+    cells: Vec<u8>,
+    /// The number of live keys.
+    pub(crate) live: u64,
+}
+
+impl Index {
+    /// `None` if the weights add up to no number of keys.
+    pub(crate) fn of(runs: Vec<Arc<Run>>) -> Option<Self> {
+        let live = runs.iter().map(|run| run.footer.weight).sum::<i64>().try_into().ok()?;
+        Some(Self { runs, live, ..Self::default() })
+    }
+
+    /// A copy for readers. No entry may be pending.
+    pub(crate) fn share(&self) -> Self {
+        assert!(self.slots.is_empty(), "invariant: pending entries are sealed first");
+        Self { runs: self.runs.clone(), live: self.live, ..Self::default() }
+    }
+
+    fn pending(&self) -> Node<'_> {
+        Node::of(&self.slots, &self.cells)
+    }
+
+    /// The number of runs that are in files.
+    pub(crate) fn files(&self) -> usize {
+        self.runs.partition_point(|run| run.blob.file().is_some())
+    }
+
+    /// The newest entry of `key` up to `until`, and the position of the pending entries of that key.
+    #[inline]
+    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
+        let pending = self.pending();
+        let position = pending.before(key, until);
+        let entry = (position < pending.len()).then(|| pending.entry(position));
+        let entry = entry.filter(|entry| entry.key == key).or_else(|| {
+            let hash = Hash::of(key);
+            let runs = self.runs.iter().rev();
+            let mut runs = runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
+            runs.find_map(|run| run.find(key, until))
+        });
+        (entry, position)
+    }
+
+    /// Requests the leaf that has the newest entry of `key` from the disk.
+    pub(crate) fn request(&self, key: &[u8]) {
+        let hash = Hash::of(key);
+        if let Some(run) = self.runs.iter().rev().find(|run| run.may_have(hash)) {
+            run.request(key);
+        }
+    }
+}

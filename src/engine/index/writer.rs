@@ -1,0 +1,122 @@
+//! Adds entries to an index, and merges its runs in memory.
+//!
+//! The writer merges small runs at once, and larger ones in steps that are proportional to the new entries. So no write waits
+//! long, and the number of runs grows with the logarithm of the entries.
+
+use std::sync::Arc;
+
+use super::Index;
+use crate::blob::Blob;
+use crate::damage::insist;
+use crate::run::{Entry, Merge, Run};
+
+/// Pending entries become a run at one of these bounds. Each new one is inserted among the others.
+const PENDING_MAX: usize = if cfg!(test) { 16 } else { 256 };
+const PENDING_BYTES_MAX: usize = 1 << 20;
+/// Runs of up to this size in all are merged at once.
+const AT_ONCE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 128 << 10 };
+/// Bytes that each unfinished merge reads for a byte of new entries, and at least.
+const PACE: usize = 4;
+const STEP_BYTES_MIN: usize = if cfg!(test) { 64 } else { 1024 };
+/// The fewest runs in a merge.
+const FAN_IN: usize = 4;
+
+/// How many of the last runs to merge, given their sizes: the most whose oldest is small beside the sum of the others. So an
+/// entry's run grows about fourfold in each merge.
+pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
+    let (mut newer, mut most) = (0, 0);
+    for (before, size) in sizes.rev().enumerate() {
+        if before + 1 >= FAN_IN && size * 8 <= newer * 3 {
+            most = before + 1;
+        }
+        newer += size;
+    }
+    most
+}
+
+/// The unfinished merges of an index in memory.
+#[derive(Default)]
+pub(crate) struct Merges {
+    /// The oldest first, each with its output so far.
+    merges: Vec<(Merge, Vec<u8>)>,
+    /// The newest run that a checkpoint is writing. It is not merged, nor are those before it.
+    frozen: Option<Arc<Run>>,
+}
+
+impl Merges {
+    /// Leaves the runs that `index` has now to a checkpoint.
+    pub(crate) fn freeze(&mut self, index: &Index) {
+        *self = Self { merges: Vec::new(), frozen: index.runs.last().cloned() };
+    }
+
+    pub(crate) fn thaw(&mut self) {
+        self.frozen = None;
+    }
+}
+
+impl Index {
+    /// Adds an entry at the position that [`Index::find`] has returned. True if the pending entries should be sealed.
+    #[inline]
+    pub(crate) fn insert(&mut self, position: usize, entry: &Entry<'_>) -> bool {
+        let offset = u32::try_from(self.cells.len()).expect("invariant: few entries are pending");
+        self.slots.insert(position, offset.to_le_bytes());
+        entry.encode(&mut self.cells);
+        let live = self.live.checked_add_signed(entry.weight());
+        self.live = live.expect("invariant: a key is deleted only while it is live");
+        self.slots.len() >= PENDING_MAX || self.cells.len() >= PENDING_BYTES_MAX
+    }
+
+    /// Makes a run of the pending entries, and continues the merges. Changes before the revision `folded` are folded.
+    pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64) {
+        if self.slots.is_empty() {
+            return;
+        }
+        let budget = (self.cells.len() * PACE).max(STEP_BYTES_MIN);
+        merges.merges.retain_mut(|(merge, out)| {
+            let is_complete = insist(merge.step(budget, out));
+            if is_complete {
+                self.replace(&merge.inputs, in_memory(std::mem::take(out)));
+            }
+            !is_complete
+        });
+        let busy = merges.merges.last().and_then(|(merge, _)| merge.inputs.last());
+        let busy = busy.or(merges.frozen.as_ref()).and_then(|last| self.position(last));
+        let free = busy.map_or(0, |last| last + 1).max(self.files());
+        let pending = (self.cells.len() + 4 * self.slots.len() + 128) as u64;
+        let sizes = self.runs[free..].iter().map(|run| run.blob.size());
+        let first = self.runs.len() - tier(sizes.chain([pending])).saturating_sub(1);
+        let bytes: u64 = self.runs[first..].iter().map(|run| run.blob.size()).sum();
+        let now = if bytes <= AT_ONCE_BYTES { first } else { self.runs.len() };
+        let run = in_memory(insist(Merge::at_once(&self.runs[now..], self.pending(), folded)));
+        self.runs.truncate(now);
+        self.runs.extend((!run.is_empty()).then(|| Arc::new(run)));
+        self.slots.clear();
+        self.cells.clear();
+        self.cells.shrink_to(2 * PENDING_BYTES_MAX);
+        if now > first {
+            let merge = Merge::new(self.runs[first..].to_vec(), folded, true);
+            merges.merges.push((merge, Vec::with_capacity((bytes + pending) as usize)));
+        }
+    }
+
+    pub(crate) fn position(&self, run: &Arc<Run>) -> Option<usize> {
+        self.runs.iter().position(|other| Arc::ptr_eq(other, run))
+    }
+
+    /// Puts the result of a merge in the place of its inputs.
+    pub(crate) fn replace(&mut self, inputs: &[Arc<Run>], run: Run) {
+        let first = self.position(&inputs[0]).expect("invariant: a run is in one merge at most");
+        let weight: i64 = inputs.iter().map(|run| run.footer.weight).sum();
+        assert_eq!(run.footer.weight, weight, "invariant: a merge keeps the number of keys");
+        let new = (!run.is_empty()).then(|| Arc::new(run));
+        let old = self.runs.splice(first..first + inputs.len(), new);
+        assert!(old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)), "invariant: adjacent");
+    }
+}
+
+fn in_memory(mut body: Vec<u8>) -> Run {
+    if body.capacity() > 2 * body.len() {
+        body.shrink_to_fit();
+    }
+    insist(Run::open(Blob::in_memory(body)))
+}

@@ -1,0 +1,113 @@
+//! Background work. A job has all that it reads, so the writer goes on while it runs.
+//!
+//! # A checkpoint
+//!
+//! 1. Write the segments and runs that are in memory as files, and flush them.
+//! 2. Write the manifest under another name, flush it, and sync the directory.
+//! 3. Rename it over the one before, and sync the directory.
+//! 4. Delete the files that only earlier manifests list.
+//!
+//! A crash leaves one of the two manifests, with all its files. The results of all other jobs become durable with the next
+//! checkpoint, because they may depend on changes that only the log has until then.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use urd_wal::disk::Disk;
+
+use crate::blob::{Blob, FileId};
+use crate::directory::{self, Failure};
+use crate::history::{Sweep, Swept};
+use crate::manifest::Manifest;
+use crate::output::{Output, Role};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Makes all changes durable, and frees their memory.
+    Checkpoint,
+    /// Marks the changes that a compaction has made dead. It writes no file.
+    Sweep,
+    /// Merges runs.
+    Merge,
+    /// Copies the live records of segments.
+    Rewrite,
+}
+
+pub(crate) enum Work {
+    Checkpoint { outputs: Vec<Output>, manifest: Manifest, name: &'static str, obsolete: Vec<(Role, FileId)> },
+    Sweep(Sweep),
+    File(Output),
+}
+
+/// A job that [`Engine::finish`](crate::Engine::finish) must get back.
+#[must_use]
+pub struct Job {
+    pub(crate) kind: Kind,
+    pub(crate) number: u64,
+    pub(crate) work: Work,
+    pub(crate) is_canceled: Arc<AtomicBool>,
+}
+
+/// The result of a job.
+#[must_use]
+pub struct Done {
+    pub(crate) kind: Kind,
+    pub(crate) number: u64,
+    /// The files that it has completed, even if it has failed later.
+    pub(crate) files: Vec<(Output, Blob)>,
+    pub(crate) swept: Option<Swept>,
+    pub(crate) result: Result<(), Failure>,
+}
+
+impl Job {
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// Runs the job in the engine's directory. Long computations run on the disk's threads.
+    pub async fn run<D: Disk>(self, disk: &D) -> Done {
+        let Self { kind, number, work, is_canceled } = self;
+        let mut done = Done { kind, number, files: Vec::new(), swept: None, result: Ok(()) };
+        let run = async {
+            match work {
+                Work::Sweep(sweep) => done.swept = Some(disk.compute(move || sweep.run()).await?),
+                Work::File(output) => done.files.push(directory::write(disk, output, &is_canceled).await?),
+                Work::Checkpoint { outputs, mut manifest, name, obsolete } => {
+                    for output in outputs {
+                        let (output, blob) = directory::write(disk, output, &is_canceled).await?;
+                        manifest.add(output.role, blob.file().expect("invariant: it is a file"));
+                        done.files.push((output, blob));
+                    }
+                    let draft = format!("{name}.new");
+                    directory::write_draft(disk, &draft, manifest).await?;
+                    directory::commit(disk, &draft, name).await?;
+                    for (role, id) in obsolete {
+                        directory::remove(disk, &role.file_name(id.number)).await?;
+                    }
+                }
+            }
+            Ok(())
+        };
+        done.result = run.await;
+        done
+    }
+
+    /// Runs a sweep on this thread, for an engine without a directory.
+    ///
+    /// # Panics
+    /// If the job is of another kind.
+    pub fn sweep(self) -> Done {
+        let Self { kind, number, work: Work::Sweep(sweep), .. } = self else { panic!("not a sweep") };
+        let (swept, result) = match sweep.run() {
+            Ok(swept) => (Some(swept), Ok(())),
+            Err(damage) => (None, Err(damage.into())),
+        };
+        Done { kind, number, files: Vec::new(), swept, result }
+    }
+}
+
+impl Done {
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+}

@@ -1,0 +1,60 @@
+//! The storage engine: versioned keys and plain tables, in files that are written once from beginning to end.
+//!
+//! ```text
+//!  Engine::put, delete ──> history   segments: every change with its value, in the order of revisions
+//!                     └──> keys      runs: every change without its value, in the order of keys
+//!  Engine::insert ───────> tables    runs: records without versions
+//! ```
+//!
+//! [`Engine`] is the only writer. [`Engine::publish`] returns a [`Snapshot`], which any thread may read without a lock. Both are
+//! read as a [`Reader`].
+//!
+//! New segments and runs are in memory. All other work is a [`Job`], which [`Engine::next_job`] chooses, the owner runs, and
+//! [`Engine::finish`] takes back: a checkpoint, a merge of runs, a sweep after a compaction, or a rewrite of segments.
+//! [`Export`] and [`Import`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the
+//! bytes.
+//!
+//! The engine has no clock, no thread that changes data and no random numbers. It reaches files through `urd_wal::disk`.
+//!
+//! # What always holds
+//!
+//! - No read at or after the compacted revision depends on how far a job is.
+//! - Changes are appended in the order of their ids. Runs and segments cover intervals of ids that do not overlap.
+//! - A file never changes. It is deleted only after a checkpoint without it is durable.
+//! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
+//!
+//! A read of damaged bytes panics with file and offset. Jobs, [`Export`] and [`Reader::check`] return a [`Damage`] instead.
+
+mod blob;
+mod change;
+mod check;
+mod damage;
+mod directory;
+mod engine;
+mod history;
+mod index;
+mod job;
+mod manifest;
+mod map;
+mod numbers;
+mod output;
+mod plan;
+mod reader;
+mod run;
+mod staging;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+pub use change::ChangeId;
+pub use damage::Damage;
+pub use directory::{CHECKPOINT_FILE, Failure, is_tree, open, read};
+pub use engine::{Engine, Place};
+pub use history::{Change, Changes};
+pub use index::{Count, Cursor, Direction, Keys};
+pub use job::{Done, Job, Kind};
+pub use plan::{Finished, Wanted};
+pub use reader::{Reader, Snapshot, Statistics};
+pub use run::Entry;
+pub use staging::{Incoming, Staging};
+pub use transfer::{CHUNK_BYTES, Export, Import};

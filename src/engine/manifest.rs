@@ -1,0 +1,131 @@
+//! The manifest: the list of the files that make a checkpoint, with the marks of dead records.
+
+use std::sync::Arc;
+
+use crate::blob::{Blob, Checked, FileId, Sealer};
+use crate::history::{History, Marks, Part, Segment};
+use crate::index::Index;
+use crate::numbers::{Input, put_numbers};
+use crate::output::Role;
+use crate::reader::Reader;
+use crate::run::Run;
+
+/// Earlier formats were one tree in a file of the manifest's name. It began alike, so earlier releases refuse this one.
+pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
+pub(crate) const FORMAT: u32 = 4;
+
+#[derive(Clone)]
+pub(crate) struct Listed {
+    pub(crate) role: Role,
+    pub(crate) id: FileId,
+    pub(crate) marks: Option<Arc<Marks>>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Manifest {
+    /// The files of each role, the oldest first.
+    pub(crate) files: Vec<Listed>,
+    swept: u64,
+    kept_bytes: u64,
+    table_bytes: u64,
+}
+
+/// The format that a file of the manifest's name claims to have.
+pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
+    Input(beginning.strip_prefix(&MAGIC)?).u32()
+}
+
+impl Manifest {
+    /// The numbers of `data`, and its runs and segments that are in files.
+    pub(crate) fn of(data: &Reader) -> Self {
+        let segments = data.history.parts().map(|it| (Role::History, &it.segment.blob, &it.marks));
+        let keys = data.keys.runs.iter().map(|run| (Role::Keys, &run.blob, &None));
+        let tables = data.tables.runs.iter().map(|run| (Role::Tables, &run.blob, &None));
+        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, marks)| {
+            Some(Listed { role, id: blob.file()?, marks: marks.clone() })
+        });
+        let History { swept, kept_bytes, .. } = data.history;
+        Self { files: files.collect(), swept, kept_bytes, table_bytes: data.table_bytes }
+    }
+
+    /// Adds the newest file of a role.
+    pub(crate) fn add(&mut self, role: Role, id: FileId) {
+        let position = self.files.partition_point(|listed| listed.role <= role);
+        self.files.insert(position, Listed { role, id, marks: None });
+    }
+
+    /// The bytes of the file.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
+        let count = self.files.len() as u64;
+        put_numbers(&mut body, &[self.swept, self.kept_bytes, self.table_bytes, count]);
+        let none = Arc::default();
+        for Listed { role, id, marks } in &self.files {
+            let Marks { bits, bytes, .. } = &**marks.as_ref().unwrap_or(&none);
+            let (fingerprint, words) = (id.fingerprint.into(), bits.len() as u64);
+            put_numbers(&mut body, &[*role as u64, id.number, id.bytes, fingerprint, *bytes, words]);
+            put_numbers(&mut body, bits);
+        }
+        Sealer::default().piece(&mut body, true)
+    }
+
+    pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
+        let body = blob.verified(0..blob.len())?;
+        let decode = || {
+            let mut input = Input(body.get(12..).filter(|_| format(body) == Some(FORMAT))?);
+            let [swept, kept_bytes, table_bytes, count] = input.numbers()?;
+            let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
+            let is_sound = input.0.is_empty() && swept.max(kept_bytes).max(table_bytes) < 1 << 63;
+            let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
+            is_sound.then_some(Self { files, swept, kept_bytes, table_bytes })
+        };
+        decode().ok_or_else(|| blob.damage(0, "the list of files is invalid"))
+    }
+
+    /// The data in `blobs`, which are the listed files. `own` is the manifest's file.
+    pub(crate) fn assemble(&self, own: &Blob, blobs: Vec<Blob>) -> Checked<Reader> {
+        let (mut parts, mut keys, mut tables) = (Vec::<Part>::new(), Vec::new(), Vec::new());
+        for (Listed { role, id, marks }, blob) in self.files.iter().zip(blobs) {
+            if blob.file() != Some(*id) {
+                return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
+            }
+            if *role != Role::History {
+                let run = Run::open(blob)?;
+                let runs = if *role == Role::Keys { &mut keys } else { &mut tables };
+                runs.extend((!run.is_empty()).then(|| Arc::new(run)));
+                continue;
+            }
+            let mut part = Part::new(Segment::open(blob)?);
+            let (segment, records) = (&part.segment, part.segment.records().len());
+            let fits = |marks: &Arc<Marks>| {
+                marks.bits.len() == records.div_ceil(64)
+                    && marks.count < records as u64
+                    && marks.bytes < segment.blob.len() as u64
+            };
+            let follows = parts.last().is_none_or(|before| before.segment.last < segment.first);
+            if !follows || !marks.as_ref().is_none_or(fits) {
+                return Err(segment.blob.damage(0, "it does not fit its place in the checkpoint"));
+            }
+            part.marks.clone_from(marks);
+            parts.push(part);
+        }
+        let index = |runs| Index::of(runs).ok_or_else(|| own.damage(0, "a run is missing"));
+        Ok(Reader {
+            keys: index(keys)?,
+            tables: index(tables)?,
+            history: History::of(parts, self.kept_bytes, self.swept),
+            table_bytes: self.table_bytes,
+            expects_scattered_reads: Arc::default(),
+        })
+    }
+}
+
+fn listed(input: &mut Input<'_>) -> Option<Listed> {
+    let [role, number, bytes, fingerprint, dead_bytes, words] = input.numbers()?;
+    let role = *Role::ALL.get(usize::try_from(role).ok()?)?;
+    let id = FileId { number, bytes, fingerprint: fingerprint.try_into().ok()? };
+    let bits = (0..words).map(|_| input.u64()).collect::<Option<Vec<_>>>()?;
+    let count = bits.iter().map(|word| u64::from(word.count_ones())).sum();
+    let marks = (words > 0).then(|| Arc::new(Marks { bits, count, bytes: dead_bytes }));
+    (number < 1 << 63).then_some(Listed { role, id, marks })
+}

@@ -1,0 +1,99 @@
+//! The contents of a new file, made piece by piece.
+
+use std::sync::Arc;
+
+use crate::blob::{Blob, Checked, FileId, Sealer};
+use crate::history::{Part, Rewrite, Segment};
+use crate::run::{Merge, Run};
+
+/// The roles of files. They are in the manifest in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Role {
+    History,
+    Keys,
+    Tables,
+}
+
+impl Role {
+    pub(crate) const ALL: [Self; 3] = [Self::History, Self::Keys, Self::Tables];
+
+    pub(crate) fn suffix(self) -> &'static str {
+        ["history", "keys", "tables"][self as usize]
+    }
+
+    pub(crate) fn file_name(self, number: u64) -> String {
+        format!("{number:016x}.{}", self.suffix())
+    }
+}
+
+pub(crate) enum Source {
+    Merge(Box<Merge>),
+    Rewrite(Rewrite),
+    /// An existing file, and the next offset in it.
+    Copy(Shared, usize),
+}
+
+/// Keeps the bytes of a file.
+#[derive(Clone)]
+pub(crate) enum Shared {
+    Run(Arc<Run>),
+    Segment(Arc<Segment>),
+}
+
+impl Shared {
+    pub(crate) fn blob(&self) -> &Blob {
+        match self {
+            Self::Run(run) => &run.blob,
+            Self::Segment(segment) => &segment.blob,
+        }
+    }
+}
+
+pub(crate) struct Output {
+    pub(crate) role: Role,
+    pub(crate) number: u64,
+    pub(crate) source: Source,
+    /// About the length of the file. It may be more.
+    pub(crate) estimate: u64,
+    body: Vec<u8>,
+    sealer: Sealer,
+    is_complete: bool,
+}
+
+impl Output {
+    pub(crate) fn new(role: Role, number: u64, source: Source, estimate: u64) -> Self {
+        let (body, sealer) = (Vec::new(), Sealer::default());
+        Self { role, number, source, estimate, body, sealer, is_complete: false }
+    }
+
+    pub(crate) fn of_parts(number: u64, parts: &[Part]) -> Self {
+        let estimate = parts.iter().map(|part| part.live_bytes().saturating_sub(16)).sum();
+        Self::new(Role::History, number, Source::Rewrite(Rewrite::new(parts)), estimate)
+    }
+
+    /// The next whole pages of the file with their offset, made from about `bytes`. There may be none yet. `None` at the end.
+    pub(crate) fn next_piece(&mut self, bytes: usize) -> Checked<Option<(u64, Vec<u8>)>> {
+        if self.is_complete {
+            return Ok(None);
+        }
+        self.is_complete = match &mut self.source {
+            Source::Merge(merge) => merge.step(bytes, &mut self.body)?,
+            Source::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,
+            Source::Copy(shared, offset) => {
+                let (blob, begin) = (shared.blob(), *offset);
+                *offset = blob.len().min(begin + bytes);
+                blob.read_ahead(begin, *offset);
+                self.body.extend_from_slice(blob.verified(begin..*offset)?);
+                *offset == blob.len()
+            }
+        };
+        let offset = self.sealer.offset;
+        Ok(Some((offset, self.sealer.piece(&mut self.body, self.is_complete))))
+    }
+
+    /// `None` until the last piece is made.
+    pub(crate) fn file(&self) -> Option<FileId> {
+        let Sealer { offset: bytes, fingerprint, .. } = self.sealer;
+        self.is_complete.then_some(FileId { number: self.number, bytes, fingerprint })
+    }
+}

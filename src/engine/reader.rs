@@ -1,0 +1,217 @@
+//! Reads the data: those of a snapshot, or those of the writer with its unpublished changes.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::blob::Blob;
+use crate::change::ChangeId;
+use crate::damage::insist;
+use crate::history::{Change, Changes, History};
+use crate::index::{Count, Cursor, Index, Keys};
+use crate::run::{Entry, RunCursor};
+
+/// About the bytes that a record of the tables takes besides its key and value.
+pub(crate) const RECORD_BYTES: u64 = 12;
+
+/// The sizes of an engine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Statistics {
+    /// Bytes of the files and of the data in memory. At least `bytes_in_use`.
+    pub bytes: u64,
+    /// Bytes of the changes that no swept compaction has made dead, and of the records in the tables.
+    pub bytes_in_use: u64,
+    /// The number of these changes and records.
+    pub records: u64,
+    /// Bytes in memory that no checkpoint has taken, and those that the checkpoint under way has taken.
+    pub unwritten_bytes: u64,
+    pub leaving_bytes: u64,
+    /// Bytes of the files that the next checkpoint deletes.
+    pub obsolete_bytes: u64,
+    pub files: u64,
+    /// The runs in files that a look-up may have to ask.
+    pub runs: u64,
+}
+
+#[derive(Default)]
+pub struct Reader {
+    pub(crate) keys: Index,
+    pub(crate) tables: Index,
+    pub(crate) history: History,
+    /// Bytes of the live records in the tables.
+    pub(crate) table_bytes: u64,
+    pub(crate) expects_scattered_reads: Arc<AtomicBool>,
+}
+
+/// An immutable state. Clones share it, and keep its files readable.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot(pub(crate) Arc<Reader>);
+
+impl Deref for Snapshot {
+    type Target = Reader;
+
+    fn deref(&self) -> &Reader {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reader").field("last", &self.history.last()).finish_non_exhaustive()
+    }
+}
+
+/// The tables.
+impl Reader {
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        let (entry, _) = self.tables.find(key, ChangeId::MAX);
+        entry.filter(|entry| entry.is_live).map(|entry| entry.payload)
+    }
+
+    /// A cursor at the first record at or after `key`.
+    pub fn cursor_at(&self, key: &[u8]) -> Cursor<'_> {
+        Cursor::new(&self.tables, key, None)
+    }
+
+    /// Like [`Reader::cursor_at`], but it ends before `end`, and so does not search the deleted records after it.
+    pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Cursor<'_> {
+        Cursor::new(&self.tables, key, Some(end))
+    }
+
+    /// The number of records.
+    pub fn records(&self) -> u64 {
+        self.tables.live
+    }
+}
+
+/// The versioned keys. `until` must not be before the compacted revision.
+impl Reader {
+    /// The newest change of `key` up to `until`. A deletion up to the compacted revision may be missing.
+    #[inline]
+    pub fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+        self.keys.find(key, until).0
+    }
+
+    /// The keys from `from` on, in ascending order.
+    pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Keys<'_> {
+        Keys::from(&self.keys, from, until)
+    }
+
+    /// The keys before `end`, or all keys, in descending order.
+    pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Keys<'_> {
+        Keys::before(&self.keys, end, until)
+    }
+
+    /// The changes that are kept, sorted by key from `from` on, the newest first. It is for snapshots only.
+    pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+        let (swept, mut folded_key) = (self.history.swept, None);
+        self.entries(from).filter(move |entry| {
+            entry.id.revision >= swept
+                || folded_key.replace(entry.key) != Some(entry.key) && entry.is_live
+        })
+    }
+
+    /// All entries of all runs.
+    pub(crate) fn entries(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> + use<'_> {
+        merged(&self.keys, from)
+    }
+
+    /// The number of keys that are live now, from `from` on and before `to`.
+    pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
+        self.keys.count(from, to)
+    }
+
+    /// Continues a count of the keys that were live after `until`. It pauses after it has read `budget` cells. Besides the ends
+    /// of the range, it reads only leaves with creations or deletions from both before and after `until`.
+    pub fn count_at(
+        &self,
+        count: &mut Count,
+        range: (&[u8], Option<&[u8]>),
+        until: ChangeId,
+        budget: &mut usize,
+    ) -> Option<u64> {
+        self.keys.count_some(count, range, until, budget)
+    }
+
+    pub fn live_keys(&self) -> u64 {
+        self.keys.live
+    }
+
+    /// A change with its value, unless a compaction has removed it.
+    #[inline]
+    pub fn change(&self, id: ChangeId) -> Option<Change<'_>> {
+        self.history.find(id).map(|(records, index)| insist(records.read(index)).0)
+    }
+
+    /// The changes from `from` on that no compaction has removed.
+    pub fn changes(&self, from: ChangeId) -> Changes<'_> {
+        self.history.changes(from)
+    }
+
+    /// The number of changes that no compaction has removed.
+    pub fn kept_changes(&self) -> u64 {
+        self.history.kept
+    }
+
+    /// The revision up to which compactions have removed changes.
+    pub fn compacted(&self) -> Option<u64> {
+        self.history.swept.checked_sub(1)
+    }
+
+    /// See [`Statistics::bytes_in_use`].
+    pub fn bytes_in_use(&self) -> u64 {
+        self.history.kept_bytes + self.table_bytes
+    }
+}
+
+/// Hints for the CPU and the kernel. They change no result.
+impl Reader {
+    /// Loads the beginnings of some records into the CPU's cache, all at the same time.
+    pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId>) {
+        let places = ids.filter_map(|id| self.history.find(id));
+        let places: Vec<_> = places.map(|(it, index)| (it, insist(it.range(index)))).collect();
+        std::hint::black_box(places.into_iter().fold(0, |sum, (it, range)| sum ^ it.touch(range)));
+    }
+
+    /// Requests the record of a change from the disk, without waiting for it.
+    pub fn request_change(&self, id: ChangeId) {
+        if let Some((records, index)) = self.history.find(id) {
+            records.request(insist(records.range(index)));
+        }
+    }
+
+    /// Requests the leaf with the newest change of `key` from the disk, without waiting for it.
+    pub fn request_key(&self, key: &[u8]) {
+        self.keys.request(key);
+    }
+
+    /// Whether the kernel reads only the pages that are used or requested.
+    pub fn expects_scattered_reads(&self) -> bool {
+        self.expects_scattered_reads.load(Relaxed)
+    }
+
+    /// Tells the kernel whether reads are scattered over the files, so that read-ahead does not help.
+    pub fn expect_scattered_reads(&self, is_so: bool) {
+        self.expects_scattered_reads.store(is_so, Relaxed);
+        self.blobs().for_each(|blob| blob.expect_scattered_reads(is_so));
+    }
+
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        let runs = self.keys.runs.iter().chain(&self.tables.runs).map(|run| &run.blob);
+        runs.chain(self.history.parts().map(|part| &part.segment.blob))
+    }
+}
+
+/// The entries of all runs of an index from `from` on, sorted by key, the newest first.
+pub(crate) fn merged<'a>(index: &'a Index, from: &[u8]) -> impl Iterator<Item = Entry<'a>> + use<'a> {
+    let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
+    cursors.iter_mut().for_each(|cursor| cursor.seek(from, ChangeId::MAX));
+    std::iter::from_fn(move || {
+        let valid = cursors.iter_mut().filter_map(|cursor| Some((cursor.entry?, cursor)));
+        let (entry, cursor) = valid.min_by_key(|(entry, _)| entry.key)?;
+        cursor.step();
+        Some(entry)
+    })
+}

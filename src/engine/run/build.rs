@@ -1,0 +1,111 @@
+//! Builds a run from sorted entries. The same entries give the same bytes.
+
+use super::filter::{self, Hash};
+use super::node::{NODE_BYTES, NodeBuilder, common_bytes};
+use super::{Child, Entry, Footer};
+use crate::change::ChangeId;
+use crate::numbers::{Input, put_numbers};
+
+/// The last node of a level.
+struct Level {
+    node: NodeBuilder,
+    /// The sums of its cells so far.
+    sums: Child,
+}
+
+impl Default for Level {
+    fn default() -> Self {
+        Self { node: NodeBuilder::default(), sums: Child::EMPTY }
+    }
+}
+
+pub(super) struct Builder {
+    /// The leaf first.
+    levels: Vec<Level>,
+    /// The last key of the leaf before. `None` in the first leaf.
+    last_key: Option<Vec<u8>>,
+    filter: Vec<u8>,
+    footer: Footer,
+}
+
+impl Builder {
+    pub(super) fn new(filter_bytes: usize, folded: u64) -> Self {
+        let (oldest, filter) = (u64::MAX, vec![0; filter_bytes]);
+        let footer =
+            Footer { oldest, folded, filter_bytes: filter_bytes as u64, ..Footer::default() };
+        Self { levels: vec![Level::default()], last_key: None, filter, footer }
+    }
+
+    /// Adds the next entry, and appends complete nodes to `out`.
+    #[inline]
+    pub(super) fn push(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) {
+        let (Level { node, sums }, footer) = (&mut self.levels[0], &mut self.footer);
+        let revision = entry.id.revision;
+        node.push(entry);
+        footer.entries += 1;
+        (footer.oldest, footer.newest) = (footer.oldest.min(revision), footer.newest.max(revision));
+        if entry.weight() != 0 {
+            footer.weighted += 1;
+            footer.weight += entry.weight();
+            sums.through += entry.weight();
+            (sums.oldest, sums.newest) = (sums.oldest.min(revision), sums.newest.max(revision));
+        }
+        if !self.filter.is_empty() {
+            Hash::of(entry.key).add_to(&mut self.filter);
+        }
+        if node.bytes() >= NODE_BYTES {
+            self.end_node(0, out);
+        }
+    }
+
+    /// Writes the node of a level, and adds it to its parent.
+    fn end_node(&mut self, level: usize, out: &mut Vec<u8>) {
+        if self.levels.len() == level + 1 {
+            self.levels.push(Level::default());
+        }
+        let [own, parent, ..] = &mut self.levels[level..] else { unreachable!("it was added") };
+        let (mut first, sums) = (own.node.entry(0), std::mem::replace(&mut own.sums, Child::EMPTY));
+        if level == 0 {
+            // The separator is the shortest key after the leaf before, unless the entries of one key go on.
+            let common = self.last_key.as_ref().map(|last| common_bytes(last, first.key));
+            if common != Some(first.key.len()) {
+                first.key = &first.key[..common.map_or(0, |common| common + 1)];
+                first.id = ChangeId::MAX;
+            }
+            own.node.entry(own.node.len() - 1).key.clone_into(self.last_key.get_or_insert_default());
+        }
+        let total = &mut parent.sums;
+        total.through += sums.through;
+        (total.oldest, total.newest) = (total.oldest.min(sums.oldest), total.newest.max(sums.newest));
+        let mut payload = Vec::with_capacity(32);
+        let through = total.through.cast_unsigned();
+        put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);
+        parent.node.push(&Entry { is_live: false, was_live: false, payload: &payload, ..first });
+        self.footer.end += own.node.bytes() as u64;
+        own.node.finish(level > 0, out);
+        if parent.node.bytes() >= NODE_BYTES && parent.node.len() >= 2 {
+            self.end_node(level + 1, out);
+        }
+    }
+
+    /// Appends the last nodes, the filter and the footer.
+    pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
+        let mut level = 0;
+        while self.footer.entries > 0 {
+            let node = &self.levels[level].node;
+            if level > 0 && level + 1 == self.levels.len() && node.len() == 1 {
+                self.footer.root = Input(node.entry(0).payload).u64().expect("it was encoded here");
+                self.footer.height = level as u64 - 1;
+                break;
+            }
+            if node.len() > 0 {
+                self.end_node(level, out);
+            }
+            level += 1;
+        }
+        let end = self.footer.end as usize;
+        out.resize(out.len() + end.next_multiple_of(filter::BLOCK_BYTES) - end, 0);
+        out.append(&mut self.filter);
+        self.footer.encode(out);
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads the entries of a run in their order.
+
+use super::{Entry, Node, Run};
+use crate::change::ChangeId;
+
+/// Entries of one key that are skipped before a seek is cheaper.
+const STEPS_BEFORE_SEEK: usize = 8;
+
+pub(crate) struct RunCursor<'a> {
+    /// `None` for a lone leaf.
+    pub(crate) run: Option<&'a Run>,
+    leaf: Node<'a>,
+    index: usize,
+    /// The offset of the node after the leaf.
+    next: usize,
+    /// `None` before the first seek, and at the end.
+    pub(crate) entry: Option<Entry<'a>>,
+}
+
+impl<'a> RunCursor<'a> {
+    #[inline]
+    pub(crate) fn new(run: &'a Run) -> Self {
+        Self { run: Some(run), ..Self::of_leaf(Node::default()) }
+    }
+
+    #[inline]
+    pub(crate) fn of_leaf(leaf: Node<'a>) -> Self {
+        Self { run: None, leaf, index: 0, next: 0, entry: None }
+    }
+
+    /// Moves to the first entry that is not before `(key, id)`.
+    #[inline]
+    pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) {
+        if let Some(run) = self.run {
+            (self.leaf, self.next) = run.node(run.leaf_of(key, id));
+        }
+        self.index = self.leaf.before(key, id);
+        self.load();
+    }
+
+    /// Moves to the newest entry of the last key before `key`, or of the last key of all.
+    pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) {
+        self.entry = if let Some(run) = self.run {
+            run.last_before(key)
+        } else {
+            let before = key.map_or(self.leaf.len(), |key| self.leaf.before(key, ChangeId::MAX));
+            before.checked_sub(1).map(|index| self.leaf.entry(index))
+        };
+        if let Some(last) = self.entry {
+            self.seek(last.key, ChangeId::MAX);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn step(&mut self) {
+        self.index += 1;
+        self.load();
+    }
+
+    #[inline(always)]
+    fn load(&mut self) {
+        if self.index >= self.leaf.len() {
+            self.next_leaf();
+        }
+        self.entry = (self.index < self.leaf.len()).then(|| self.leaf.entry(self.index));
+    }
+
+    fn next_leaf(&mut self) {
+        while let Some(run) = self.run.filter(|run| self.next < run.end()) {
+            let node;
+            (node, self.next) = run.node(self.next);
+            if !node.is_branch() {
+                (self.leaf, self.index) = (node, 0);
+                return;
+            }
+        }
+    }
+
+    /// Moves on to the first entry that is not before `(key, id)`. Only entries of `key` may be in between.
+    #[inline]
+    pub(crate) fn advance(&mut self, key: &[u8], id: ChangeId) {
+        for _ in 0..STEPS_BEFORE_SEEK {
+            if !self.entry.is_some_and(|entry| entry.id > id && entry.key == key) {
+                return;
+            }
+            self.step();
+        }
+        self.seek(key, id);
+    }
+
+    /// Moves from an entry of `key` to the next key.
+    #[inline]
+    pub(crate) fn skip(&mut self, key: &[u8]) {
+        for _ in 0..STEPS_BEFORE_SEEK {
+            self.step();
+            if !self.entry.is_some_and(|entry| entry.key == key) {
+                return;
+            }
+        }
+        self.seek(&[key, &[0]].concat(), ChangeId::MAX);
+    }
+}

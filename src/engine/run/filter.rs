@@ -1,0 +1,58 @@
+//! A split block Bloom filter: a key sets one bit in each of the eight words of one block, so a look-up has one cache miss.
+
+pub(super) const BLOCK_BYTES: usize = 32;
+/// One look-up in 200 of a missing key passes the filter.
+const BITS_PER_KEY: u64 = 12;
+/// Odd numbers that spread a hash over the words.
+const MULTIPLIERS: [u32; 8] = [
+    0x9e37_79b1,
+    0x85eb_ca77,
+    0xc2b2_ae3d,
+    0x27d4_eb2f,
+    0x1656_67b1,
+    0x7feb_352d,
+    0x846c_a68b,
+    0xa136_aaad,
+];
+
+/// The hash of a key.
+#[derive(Clone, Copy)]
+pub(crate) struct Hash(u64);
+
+impl Hash {
+    #[inline]
+    pub(crate) fn of(key: &[u8]) -> Self {
+        Self(twox_hash::XxHash3_64::oneshot(key))
+    }
+
+    /// The offset of the key's block in a filter of so many bytes.
+    #[inline]
+    pub(super) fn block(self, bytes: usize) -> usize {
+        (((self.0 >> 32) * (bytes / BLOCK_BYTES) as u64) >> 32) as usize * BLOCK_BYTES
+    }
+
+    #[inline]
+    fn bits(self) -> [u32; 8] {
+        MULTIPLIERS.map(|multiplier| 1 << ((self.0 as u32).wrapping_mul(multiplier) >> 27))
+    }
+
+    #[inline]
+    pub(super) fn is_in(self, block: &[u8]) -> bool {
+        let words = block.as_chunks().0.iter().zip(self.bits());
+        words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
+    }
+
+    #[inline]
+    pub(super) fn add_to(self, filter: &mut [u8]) {
+        let block = self.block(filter.len());
+        let words = filter[block..block + BLOCK_BYTES].as_chunks_mut().0;
+        for (word, bit) in words.iter_mut().zip(self.bits()) {
+            *word = (u32::from_le_bytes(*word) | bit).to_le_bytes();
+        }
+    }
+}
+
+/// The length of a filter for so many keys.
+pub(crate) fn bytes_for(keys: u64) -> usize {
+    ((keys * BITS_PER_KEY).div_ceil(8) as usize).next_multiple_of(BLOCK_BYTES)
+}

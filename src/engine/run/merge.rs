@@ -1,0 +1,190 @@
+//! Merges adjacent runs into one, in steps.
+//!
+//! Of a key's changes before the revision `folded`, only the newest can still be read. It takes the place of all of them, with
+//! the sum of their weights. If the key was live neither before nor after them, nothing stays.
+
+use std::sync::Arc;
+
+use super::build::Builder;
+use super::{Entry, Node, Run, filter};
+use crate::blob::{Blob, Checked};
+use crate::change::ChangeId;
+
+pub(crate) struct Merge {
+    /// The oldest first.
+    pub(crate) inputs: Vec<Arc<Run>>,
+    /// For each input: the offset of a node, and the index of the next entry in it.
+    places: Vec<(usize, usize)>,
+    builder: Builder,
+    folded: u64,
+}
+
+/// Reads a run in the order of its bytes, and verifies them.
+struct Scan<'a> {
+    /// `None` for a lone leaf.
+    run: Option<&'a Run>,
+    node: Node<'a>,
+    offset: usize,
+    next: usize,
+    index: usize,
+    entry: Option<Entry<'a>>,
+}
+
+impl<'a> Scan<'a> {
+    fn at(run: &'a Run, (offset, index): (usize, usize)) -> Checked<Self> {
+        let node = Node::default();
+        let mut scan = Self { run: Some(run), node, offset, next: offset, index, entry: None };
+        scan.next_leaf(index)?;
+        scan.load().map(|()| scan)
+    }
+
+    fn next_leaf(&mut self, index: usize) -> Checked<()> {
+        (self.node, self.offset, self.index) = (Node::default(), self.next, index);
+        while let Some(run) = self.run.filter(|run| self.offset < run.end()) {
+            let (node, next) = run.try_node(self.offset, Blob::verified)?;
+            run.blob.read_ahead(self.offset, next);
+            self.next = next;
+            if !node.is_branch() {
+                self.node = node;
+                break;
+            }
+            self.offset = next;
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn load(&mut self) -> Checked<()> {
+        if self.index >= self.node.len() {
+            self.next_leaf(0)?;
+            if self.node.len() == 0 {
+                self.entry = None;
+                return Ok(());
+            }
+        }
+        self.entry = self.node.try_entry(self.index);
+        match (&self.entry, self.run) {
+            (None, Some(run)) => Err(run.blob.damage(self.offset, "an invalid cell")),
+            _ => Ok(()),
+        }
+    }
+
+    #[inline(always)]
+    fn step(&mut self) -> Checked<()> {
+        self.index += 1;
+        self.load()
+    }
+}
+
+impl Merge {
+    /// The oldest run of an index needs no filter: nearly all look-ups that reach it find their key there.
+    pub(crate) fn new(inputs: Vec<Arc<Run>>, folded: u64, has_filter: bool) -> Self {
+        let entries = inputs.iter().map(|run| run.footer.entries).sum();
+        let builder = Builder::new(if has_filter { filter::bytes_for(entries) } else { 0 }, folded);
+        Self { places: vec![(0, 0); inputs.len()], inputs, builder, folded }
+    }
+
+    /// Reads about `bytes` of entries, and appends to `out`. True if the run is complete.
+    pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
+        let scans = self.inputs.iter().zip(&self.places).map(|(run, place)| Scan::at(run, *place));
+        let mut scans = scans.collect::<Checked<Vec<_>>>()?;
+        let is_complete = merge(&mut scans, self.folded, bytes, &mut self.builder, out)?;
+        self.places = scans.iter().map(|scan| (scan.offset, scan.index)).collect();
+        Ok(is_complete)
+    }
+
+    /// The body of a run with the entries of `runs` and of a newer leaf.
+    pub(crate) fn at_once(runs: &[Arc<Run>], leaf: Node<'_>, folded: u64) -> Checked<Vec<u8>> {
+        let mut scans = runs.iter().map(|run| Scan::at(run, (0, 0))).collect::<Checked<Vec<_>>>()?;
+        let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, entry: None };
+        scan.load()?;
+        scans.push(scan);
+        let entries = runs.iter().map(|run| run.footer.entries).sum::<u64>() + leaf.len() as u64;
+        let mut builder = Builder::new(filter::bytes_for(entries), folded);
+        let bytes = runs.iter().map(|run| run.blob.len()).sum::<usize>();
+        let mut out = Vec::with_capacity(bytes + 64 * leaf.len() + 256);
+        merge(&mut scans, folded, usize::MAX, &mut builder, &mut out)?;
+        Ok(out)
+    }
+}
+
+/// The first key of the scans, with its newest entry. Inputs are few, so all of them are compared.
+#[inline(always)]
+fn first<'a>(scans: &[Scan<'a>]) -> Option<(usize, Entry<'a>)> {
+    let mut first: Option<(usize, &[u8])> = None;
+    for (number, scan) in scans.iter().enumerate() {
+        if let Some(entry) = &scan.entry
+            && first.is_none_or(|(_, key)| entry.key <= key)
+        {
+            first = Some((number, entry.key));
+        }
+    }
+    first.and_then(|(number, _)| Some((number, scans[number].entry?)))
+}
+
+fn merge(
+    scans: &mut [Scan<'_>],
+    folded: u64,
+    mut bytes: usize,
+    builder: &mut Builder,
+    out: &mut Vec<u8>,
+) -> Checked<bool> {
+    let mut next = first(scans);
+    while let Some((number, mut entry)) = next {
+        if bytes == 0 {
+            return Ok(false);
+        }
+        let size = entry.key.len() + entry.payload.len() + 8;
+        bytes = bytes.saturating_sub(size);
+        scans[number].step()?;
+        next = first(scans);
+        if entry.id.revision < folded {
+            while let Some((number, older)) = next.filter(|(_, older)| older.key == entry.key) {
+                entry.was_live = older.was_live;
+                bytes = bytes.saturating_sub(size);
+                scans[number].step()?;
+                next = first(scans);
+            }
+            if !entry.is_live && !entry.was_live {
+                continue;
+            }
+        }
+        builder.push(&entry, out);
+    }
+    builder.finish(out);
+    Ok(true)
+}
+
+impl Run {
+    /// Verifies all bytes: the entries are sorted, and building a run from them gives this run.
+    pub(crate) fn check(&self) -> Checked<()> {
+        let mut builder = Builder::new(self.footer.filter_bytes as usize, self.footer.folded);
+        let (mut scan, mut out, mut offset) = (Scan::at(self, (0, 0))?, Vec::new(), 0);
+        let mut compare = |out: &mut Vec<u8>| {
+            if self.blob.verified(offset..offset + out.len())? != &out[..] {
+                return Err(self.blob.damage(offset, "the nodes do not match the entries"));
+            }
+            offset += out.len();
+            out.clear();
+            Ok(offset)
+        };
+        let mut last: Option<Entry<'_>> = None;
+        while let Some(entry) = scan.entry {
+            let is_next = last.is_none_or(|last| last.order(entry.key, entry.id).is_lt());
+            if !is_next || entry.id >= ChangeId::first_of(1 << 63) {
+                return Err(self.blob.damage(scan.offset, "an entry is out of order"));
+            }
+            builder.push(&entry, &mut out);
+            if !out.is_empty() {
+                compare(&mut out)?;
+            }
+            last = Some(entry);
+            scan.step()?;
+        }
+        builder.finish(&mut out);
+        if compare(&mut out)? != self.blob.len() {
+            return Err(self.blob.damage(self.end(), "the run is longer than its entries"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,197 @@
+//! A run: an immutable B-tree of entries with full nodes, written from left to right. A node follows all nodes below it.
+
+mod build;
+mod cursor;
+pub(crate) mod filter;
+mod merge;
+mod node;
+mod sum;
+
+pub(crate) use self::cursor::RunCursor;
+use self::filter::Hash;
+pub(crate) use self::merge::Merge;
+pub use self::node::Entry;
+pub(crate) use self::node::Node;
+pub(crate) use self::sum::Sum;
+use crate::blob::{Blob, Checked};
+use crate::change::ChangeId;
+use crate::damage::insist;
+use crate::numbers::{Input, put_numbers};
+
+const FOOTER_BYTES: usize = 10 * 8;
+
+/// The numbers at the end of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Footer {
+    pub(crate) entries: u64,
+    /// The sum of all weights.
+    pub(crate) weight: i64,
+    /// The lowest and the highest revision.
+    pub(crate) oldest: u64,
+    pub(crate) newest: u64,
+    /// Of the changes before this revision, the run has only the newest of each key.
+    pub(crate) folded: u64,
+    root: u64,
+    /// Levels of branches.
+    height: u64,
+    /// The end of the nodes.
+    end: u64,
+    filter_bytes: u64,
+    /// Entries whose weight is not zero.
+    weighted: u64,
+}
+
+impl Footer {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Self { entries, oldest, newest, folded, root, height, end, .. } = *self;
+        let numbers = [entries, self.weight.cast_unsigned(), oldest, newest, folded, root, height];
+        put_numbers(out, &numbers);
+        put_numbers(out, &[end, self.filter_bytes, self.weighted]);
+    }
+
+    fn decode(mut input: Input<'_>) -> Option<Self> {
+        let [entries, weight, oldest, newest, folded, root, height] = input.numbers()?;
+        let ([end, filter_bytes, weighted], weight) = (input.numbers()?, weight.cast_signed());
+        Some(Self {
+            entries,
+            weight,
+            oldest,
+            newest,
+            folded,
+            root,
+            height,
+            end,
+            filter_bytes,
+            weighted,
+        })
+    }
+}
+
+/// The payload of a branch's cell.
+#[derive(Clone, Copy)]
+struct Child {
+    offset: u64,
+    /// The sum of the weights below this cell and those before it.
+    through: i64,
+    /// The lowest and the highest revision of the entries below it whose weight is not zero.
+    oldest: u64,
+    newest: u64,
+}
+
+impl Child {
+    const EMPTY: Self = Self { offset: 0, through: 0, oldest: u64::MAX, newest: 0 };
+
+    #[inline]
+    fn of(branch: &Node<'_>, index: usize) -> Self {
+        let numbers = Input(branch.entry(index).payload).numbers();
+        let [offset, through, oldest, newest] = numbers.expect("invariant: a cell names a child");
+        Self { offset, through: through.cast_signed(), oldest, newest }
+    }
+}
+
+pub(crate) struct Run {
+    pub(crate) blob: Blob,
+    pub(crate) footer: Footer,
+}
+
+impl Run {
+    pub(crate) fn open(blob: Blob) -> Checked<Self> {
+        let footer = Footer::decode(blob.footer(FOOTER_BYTES)?).filter(|footer| {
+            let bytes = (blob.len() - FOOTER_BYTES) as u64;
+            footer.end <= bytes
+                && footer.filter_bytes <= bytes - footer.end
+                && footer.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
+                && footer.entries <= footer.end
+                && footer.weight.unsigned_abs() <= footer.entries
+        });
+        let footer = footer.ok_or_else(|| blob.damage(blob.len(), "the run's footer is invalid"))?;
+        Ok(Self { blob, footer })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.footer.entries == 0
+    }
+
+    pub(crate) fn root(&self) -> u64 {
+        self.footer.root
+    }
+
+    fn end(&self) -> usize {
+        self.footer.end as usize
+    }
+
+    /// The node at `offset`, and the offset of the next one. `get` reads bytes of the blob.
+    #[inline(always)]
+    fn try_node<'a>(
+        &'a self,
+        offset: usize,
+        get: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
+    ) -> Checked<(Node<'a>, usize)> {
+        // The checksum of the node covers its length.
+        let length = Node::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
+        let node = Node::parse(get(&self.blob, offset..offset + length)?);
+        Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
+    }
+
+    #[inline]
+    fn node(&self, offset: usize) -> (Node<'_>, usize) {
+        insist(self.try_node(offset, Blob::get))
+    }
+
+    /// The offset of the leaf that covers `(key, id)`. The leaf is not read.
+    #[inline]
+    fn leaf_of(&self, key: &[u8], id: ChangeId) -> usize {
+        (0..self.footer.height).fold(self.footer.root as usize, |offset, _| {
+            let (branch, _) = self.node(offset);
+            Child::of(&branch, branch.covering(key, id)).offset as usize
+        })
+    }
+
+    /// False if the run has no entry of the key.
+    #[inline]
+    pub(crate) fn may_have(&self, hash: Hash) -> bool {
+        let bytes = self.footer.filter_bytes as usize;
+        let block = self.blob.len() - FOOTER_BYTES - bytes + hash.block(bytes);
+        bytes == 0 || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
+    }
+
+    /// The newest entry of `key` up to `until`.
+    #[inline]
+    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+        let mut cursor = RunCursor::new(self);
+        cursor.seek(key, until);
+        cursor.entry.filter(|entry| entry.key == key)
+    }
+
+    /// Requests the leaf of `key` from the disk.
+    pub(crate) fn request(&self, key: &[u8]) {
+        if self.blob.file().is_some() {
+            let leaf = self.leaf_of(key, ChangeId::MAX);
+            self.blob.request(leaf..leaf + node::NODE_BYTES + 256);
+        }
+    }
+
+    /// The last entry before `key`, or the last one of all.
+    pub(crate) fn last_before(&self, key: Option<&[u8]>) -> Option<Entry<'_>> {
+        self.last_where(|node| key.map_or(node.len(), |key| node.before(key, ChangeId::MAX)))
+    }
+
+    /// The last entry that `count` accepts. It returns how many first cells of a node it accepts.
+    pub(crate) fn last_where(&self, mut count: impl FnMut(&Node<'_>) -> usize) -> Option<Entry<'_>> {
+        self.last_below(self.footer.root as usize, &mut count)
+    }
+
+    fn last_below(
+        &self,
+        offset: usize,
+        count: &mut impl FnMut(&Node<'_>) -> usize,
+    ) -> Option<Entry<'_>> {
+        let (node, _) = self.node(offset);
+        let mut accepted = (0..count(&node)).rev();
+        if !node.is_branch() {
+            return accepted.next().map(|index| node.entry(index));
+        }
+        // A separator may be before all entries of its child.
+        accepted.find_map(|index| self.last_below(Child::of(&node, index).offset as usize, count))
+    }
+}

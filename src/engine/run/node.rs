@@ -1,0 +1,236 @@
+//! The nodes of a run, and their cells.
+
+use std::cmp::Ordering;
+
+use crate::change::ChangeId;
+use crate::numbers::{Input, put_varint};
+
+/// A node ends with the cell that brings it to this size. A branch has at least two cells.
+pub(super) const NODE_BYTES: usize = 4096;
+pub(super) const HEADER_BYTES: usize = 8;
+const SLOT_BYTES: usize = 4;
+
+const IS_BRANCH: u8 = 1;
+/// Slots are whole offsets, without the head of a key.
+const IS_WIDE: u8 = 2;
+
+const IS_LIVE: u64 = 1;
+const WAS_LIVE: u64 = 2;
+
+/// One change of a key, as the index has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry<'a> {
+    pub key: &'a [u8],
+    pub id: ChangeId,
+    /// False for a deletion.
+    pub is_live: bool,
+    /// Whether the key was live before.
+    pub(crate) was_live: bool,
+    /// The head of a versioned key, or the value of a record in the tables.
+    pub payload: &'a [u8],
+}
+
+impl<'a> Entry<'a> {
+    /// By how much it changes the number of live keys.
+    pub(crate) fn weight(&self) -> i64 {
+        i64::from(self.is_live) - i64::from(self.was_live)
+    }
+
+    /// Entries are sorted by key, the newest change first.
+    #[inline]
+    pub(crate) fn order(&self, key: &[u8], id: ChangeId) -> Ordering {
+        self.key.cmp(key).then(id.cmp(&self.id))
+    }
+
+    #[inline]
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let flags = u64::from(self.is_live) * IS_LIVE + u64::from(self.was_live) * WAS_LIVE;
+        put_varint(out, (self.payload.len() as u64) << 2 | flags);
+        put_varint(out, self.key.len() as u64);
+        out.extend_from_slice(self.key);
+        put_varint(out, self.id.revision);
+        put_varint(out, self.id.sub.into());
+        out.extend_from_slice(self.payload);
+    }
+
+    #[inline(always)]
+    fn decode(cell: &'a [u8]) -> Option<Self> {
+        let mut input = Input(cell);
+        let (tag, key_bytes) = (input.varint()?, input.varint()?);
+        let key = input.bytes(key_bytes)?;
+        let id = ChangeId { revision: input.varint()?, sub: input.varint()?.try_into().ok()? };
+        let (is_live, was_live) = (tag & IS_LIVE != 0, tag & WAS_LIVE != 0);
+        Some(Self { key, id, is_live, was_live, payload: input.bytes(tag >> 2)? })
+    }
+}
+
+/// Sorted cells.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Node<'a> {
+    slots: &'a [[u8; SLOT_BYTES]],
+    cells: &'a [u8],
+    flags: u8,
+    /// Bytes that all keys have in common.
+    prefix: u8,
+}
+
+impl<'a> Node<'a> {
+    /// The length of the node that begins with `header`.
+    #[inline]
+    pub(super) fn length(header: &[u8]) -> usize {
+        Input(header).u32().unwrap_or(0) as usize
+    }
+
+    #[inline]
+    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let (&[_, _, _, _, low, high, flags, prefix], rest) = bytes.split_first_chunk()?;
+        let count = usize::from(u16::from_le_bytes([low, high]));
+        let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
+        (count > 0).then_some(Self { slots: slots.as_chunks().0, cells, flags, prefix })
+    }
+
+    /// A leaf whose slots are offsets.
+    pub(crate) fn of(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
+        Self { slots, cells, flags: IS_WIDE, prefix: 0 }
+    }
+
+    pub(super) fn is_branch(&self) -> bool {
+        self.flags & IS_BRANCH != 0
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// The head of a cell's key, and its offset.
+    #[inline(always)]
+    fn slot(&self, index: usize) -> (u16, usize) {
+        let slot = u32::from_le_bytes(self.slots[index]);
+        match self.flags & IS_WIDE {
+            0 => ((slot >> 16) as u16, (slot & 0xffff) as usize),
+            _ => (0, slot as usize),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn try_entry(&self, index: usize) -> Option<Entry<'a>> {
+        Entry::decode(self.cells.get(self.slot(index).1..)?)
+    }
+
+    #[inline(always)]
+    pub(crate) fn entry(&self, index: usize) -> Entry<'a> {
+        self.try_entry(index).expect("invariant: a node with a valid checksum has valid cells")
+    }
+
+    /// The weight of a cell, which is in its first byte.
+    #[inline]
+    pub(super) fn weight(&self, index: usize) -> i64 {
+        let tag = u64::from(self.cells[self.slot(index).1]);
+        i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0)
+    }
+
+    /// The number of cells before `(key, id)`.
+    #[inline]
+    pub(crate) fn before(&self, key: &[u8], id: ChangeId) -> usize {
+        self.search(key, id, Ordering::is_lt)
+    }
+
+    /// The child of a branch that covers `(key, id)`.
+    #[inline]
+    pub(super) fn covering(&self, key: &[u8], id: ChangeId) -> usize {
+        self.search(key, id, Ordering::is_le).saturating_sub(1)
+    }
+
+    #[inline(always)]
+    fn search(&self, key: &[u8], id: ChangeId, is_before: impl Fn(Ordering) -> bool) -> usize {
+        let prefix = usize::from(self.prefix);
+        let wanted = if self.flags & IS_WIDE == 0 { head(key, prefix) } else { 0 };
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = (low + high) / 2;
+            let order = self.slot(middle).0.cmp(&wanted);
+            if is_before(order.then_with(|| self.entry(middle).order(key, id))) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        if prefix == 0 {
+            return low;
+        }
+        // So far `key` was assumed to have the prefix. It is compared with a cell near the result, which saves a cache miss.
+        let near = low.saturating_sub(usize::from(self.is_branch())).min(self.len() - 1);
+        match key[..key.len().min(prefix)].cmp(&self.entry(near).key[..prefix]) {
+            Ordering::Less => 0,
+            Ordering::Equal => low,
+            Ordering::Greater => self.len(),
+        }
+    }
+}
+
+/// The two bytes of a key after the common prefix.
+#[inline]
+fn head(key: &[u8], prefix: usize) -> u16 {
+    let byte = |at| key.get(at).copied().unwrap_or(0);
+    u16::from_be_bytes([byte(prefix), byte(prefix + 1)])
+}
+
+pub(super) fn common_bytes(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// A node that is being filled.
+#[derive(Default)]
+pub(super) struct NodeBuilder {
+    cells: Vec<u8>,
+    offsets: Vec<u32>,
+}
+
+impl NodeBuilder {
+    #[inline]
+    pub(super) fn push(&mut self, entry: &Entry<'_>) {
+        self.offsets.push(self.cells.len().try_into().expect("invariant: a node is small"));
+        entry.encode(&mut self.cells);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.offsets.len()
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        HEADER_BYTES + self.offsets.len() * SLOT_BYTES + self.cells.len()
+    }
+
+    pub(super) fn entry(&self, index: usize) -> Entry<'_> {
+        let cell = Entry::decode(&self.cells[self.offsets[index] as usize..]);
+        cell.expect("invariant: the cell was encoded here")
+    }
+
+    #[inline]
+    fn key(&self, offset: u32) -> &[u8] {
+        let mut input = Input(&self.cells[offset as usize..]);
+        let key = input.varint().and(input.varint()).and_then(|bytes| input.bytes(bytes));
+        key.expect("invariant: the cell was encoded here")
+    }
+
+    /// Appends the node to `out`, and begins the next one.
+    pub(super) fn finish(&mut self, is_branch: bool, out: &mut Vec<u8>) {
+        let last = *self.offsets.last().expect("invariant: a node has a cell");
+        let is_wide = last > 0xffff;
+        let prefix = if is_wide { 0 } else { common_bytes(self.key(0), self.key(last)).min(255) };
+        let bytes = u32::try_from(self.bytes()).expect("invariant: keys and records are bounded");
+        let count = u16::try_from(self.len()).expect("invariant: a node is small");
+        out.extend_from_slice(&bytes.to_le_bytes());
+        out.extend_from_slice(&count.to_le_bytes());
+        out.extend([u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * IS_WIDE, prefix as u8]);
+        for &offset in &self.offsets {
+            let head = if is_wide { 0 } else { head(self.key(offset), prefix) };
+            out.extend_from_slice(&(u32::from(head) << 16 | offset).to_le_bytes());
+        }
+        out.extend_from_slice(&self.cells);
+        self.cells.clear();
+        self.offsets.clear();
+    }
+}

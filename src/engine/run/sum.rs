@@ -1,0 +1,78 @@
+//! Adds up the weights of a range of keys, up to a change.
+//!
+//! A branch has the sum below each cell, and the revisions of the entries that make it up. So only those subtrees are read in
+//! which the range ends, or which have creations or deletions from both before and after the change.
+
+use super::{Child, Node, Run};
+use crate::change::ChangeId;
+
+/// A sum over one run, which can pause.
+pub(crate) struct Sum<'a> {
+    pub(crate) until: ChangeId,
+    /// Cells that may still be read.
+    pub(crate) budget: &'a mut usize,
+    /// The nodes before this offset are in the sum.
+    pub(crate) done: u64,
+    pub(crate) sum: i64,
+}
+
+/// The bounds of a range. `None` where all keys of a node are within it.
+type Bounds<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
+
+impl Sum<'_> {
+    /// Adds a run. False if the budget has ended before.
+    pub(crate) fn add_run(&mut self, run: &Run, bounds: Bounds<'_>) -> bool {
+        let footer = &run.footer;
+        if footer.weighted == 0 || footer.oldest > self.until.revision {
+            return true;
+        }
+        self.add_node(run, footer.root, bounds)
+    }
+
+    pub(crate) fn add_leaf(&mut self, leaf: &Node<'_>, (from, to): Bounds<'_>) {
+        let first = from.map_or(0, |from| leaf.before(from, ChangeId::MAX));
+        let end = to.map_or(leaf.len(), |to| leaf.before(to, ChangeId::MAX));
+        for index in first..end {
+            let weight = leaf.weight(index);
+            if weight != 0 && (self.until == ChangeId::MAX || leaf.entry(index).id <= self.until) {
+                self.sum += weight;
+            }
+        }
+        *self.budget = self.budget.saturating_sub(leaf.len());
+    }
+
+    fn add_node(&mut self, run: &Run, offset: u64, (from, to): Bounds<'_>) -> bool {
+        let (node, _) = run.node(offset as usize);
+        if !node.is_branch() {
+            self.add_leaf(&node, (from, to));
+            self.done = offset + 1;
+            return *self.budget > 0;
+        }
+        let first = from.map_or(0, |from| node.covering(from, ChangeId::MAX));
+        let last = to.map_or(node.len() - 1, |to| node.covering(to, ChangeId::MAX));
+        let before = |index: usize| index.checked_sub(1).map_or(0, |it| Child::of(&node, it).through);
+        let is_all_visible = ChangeId::last_of(run.footer.newest) <= self.until;
+        let mut index = first;
+        while index <= last {
+            let bounds = (from.filter(|_| index == first), to.filter(|_| index == last));
+            let is_inner = bounds == (None, None);
+            let begin = index;
+            let mut child = Child::of(&node, index);
+            if child.offset < self.done || child.oldest > self.until.revision {
+                // It is in the sum, or has nothing to add.
+            } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
+                if is_all_visible {
+                    index = last - usize::from(to.is_some());
+                    child = Child::of(&node, index);
+                }
+                self.sum += child.through - before(begin);
+                self.done = child.offset + 1;
+            } else if !self.add_node(run, child.offset, bounds) {
+                return false;
+            }
+            index += 1;
+        }
+        self.done = offset + 1;
+        true
+    }
+}

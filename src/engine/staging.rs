@@ -1,0 +1,103 @@
+//! Builds other data beside those of a directory, and then puts them in their place in one step.
+//!
+//! The new files have numbers of another *generation*, so they can be written while an engine uses the directory. Their manifest
+//! has another name until [`Incoming::install`]. [`open`](crate::open) deletes what a crash leaves. Only one staging may use a
+//! directory at a time.
+
+use urd_wal::disk::Disk;
+
+use crate::directory::{self, CHECKPOINT_FILE, Failure, file_number};
+use crate::engine::Engine;
+use crate::plan::Wanted;
+use crate::reader::Reader;
+
+pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
+/// The generation is in the bits of a file's number above these.
+const GENERATION_SHIFT: u32 = 40;
+/// Bytes in memory at which [`Staging::relieve`] writes them.
+const MEMORY_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 96 << 20 };
+
+pub struct Staging<D: Disk> {
+    pub(crate) disk: D,
+    /// The number of the first file.
+    pub(crate) first: u64,
+}
+
+/// Complete, durable data that do not replace the checkpoint yet.
+pub struct Incoming<D: Disk>(pub(crate) Staging<D>);
+
+impl<D: Disk> Staging<D> {
+    pub async fn begin(disk: D) -> Result<Self, Failure> {
+        let listed = disk.list().await.map_err(Failure::of(&disk, "list the files beside", CHECKPOINT_FILE))?;
+        let newest = listed.iter().filter_map(|file| file_number(&file.name)).max().unwrap_or(0);
+        directory::remove(&disk, INCOMING_FILE).await?;
+        Ok(Self { disk, first: ((newest >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT })
+    }
+
+    pub fn disk(&self) -> &D {
+        &self.disk
+    }
+
+    /// An empty engine whose jobs write the new files.
+    pub fn engine(&self) -> Engine {
+        let mut engine = Engine::of(Reader::default(), self.first);
+        engine.plan.manifest = Some(INCOMING_FILE);
+        engine
+    }
+
+    /// Whether [`Staging::relieve`] has work.
+    pub fn is_full(engine: &Engine) -> bool {
+        engine.plan.unwritten_bytes >= MEMORY_BYTES
+    }
+
+    /// Writes what the engine has in memory, if that is much.
+    pub async fn relieve(&self, engine: &mut Engine) -> Result<(), Failure> {
+        let checkpoint = Self::is_full(engine);
+        engine.settle(&self.disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await
+    }
+
+    /// Makes all data of the engine durable. After an error the files are removed.
+    pub async fn finish(self, mut engine: Engine) -> Result<Incoming<D>, Failure> {
+        match engine.settle(&self.disk, Wanted { checkpoint: true, ..Wanted::default() }).await {
+            Ok(()) => Ok(Incoming(self)),
+            Err(failure) => {
+                self.discard().await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Removes the files. Errors do not matter, because the next start removes what is left.
+    pub async fn discard(self) {
+        let is_own = |name: &str| {
+            name.starts_with(INCOMING_FILE) || file_number(name).is_some_and(|it| it >= self.first)
+        };
+        directory::remove_if(&self.disk, is_own).await.ok();
+    }
+}
+
+impl<D: Disk> Incoming<D> {
+    pub fn disk(&self) -> &D {
+        &self.0.disk
+    }
+
+    /// Opens the data before they are installed, to check them.
+    pub async fn look(&self) -> Result<Engine, Failure> {
+        directory::read_named(&self.0.disk, INCOMING_FILE).await
+    }
+
+    /// Replaces the checkpoint durably, and opens the new one. No job of the former engine may be under way. Its snapshots stay
+    /// readable.
+    ///
+    /// # Errors
+    /// It is not known which of the two checkpoints a start would find, so the process must end.
+    pub async fn install(self) -> Result<Engine, Failure> {
+        directory::commit(&self.0.disk, INCOMING_FILE, CHECKPOINT_FILE).await?;
+        directory::open(&self.0.disk).await
+    }
+
+    /// Removes the files.
+    pub async fn discard(self) {
+        self.0.discard().await;
+    }
+}

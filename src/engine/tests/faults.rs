@@ -1,0 +1,170 @@
+//! Power cuts, a full disk and damaged bytes.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use fastrand::Rng;
+use futures_lite::future::{block_on, poll_once};
+use urd_wal::disk::memory::{MemoryDisk, Survival};
+
+use super::model::{Model, transfer};
+use crate::blob::Sealer;
+use crate::{Engine, Export, Failure, Import, Kind, Wanted};
+
+const KEYS: usize = 30;
+
+/// Changes data and runs jobs until the power is cut. Returns the data of the last durable checkpoint and of the one under way.
+fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
+    let (mut engine, mut model, mut random) = (Engine::new(), Model::default(), Rng::with_seed(7));
+    let (mut durable, mut kinds) = (Model::default(), Vec::new());
+    for round in 0..rounds {
+        (0..12).for_each(|_| model.change(&mut engine, &mut random, KEYS));
+        model.compacted = if round % 3 == 2 { Some(model.revision - 5) } else { model.compacted };
+        let mut wanted = Wanted { checkpoint: true, compacted: model.compacted, merges: true };
+        while let Some(job) = engine.next_job(wanted) {
+            let kind = job.kind();
+            let Some(done) = block_on(poll_once(job.run(disk))) else { return ([durable, model], kinds) };
+            engine.finish(done).unwrap();
+            kinds.push(kind);
+            if kind == Kind::Checkpoint {
+                (durable, wanted.checkpoint) = (model.clone(), false);
+            }
+        }
+    }
+    ([durable, model], kinds)
+}
+
+fn has_either(engine: &Engine, models: &[Model]) -> bool {
+    engine.check().unwrap();
+    let compare = |model: &Model| model.compare(engine, &mut Rng::with_seed(1), KEYS);
+    let last = engine.changes(crate::ChangeId::default()).last().map_or(0, |it| it.id.revision);
+    models.iter().rfind(|model| model.revision == last).map(compare).is_some()
+}
+
+#[test]
+fn a_power_cut_at_any_step_leaves_a_checkpoint() {
+    let whole = MemoryDisk::new(512);
+    let (_, kinds) = until_crash(&whole, 9);
+    assert!([Kind::Sweep, Kind::Merge, Kind::Rewrite].iter().all(|kind| kinds.contains(kind)));
+    for step in 0..whole.operations() {
+        let disk = MemoryDisk::new(512);
+        disk.crash_at(step);
+        let (models, _) = until_crash(&disk, 9);
+        let survival = Survival::ALL[step as usize % Survival::ALL.len()];
+        // A start after a kill deletes files, and the power is cut after that.
+        let killed = disk.after_kill(step);
+        block_on(crate::open(&killed)).unwrap();
+        for after in [disk.after_crash(survival, step), killed.after_crash(Survival::Pieces, step)] {
+            let engine = block_on(crate::open(&after)).unwrap();
+            assert!(has_either(&engine, &models), "step {step}");
+            assert!(after.names().len() as u64 <= engine.statistics().files + 1, "step {step}");
+        }
+    }
+}
+
+#[test]
+fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
+    let (source, target) = (MemoryDisk::new(512), MemoryDisk::new(512));
+    let models = [until_crash(&source, 3).0[0].clone(), until_crash(&target, 1).0[0].clone()];
+    let snapshot = block_on(crate::open(&source)).unwrap().snapshot();
+    for step in 0.. {
+        let (disk, mut export) = (target.copy(), Export::new(&snapshot));
+        disk.crash_at(step);
+        let installed = block_on(poll_once(async {
+            let mut import = Import::begin(disk.clone()).await.unwrap();
+            while let Some(chunk) = export.next_chunk().unwrap() {
+                import = import.write(&chunk).await.unwrap();
+            }
+            import.finish().await.unwrap().install().await.unwrap();
+        }));
+        let engine = block_on(crate::open(&disk.after_crash(Survival::Sectors, step))).unwrap();
+        assert!(has_either(&engine, &models[..if installed.is_some() { 1 } else { 2 }]), "{step}");
+        if installed.is_some() {
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_full_disk_loses_nothing() {
+    let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(3));
+    let (mut engine, mut model, mut refused) = (Engine::new(), Model::default(), 0);
+    for round in 0..60 {
+        (0..10).for_each(|_| model.change(&mut engine, random, KEYS));
+        model.compacted = Some(model.revision);
+        let used: usize = disk.names().iter().map(|name| disk.bytes(name).len()).sum();
+        disk.set_capacity(if round == 59 { u64::MAX } else { used as u64 + random.u64(..60_000) });
+        let wanted = Wanted { checkpoint: true, compacted: model.compacted, merges: true };
+        match block_on(engine.settle(&disk, wanted)) {
+            Err(Failure::Full { .. }) => refused += 1,
+            settled => settled.unwrap(),
+        }
+        model.compare(&engine, random, KEYS);
+    }
+    assert!(refused > 5);
+    model.compare(&block_on(crate::open(&disk)).unwrap(), random, KEYS);
+}
+
+#[test]
+fn a_flipped_bit_is_found_and_never_copied() {
+    let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(5));
+    let ([model, _], _) = until_crash(&disk, 5);
+    for _ in 0..150 {
+        let (damaged, names) = (disk.copy(), disk.names());
+        let name = &names[random.usize(..names.len())];
+        let bytes = disk.bytes(name);
+        let body = u64::from_le_bytes(bytes[bytes.len() - 16..][..8].try_into().unwrap());
+        damaged.corrupt(name, random.usize(..body as usize), 1 << random.u8(..8));
+        let Ok(mut engine) = block_on(crate::open(&damaged)) else { continue };
+        assert!(engine.check().unwrap_err().file == *name);
+        let mut export = Export::new(&engine.snapshot());
+        assert!(std::iter::from_fn(|| export.next_chunk().transpose()).any(|chunk| chunk.is_err()));
+        engine.set_defragmenting(true);
+        let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
+        // The jobs fail, or skip the damaged bytes, or leave them where they are.
+        if block_on(engine.settle(&damaged, wanted)).is_ok() && engine.publish().check().is_ok() {
+            model.compare(&engine, random, KEYS);
+        }
+    }
+}
+
+#[test]
+fn a_value_that_was_read_before_is_verified_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
+    let (mut engine, id) = (Engine::new(), crate::ChangeId::first_of(2));
+    engine.put(engine.place(b"key").0, id, b"key", b"", b"a value");
+    block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+    assert_eq!(engine.change(id).unwrap().value, b"a value");
+    let path = directory.path().join("0000000000000000.history");
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"x", 12).unwrap();
+    assert!(catch_unwind(AssertUnwindSafe(|| engine.change(id).is_some())).is_err());
+}
+
+/// Another member may send any bytes with valid checksums.
+#[test]
+fn data_that_pass_the_check_can_be_read_and_merged() {
+    let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(9));
+    let ([model, _], _) = until_crash(&disk, 4);
+    let rounds = std::env::var("URD_SEEDS").map_or(4, |seeds| seeds.parse().unwrap()) * 100;
+    for _ in 0..rounds {
+        let (forged, names) = (disk.copy(), disk.names());
+        let name = &names[random.usize(..names.len())];
+        let bytes = disk.bytes(name);
+        let trailer = &bytes[bytes.len() - 16..];
+        let mut body = bytes[..u64::from_le_bytes(trailer[..8].try_into().unwrap()) as usize].to_vec();
+        let near_end = body.len().saturating_sub(200) * random.usize(..2);
+        let offset = random.usize(near_end..body.len());
+        body[offset] = [0, 255, random.u8(..), body[offset] ^ 1][random.usize(..4)];
+        let mut file = Sealer::default().piece(&mut body, true);
+        file.splice(file.len() - 16.., trailer.iter().copied());
+        forged.put(name, file);
+        let Ok(mut engine) = block_on(crate::open(&forged)) else { continue };
+        if engine.check().is_ok() {
+            engine.set_defragmenting(true);
+            let wanted = Wanted { checkpoint: false, compacted: Some(model.revision), merges: true };
+            block_on(engine.settle(&forged, wanted)).unwrap();
+            transfer(&engine.publish(), &MemoryDisk::new(512));
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests against a model, with faults of the disk, and of the bytes.
+
+mod faults;
+mod model;
+mod shapes;

@@ -1,0 +1,215 @@
+//! Random changes, jobs, restarts and transfers, compared with a map.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+use futures_lite::future::block_on;
+use urd_wal::disk::Disk;
+use urd_wal::disk::memory::MemoryDisk;
+
+use crate::{ChangeId, Count, Engine, Export, Import, Job, Reader, Snapshot, Wanted};
+
+/// `None` for a deletion.
+type Version = (ChangeId, Option<Vec<u8>>);
+
+#[derive(Clone, Default)]
+pub(super) struct Model {
+    keys: BTreeMap<Vec<u8>, Vec<Version>>,
+    tables: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) revision: u64,
+    pub(super) compacted: Option<u64>,
+}
+
+fn key(random: &mut Rng, keys: usize) -> Vec<u8> {
+    let number = random.usize(..keys);
+    match number % 8 {
+        0 => vec![0; number / 8 % 5 + 1],
+        1 => format!("{}{number}", "long/".repeat(number % 70)).into(),
+        2 => vec![255, number as u8],
+        _ => format!("key/{number}").into(),
+    }
+}
+
+fn head(value: &[u8]) -> &[u8] {
+    &value[..value.len().min(3)]
+}
+
+impl Model {
+    /// Makes one revision, or changes the tables.
+    pub(super) fn change(&mut self, engine: &mut Engine, random: &mut Rng, keys: usize) {
+        let value = |random: &mut Rng| {
+            let most = [4, 40, 40, 5000][random.usize(..4)];
+            vec![random.u8(..); random.usize(..most)]
+        };
+        if random.u8(..4) == 0 {
+            let key = key(random, keys);
+            if random.bool() {
+                return assert_eq!(engine.remove(&key), self.tables.remove(&key).is_some());
+            }
+            let value = value(random);
+            engine.insert(&key, &value);
+            self.tables.insert(key, value);
+            return;
+        }
+        self.revision += if random.u16(..500) == 0 { 3 << 30 } else { 1 };
+        for sub in 0..[1, 1, 1, 12][random.usize(..4)] {
+            let (id, key) = (ChangeId { revision: self.revision, sub }, key(random, keys));
+            let versions = self.keys.entry(key.clone()).or_default();
+            let (place, newest) = engine.place(&key);
+            let expected = versions.last().filter(|(_, value)| value.is_some());
+            assert_eq!(newest.map(|entry| entry.id), expected.map(|(id, _)| *id));
+            if versions.last().is_some_and(|(last, value)| last.revision == id.revision && value.is_none()) {
+                continue;
+            }
+            let value = (random.u8(..3) > 0).then(|| value(random));
+            match &value {
+                Some(value) => engine.put(place, id, &key, head(value), value),
+                None => engine.delete(place, id, &key),
+            }
+            versions.push((id, value));
+        }
+    }
+
+    fn live(&self, until: ChangeId) -> Vec<(&[u8], ChangeId, &[u8])> {
+        let live = self.keys.iter().filter_map(|(key, versions)| {
+            let (id, value) = versions.iter().rfind(|(id, _)| *id <= until)?;
+            Some((&key[..], *id, &value.as_ref()?[..]))
+        });
+        live.collect()
+    }
+
+    pub(super) fn compare(&self, reader: &Reader, random: &mut Rng, keys: usize) {
+        let revision = random.u64(self.compacted.unwrap_or(0)..=self.revision);
+        let within = ChangeId { revision: revision + 1, sub: random.u32(..12) };
+        for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
+            self.compare_keys(reader, until, (&key(random, keys), &key(random, keys)));
+        }
+        let (mut cursor, mut records) = (reader.cursor_at(&[]), BTreeMap::new());
+        while cursor.valid() {
+            assert_eq!(reader.get(cursor.key()), Some(cursor.value()));
+            records.insert(cursor.key().to_vec(), cursor.value().to_vec());
+            cursor.next();
+        }
+        assert!(records == self.tables && reader.records() == records.len() as u64);
+
+        let compacted = reader.compacted();
+        assert!(compacted <= self.compacted);
+        let mut kept = Vec::new();
+        for versions in self.keys.values() {
+            for (number, (id, value)) in versions.iter().enumerate() {
+                let next = versions.get(number + 1).map(|(next, _)| next.revision);
+                let is_dead = match value {
+                    Some(_) => next.is_some() && next <= compacted,
+                    None => Some(id.revision) < compacted,
+                };
+                kept.extend((!is_dead).then_some(*id));
+            }
+        }
+        kept.sort();
+        let from = ChangeId::first_of(random.u64(..=self.revision));
+        let changes = reader.changes(from).map(|change| change.id);
+        assert!(changes.eq(kept.iter().copied().filter(|id| *id >= from)));
+        assert_eq!(reader.kept_changes(), kept.len() as u64);
+    }
+
+    fn compare_keys(&self, reader: &Reader, until: ChangeId, (from, to): (&[u8], &[u8])) {
+        let live = self.live(until);
+        for (key, id, value) in &live {
+            let entry = reader.find(key, until).unwrap();
+            assert_eq!((entry.id, entry.is_live, entry.payload), (*id, true, head(value)));
+            assert_eq!(reader.change(*id).map(|it| (it.key, it.value)), Some((*key, *value)));
+        }
+        let ids = |keys: crate::Keys<'_>| -> Vec<ChangeId> {
+            keys.filter_map(|(_, entry)| entry).filter(|it| it.is_live).map(|it| it.id).collect()
+        };
+        let select = |is_in: &dyn Fn(&[u8]) -> bool| -> Vec<ChangeId> {
+            live.iter().filter(|(key, ..)| is_in(key)).map(|(_, id, _)| *id).collect()
+        };
+        assert_eq!(ids(reader.keys_from(from, until)), select(&|key| key >= from));
+        for to in [Some(to), None] {
+            let mut before = ids(reader.keys_before(to, until));
+            before.reverse();
+            assert_eq!(before, select(&|key| to.is_none_or(|to| key < to)));
+            let expected = select(&|key| key >= from && to.is_none_or(|to| key < to));
+            let mut count = Count::default();
+            let steps = std::iter::repeat_with(|| reader.count_at(&mut count, (from, to), until, &mut 1));
+            assert_eq!(steps.take(100_000).flatten().next(), Some(expected.len() as u64));
+        }
+    }
+}
+
+pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
+    block_on(async {
+        let mut export = Export::new(snapshot).in_chunks_of(8192);
+        let mut import = Import::begin(disk.clone()).await.unwrap();
+        while let Some(chunk) = export.next_chunk().unwrap() {
+            import = import.write(&chunk).await.unwrap();
+        }
+        import.finish().await.unwrap().install().await.unwrap()
+    })
+}
+
+fn finish(engine: &mut Engine, job: Job, disk: &impl Disk) {
+    let done = block_on(job.run(disk));
+    engine.finish(done).unwrap();
+}
+
+fn run(seed: u64) {
+    let (mut random, disk) = (Rng::with_seed(seed), MemoryDisk::new(512));
+    let (random, keys) = (&mut random, [3, 40, 600][seed as usize % 3]);
+    let (mut engine, mut model, mut jobs) = (Engine::new(), Model::default(), Vec::new());
+    let mut held = (engine.publish(), model.clone());
+    for _ in 0..1500 {
+        model.change(&mut engine, random, keys);
+        match random.u16(..400) {
+            0..40 => drop(engine.publish()),
+            40..80 => {
+                let (checkpoint, compacted) = (random.u8(..4) == 0, model.compacted);
+                jobs.extend(engine.next_job(Wanted { checkpoint, compacted, merges: true }));
+            }
+            80..120 if !jobs.is_empty() => finish(&mut engine, jobs.swap_remove(random.usize(..jobs.len())), &disk),
+            120..126 => model.compacted = Some(random.u64(model.compacted.unwrap_or(0)..=model.revision)),
+            126..129 => model.compare(&engine, random, keys),
+            129 => {
+                held.1.compare(&held.0, random, keys);
+                held = (engine.publish(), model.clone());
+                held.0.check().unwrap();
+            }
+            130 => engine.set_defragmenting(true),
+            131 | 132 => {
+                jobs.drain(..).for_each(|job| finish(&mut engine, job, &disk));
+                engine = if random.bool() {
+                    transfer(&engine.publish(), &disk)
+                } else {
+                    let job = engine.begin_checkpoint();
+                    finish(&mut engine, job, &disk);
+                    block_on(crate::open(&disk)).unwrap()
+                };
+            }
+            133 if random.u8(..4) == 0 => {
+                engine.clear_keys();
+                model = Model { tables: model.tables, ..Model::default() };
+            }
+            _ => {}
+        }
+    }
+    jobs.drain(..).for_each(|job| finish(&mut engine, job, &disk));
+    engine.set_defragmenting(true);
+    let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
+    block_on(engine.settle(&disk, wanted)).unwrap();
+    let sizes = engine.statistics();
+    assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
+    assert_eq!((sizes.obsolete_bytes, disk.names().len() as u64), (0, sizes.files + 1));
+    assert!(sizes.bytes <= sizes.bytes_in_use * 11 / 10 + 4096 * sizes.files, "{sizes:?}");
+    model.compare(&engine, random, keys);
+    engine.publish().check().unwrap();
+}
+
+#[test]
+fn the_engine_agrees_with_a_map() {
+    let seeds = std::env::var("URD_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        run(seed);
+    }
+}

@@ -1,0 +1,78 @@
+//! Large and unusual data.
+
+use futures_lite::future::block_on;
+use urd_wal::disk::memory::MemoryDisk;
+
+use crate::{ChangeId, Count, Engine, Wanted};
+
+fn key(number: u64) -> Vec<u8> {
+    format!("/registry/pods/{number:08}").into()
+}
+
+/// Makes the next revision. Without a value it is a deletion.
+fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
+    *revision += 1;
+    let (id, (place, _)) = (ChangeId::first_of(*revision), engine.place(key));
+    match value {
+        Some(value) => engine.put(place, id, key, b"head", value),
+        None => engine.delete(place, id, key),
+    }
+}
+
+fn defragment(engine: &mut Engine) {
+    engine.set_defragmenting(true);
+    let wanted = Wanted { merges: true, ..Wanted::default() };
+    block_on(engine.settle(&MemoryDisk::new(512), wanted)).unwrap();
+    engine.publish().check().unwrap();
+}
+
+#[test]
+fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
+    let (mut engine, mut revision, keys) = (Engine::new(), 0, 12_000);
+    (0..keys).for_each(|number| write(&mut engine, &mut revision, &key(number), Some(b"")));
+    let is_kept = |number: &u64| [0, 700, 701, 9000].contains(number);
+    for number in (0..keys).filter(|number| !is_kept(number)) {
+        write(&mut engine, &mut revision, &key(number), None);
+    }
+    for _ in 0..2 {
+        let mut walk = engine.keys_from(&[], ChangeId::MAX);
+        let live = std::iter::from_fn(|| walk.next_live(None)).map(|entry| entry.key.to_vec());
+        assert!(live.eq((0..keys).filter(is_kept).map(key)));
+        for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)] {
+            let (mut count, range) = (Count::default(), (&key(100)[..], Some(&key(11_900)[..])));
+            let until = ChangeId::last_of(until);
+            let mut steps = std::iter::repeat_with(|| engine.count_at(&mut count, range, until, &mut 500));
+            assert_eq!(steps.find_map(|count| count), Some(expected));
+        }
+        defragment(&mut engine);
+    }
+}
+
+#[test]
+fn a_count_at_an_old_revision_does_not_read_updates() {
+    let (mut engine, mut revision, keys) = (Engine::new(), 0, 4000);
+    (0..3 * keys).for_each(|number| write(&mut engine, &mut revision, &key(number % keys), Some(b"")));
+    defragment(&mut engine);
+    let until = ChangeId::last_of(2 * keys);
+    let count = engine.count_at(&mut Count::default(), (&key(10), None), until, &mut 200);
+    assert_eq!(count, Some(keys - 10));
+}
+
+#[test]
+fn keys_may_be_longer_than_a_node_and_have_many_versions() {
+    let (mut engine, mut revision) = (Engine::new(), 0);
+    let long = |number: u8| [vec![b'x'; 70_000], vec![number]].concat();
+    for number in 0..40 {
+        write(&mut engine, &mut revision, &long(number % 10), Some(&[number]));
+        (0..50).for_each(|_| write(&mut engine, &mut revision, b"hot", Some(b"")));
+    }
+    defragment(&mut engine);
+    for number in 0..40 {
+        let until = ChangeId::last_of(u64::from(number) * 51 + 20);
+        let entry = engine.find(&long(number % 10), until).unwrap();
+        assert_eq!(engine.change(entry.id).unwrap().value, [number]);
+        assert_eq!(engine.find(b"hot", until).unwrap().id.revision, until.revision);
+        let visible = engine.keys_before(None, until).filter_map(|(_, entry)| entry);
+        assert_eq!(visible.count(), usize::from(number).min(9) + 2);
+    }
+}

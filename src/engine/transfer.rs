@@ -1,0 +1,221 @@
+//! Copies a snapshot to another directory, as a stream of its files and then its manifest.
+//!
+//! What is in memory becomes files on the way. The receiver writes the bytes as they come, and checks them at the end.
+
+use std::collections::VecDeque;
+
+use urd_wal::NEWER;
+use urd_wal::disk::{Disk, File};
+
+use crate::blob::{Blob, PAGE_BYTES, Storage};
+use crate::damage::Damage;
+use crate::directory::{self, Failure};
+use crate::manifest::{FORMAT, Manifest};
+use crate::numbers::Input;
+use crate::output::{Output, Role, Shared, Source};
+use crate::reader::Snapshot;
+use crate::staging::{INCOMING_FILE, Incoming, Staging};
+
+/// Size limit of a chunk.
+pub const CHUNK_BYTES: usize = 512 << 10;
+const MAGIC: [u8; 8] = *b"urd-data";
+/// [`MAGIC`], the format, the role of the file, its number in the stream, and the offset in it.
+const HEAD_BYTES: usize = 32;
+/// The role of the manifest.
+const MANIFEST: u32 = 3;
+/// Limit of a manifest, which the receiver has in memory. It has room for the marks of eight billion changes.
+const MANIFEST_BYTES_MAX: usize = 1 << 30;
+
+pub struct Export {
+    /// The files that are not complete yet, in the order of the manifest.
+    outputs: VecDeque<Output>,
+    manifest: Manifest,
+    /// The number of complete files.
+    files: usize,
+    /// Bytes of the current file that are made and not sent, with their role and offset.
+    ready: (u32, u64, VecDeque<u8>),
+    is_ended: bool,
+    /// Bytes of a file in one chunk.
+    data_bytes: usize,
+    sent: u64,
+    total: u64,
+}
+
+impl Export {
+    pub fn new(snapshot: &Snapshot) -> Self {
+        let copy = |role, shared: Shared| {
+            let bytes = shared.blob().file()?.bytes;
+            Some(Output::new(role, 0, Source::Copy(shared, 0), bytes))
+        };
+        let parts = snapshot.history.parts().map(|it| (Role::History, Shared::Segment(it.segment.clone())));
+        let keys = snapshot.keys.runs.iter().map(|run| (Role::Keys, Shared::Run(run.clone())));
+        let tables = snapshot.tables.runs.iter().map(|run| (Role::Tables, Shared::Run(run.clone())));
+        let files = parts.chain(keys).chain(tables).filter_map(|(role, shared)| copy(role, shared));
+        let mut outputs: Vec<Output> = files.collect();
+        let mut manifest = Manifest::of(snapshot);
+        for output in snapshot.flush(|| 0) {
+            manifest.add(output.role, Default::default());
+            outputs.push(output);
+        }
+        outputs.sort_by_key(|output| output.role);
+        let total = outputs.iter().map(|output| output.estimate + PAGE_BYTES as u64).sum();
+        let (outputs, ready, data_bytes) = (outputs.into(), Default::default(), CHUNK_BYTES - PAGE_BYTES);
+        Self { outputs, manifest, files: 0, ready, is_ended: false, data_bytes, sent: 0, total }
+    }
+
+    /// Sets a smaller size of chunks. They have at least a page.
+    pub fn in_chunks_of(self, bytes: usize) -> Self {
+        Self { data_bytes: bytes.next_multiple_of(PAGE_BYTES).clamp(PAGE_BYTES, self.data_bytes), ..self }
+    }
+
+    /// About how many bytes there will be.
+    pub fn bytes(&self) -> u64 {
+        self.total
+    }
+
+    /// The fraction that is sent, 0 to 1.
+    pub fn progress(&self) -> f64 {
+        self.sent as f64 / self.total.max(self.sent).max(1) as f64
+    }
+
+    /// The next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a shard.
+    ///
+    /// # Errors
+    /// A file is damaged. The stream cannot go on.
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Box<Damage>> {
+        while self.ready.2.is_empty() {
+            let Some(output) = self.outputs.front_mut() else {
+                if std::mem::replace(&mut self.is_ended, true) {
+                    return Ok(None);
+                }
+                self.ready = (MANIFEST, 0, self.manifest.encode().into());
+                break;
+            };
+            output.number = self.files as u64;
+            if let Some((offset, piece)) = output.next_piece(self.data_bytes)? {
+                self.ready = (output.role as u32, offset, piece.into());
+            } else {
+                self.manifest.files[self.files].id = output.file().expect("invariant: it is complete");
+                self.outputs.pop_front();
+                self.files += 1;
+            }
+        }
+        let (role, offset, ready) = &mut self.ready;
+        let bytes = ready.len().min(self.data_bytes);
+        let mut chunk = Vec::with_capacity(HEAD_BYTES + bytes);
+        chunk.extend(MAGIC.into_iter().chain(FORMAT.to_le_bytes()).chain(role.to_le_bytes()));
+        chunk.extend((self.files as u64).to_le_bytes().into_iter().chain(offset.to_le_bytes()));
+        chunk.extend_from_slice(&ready.make_contiguous()[..bytes]);
+        ready.drain(..bytes);
+        *offset += bytes as u64;
+        self.sent += bytes as u64;
+        Ok(Some(chunk))
+    }
+}
+
+/// Receives the chunks of an [`Export`].
+pub struct Import<D: Disk> {
+    staging: Staging<D>,
+    /// The file that is being written, and its name.
+    file: Option<(D::File, String)>,
+    /// The role, the number and the end of the last chunk.
+    last: Option<(u32, u64, u64)>,
+    manifest: Vec<u8>,
+}
+
+impl<D: Disk> Import<D> {
+    /// Whether this is a chunk of an [`Export`], and not of the stream of an earlier release.
+    pub fn accepts(chunk: &[u8]) -> bool {
+        chunk.starts_with(&MAGIC)
+    }
+
+    pub async fn begin(disk: D) -> Result<Self, Failure> {
+        Ok(Self { staging: Staging::begin(disk).await?, file: None, last: None, manifest: Vec::new() })
+    }
+
+    /// Writes the next chunk, and flushes it. After an error the files are removed.
+    pub async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
+        match self.put(chunk).await {
+            Ok(()) => Ok(self),
+            Err(failure) => {
+                self.discard().await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn put(&mut self, chunk: &[u8]) -> Result<(), Failure> {
+        let refused = |text: &str| Failure::Refused(text.to_owned());
+        let mut input = Input(chunk.strip_prefix(&MAGIC).unwrap_or_default());
+        let head = (|| Some((input.u32()?, input.u32()?, input.numbers()?)))();
+        let (format, role, [number, offset]) = head.ok_or_else(|| refused("a chunk has no head"))?;
+        if format > FORMAT {
+            return Err(refused(&format!("their format is {format}, {NEWER}")));
+        }
+        let follows = match self.last {
+            Some((before, last, end)) if last == number => (before, end) == (role, offset),
+            last => offset == 0 && number == last.map_or(0, |(_, last, _)| last + 1),
+        };
+        let data = input.0;
+        let is_whole = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
+        if format != FORMAT || role > MANIFEST || !follows || !is_whole {
+            return Err(refused("a chunk does not follow the one before"));
+        }
+        self.last = Some((role, number, offset + data.len() as u64));
+        let disk = &self.staging.disk;
+        if offset == 0 && let Some((file, name)) = self.file.take() {
+            file.close().await.map_err(Failure::of(disk, "close", &name))?;
+        }
+        let Some(role) = Role::ALL.get(role as usize) else {
+            self.manifest.extend_from_slice(data);
+            return if self.manifest.len() > MANIFEST_BYTES_MAX { Err(refused("too many files")) } else { Ok(()) };
+        };
+        let name = role.file_name(self.staging.first + number);
+        let io = Failure::of(disk, "write", &name);
+        let (file, _) = match &mut self.file {
+            Some(file) => file,
+            none => none.insert((disk.open_cached(&name).await.map_err(&io)?, name)),
+        };
+        let written = file.write_pieces(std::iter::once((offset, data.to_vec())), usize::MAX).await;
+        written.map_err(|(_, source)| io(source))?;
+        file.sync().await.map_err(&io)
+    }
+
+    /// Makes the data durable, and checks all of them. After an error the files are removed.
+    pub async fn finish(mut self) -> Result<Incoming<D>, Failure> {
+        match self.complete().await {
+            Ok(()) => Ok(Incoming(self.staging)),
+            Err(failure) => {
+                self.discard().await;
+                Err(match failure {
+                    Failure::Damaged(damage) => Failure::Refused(damage.to_string()),
+                    failure => failure,
+                })
+            }
+        }
+    }
+
+    async fn complete(&mut self) -> Result<(), Failure> {
+        let Some((MANIFEST, files, _)) = self.last else {
+            return Err(Failure::Refused("they are incomplete".to_owned()));
+        };
+        let bytes = Storage::Heap(std::mem::take(&mut self.manifest));
+        let mut manifest = Manifest::decode(&Blob::of_file("manifest".to_owned(), 0, bytes)?)?;
+        if !manifest.files.iter().map(|file| file.id.number).eq(0..files) {
+            return Err(Failure::Refused("the manifest lists other files".to_owned()));
+        }
+        manifest.files.iter_mut().for_each(|file| file.id.number += self.staging.first);
+        let disk = &self.staging.disk;
+        directory::write_draft(disk, INCOMING_FILE, manifest).await?;
+        let snapshot = directory::read_named(disk, INCOMING_FILE).await?.snapshot();
+        Ok(disk.compute(move || snapshot.check()).await?)
+    }
+
+    /// Removes the files.
+    pub async fn discard(self) {
+        if let Some((file, _)) = self.file {
+            file.close().await.ok();
+        }
+        self.staging.discard().await;
+    }
+}
