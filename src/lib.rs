@@ -40,6 +40,7 @@ pub mod runtime;
 mod scripts;
 pub mod server;
 mod socket;
+pub mod storage;
 pub mod store;
 mod tcp;
 pub mod tls;

@@ -93,8 +93,7 @@ pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
 pub const UNAPPLIED_BYTES_MAX: usize = 64 * MIB;
 /// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
 pub const STEP_BYTES_PER_PASS: usize = 8 * MIB;
-/// Bytes of records in another member's snapshot that are checked without a pause.
-pub const RECORD_BYTES_CHECKED_AT_ONCE: usize = 128 * 1024;
+
 /// Bytes of pages that are prefetched for one request before it is applied.
 pub const PREFETCH_BYTES_PER_COMMAND: usize = MIB;
 /// Bytes of the log that a replay reads at once.
@@ -111,42 +110,20 @@ pub const WINDOW_BYTES_MAX_ALONE: usize = MIB;
 pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
 /// Append messages to one member that it has not acknowledged.
 pub const APPENDS_IN_FLIGHT: usize = 64;
-/// Minimum of changes that one background slice of a compaction removes, which takes some tens of microseconds.
-pub const COMPACT_CHANGES_PER_SLICE_MIN: usize = 32;
-/// The same while memory is short, and slices wait for the disk.
-pub const COMPACT_CHANGES_PER_SLICE_AFTER_PAUSE: usize = 512;
-/// Maximum of the same. A slice removes half as many more changes as were made since the last one, so that a compaction is
-/// faster than the writes. An entry of a thousand clients makes a thousand changes.
-pub const COMPACT_CHANGES_PER_SLICE_MAX: usize = 2048;
 
 /// Default of `--quota-backend-bytes`: etcd's 2 GiB.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-/// Log bytes after which a checkpoint begins, unless it has many pages. A restart replays so many, in half a second if requests
-/// are small.
-pub const CHECKPOINT_LOG_BYTES: usize = 64 * MIB;
-/// Bytes of pages for each byte of the log: with more, a checkpoint waits for more of the log.
-pub const CHECKPOINT_PAGES_BY_LOG: u64 = 4;
-/// Log bytes after which any checkpoint begins.
-pub const CHECKPOINT_LOG_BYTES_MAX: usize = 512 * MIB;
-/// Time after which a checkpoint begins even if it is small. One with many pages waits longer, so that the disk writes no more
-/// than [`CHECKPOINT_BYTES_PER_SECOND`] for such checkpoints.
+/// Log bytes after which a checkpoint begins. A restart replays so many, and those of one checkpoint that was under way.
+pub const CHECKPOINT_LOG_BYTES: usize = 32 * MIB;
+/// Time after which a checkpoint begins even if it is small.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-pub const CHECKPOINT_BYTES_PER_SECOND: u64 = 64 * MIB as u64;
-/// Memory of unwritten pages after which a checkpoint begins.
-pub const CHECKPOINT_HEAP_BYTES: u64 = 2048 * MIB as u64;
-/// The same for a member with little memory: an eighth of it.
+/// Memory of unwritten changes after which a checkpoint begins.
+pub const CHECKPOINT_HEAP_BYTES: u64 = 64 * MIB as u64;
+/// Like [`CHECKPOINT_HEAP_BYTES`], for a member with little memory: a sixteenth of it.
 pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
-    let bytes = memory_limit / 8;
+    let bytes = memory_limit / 16;
     if bytes < CHECKPOINT_HEAP_BYTES { bytes } else { CHECKPOINT_HEAP_BYTES }
 }
-/// Unwritten pages after which a defragmentation waits for a checkpoint: 32 MiB.
-pub const DEFRAGMENT_PAGES_MAX: u64 = 1 << 13;
-/// Leaves that one background slice of a defragmentation examines.
-pub const RELOCATE_LEAVES_PER_SLICE: usize = 64;
-/// Least number of written pages that one background slice drops from memory. Requests wait meanwhile.
-pub const EVICT_PAGES_PER_SLICE: usize = 64;
-/// Longest pause between two writes of a checkpoint. One that memory made necessary has some 1000 writes.
-pub const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_millis(15);
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
 pub const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// Pause after a checkpoint that failed because the disk was full.
@@ -300,10 +277,6 @@ pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);
 pub const ARCHIVE_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a shutdown waits until the last entries are archived.
 pub const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of entries that a restore applies before it publishes a view, which frees pages.
-pub const RESTORE_PUBLISH_BYTES: usize = 4 * MIB;
-/// Pages in memory after which a restore writes a checkpoint.
-pub const RESTORE_HEAP_PAGES: u64 = 128 * MIB as u64 / 4096;
 
 /// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
 /// processor for one preemption interval. This timer wakes it.
@@ -321,7 +294,6 @@ const _: () = assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
 // An id takes up to 10 bytes as a varint, a checkpoint two numbers and four bytes around them.
 const _: () = assert!(LEASES_PER_EXPIRY * 10 + LEASE_CHECKPOINTS_PER_ENTRY * 24 < BATCH_BYTES);
 const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_REQUESTS_MAX);
-const _: () = assert!(COMPACT_CHANGES_PER_SLICE_MIN <= COMPACT_CHANGES_PER_SLICE_MAX);
 const _: () = assert!(WINDOW_BYTES_MAX > REQUEST_BYTES_MAX);
 const _: () = assert!(CATCH_UP_BYTES_MAX > WINDOW_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_DEFAULT <= REQUEST_BYTES_MAX);

@@ -23,6 +23,7 @@
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
 //! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
+//! | 11 | snapshots that are files of the engine, and not a tree |
 //!
 //! # How to add a feature
 //!
@@ -65,7 +66,7 @@ pub const FIRST: Version = Version(2);
 pub const PREVIOUS_RELEASE: Version = Version(9);
 
 /// The versions that this program understands.
-pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(10) };
+pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
 
 /// A feature that needs a minimum version; see "How to add a feature".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +86,6 @@ pub enum Feature {
     AutoPromotion,
     /// Puts and transactions with compressed values, in entries and in the store.
     CompressedValues,
-    /// Superseded changes in the store that have lost their record in the order of revisions, and still have the other one.
-    RemovalByTable,
     /// Applying a transaction fails if its compares read too many keys.
     LimitedCompares,
     /// In a migration: changes that are larger than an entry, the mark of copied users, and the
@@ -98,6 +97,8 @@ pub enum Feature {
     GuestsOfV2,
     /// The mark of an entry from etcd's log. A cluster that has taken over etcd's data begins with this version.
     EntriesOfEtcd,
+    /// Snapshots for other members that consist of the files of the [engine](urd_engine).
+    FileSnapshots,
 }
 
 impl Feature {
@@ -112,12 +113,12 @@ impl Feature {
             Self::BoundProposals => Version(7),
             Self::AutoPromotion => Version(7),
             Self::CompressedValues => Version(8),
-            Self::RemovalByTable => Version(9),
             Self::LimitedCompares => Version(10),
             Self::MigrationHold => Version(10),
             Self::DeepTransactions => Version(10),
             Self::GuestsOfV2 => Version(10),
             Self::EntriesOfEtcd => Version(10),
+            Self::FileSnapshots => Version(11),
         }
     }
 }
@@ -195,8 +196,8 @@ mod tests {
         assert!(UNDERSTOOD.highest.has(Feature::BoundProposals));
         assert!(UNDERSTOOD.highest.has(Feature::AutoPromotion));
         assert!(UNDERSTOOD.highest.has(Feature::CompressedValues));
-        assert!(UNDERSTOOD.highest.has(Feature::RemovalByTable));
+        assert!(UNDERSTOOD.highest.has(Feature::FileSnapshots));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 10");
+        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 11");
     }
 }

@@ -3,7 +3,7 @@
 use crate::cluster::Program;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use urd_tools::process::Child;
 
@@ -35,6 +35,37 @@ pub fn build(workspace: &Path, target: &Path, package: &str, binary: &str) -> io
     eprintln!("building {binary} in {} ...", workspace.display());
     run(&mut command, BUILD_TIMEOUT)?;
     Ok(target.join("release").join(binary))
+}
+
+/// Builds `commit` in a separate worktree. The worktree stays, so that later builds are faster.
+pub fn build_commit(repository: &Path, own: &Path, commit: &str) -> io::Result<PathBuf> {
+    const GIT_TIMEOUT: Duration = Duration::from_secs(300);
+    let worktree = own.join("base");
+    let hash = resolve(repository, commit)?;
+    let mut git = Command::new("git");
+    if worktree.join(".git").exists() {
+        git.current_dir(&worktree).args(["checkout", "--quiet", "--force", "--detach", &hash]);
+    } else {
+        // Removes registrations of deleted worktrees.
+        run(Command::new("git").current_dir(repository).args(["worktree", "prune"]), GIT_TIMEOUT)?;
+        git.current_dir(repository).args(["worktree", "add", "--quiet", "--force", "--detach"]);
+        git.arg(&worktree).arg(&hash);
+    }
+    run(&mut git, GIT_TIMEOUT)?;
+    build(&worktree, &own.join("base-target"), "urd", "urd")
+}
+
+fn resolve(repository: &Path, commit: &str) -> io::Result<String> {
+    let output = Command::new("git")
+        .current_dir(repository)
+        .args(["rev-parse", "--verify", "--quiet", "--end-of-options"])
+        .arg(format!("{commit}^{{commit}}"))
+        .stdin(Stdio::null())
+        .output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("there is no commit {commit:?}")));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Runs a command. Fails if it does not succeed.

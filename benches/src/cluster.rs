@@ -16,7 +16,8 @@ use urd_tools::runtime::Executor;
 use urd_tools::tls::{ClientTls, HTTP_2};
 use urd_tools::{members, process};
 
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// etcd reads all its keys at a start.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a restarted member to apply what it missed.
@@ -148,7 +149,7 @@ impl Cluster {
     }
 
     /// The sum of a figure of all running members.
-    fn each<T: std::iter::Sum>(&self, figure: impl Fn(Pid) -> io::Result<T>) -> io::Result<T> {
+    pub fn each<T: std::iter::Sum>(&self, figure: impl Fn(Pid) -> io::Result<T>) -> io::Result<T> {
         self.members
             .iter()
             .filter_map(|member| member.child.as_ref())

@@ -1,4 +1,4 @@
-//! What `compare`, `failover` and `regress` share. They measure whole servers: etcd, Urd and earlier versions of Urd.
+//! What `compare`, `failover`, `regress` and `sustain` share. They measure whole servers: etcd, Urd and earlier versions of Urd.
 //!
 //! | module | contents |
 //! |---|---|

@@ -232,7 +232,7 @@ fn put_key(endpoint: &Endpoint) -> io::Result<()> {
 }
 
 /// Flags of the load generator for this server.
-fn server_flags(server: &Cluster) -> Vec<String> {
+pub fn server_flags(server: &Cluster) -> Vec<String> {
     let endpoints = format!("--endpoints={}", server.endpoints().join(","));
     [vec![endpoints], server.client_flags()].concat()
 }
@@ -252,17 +252,22 @@ fn connections(benchmark: &Path, server: &Cluster) -> io::Result<Child> {
 
 /// Runs the load generator to its end.
 fn load(benchmark: &Path, workload: &Workload, server: &Cluster, total: u64) -> io::Result<Report> {
+    generate(benchmark, &workload.arguments(&server_flags(server), total.max(1)), LOAD_TIMEOUT)
+}
+
+/// Runs the load generator, whose `arguments` must ask for JSON.
+pub fn generate(benchmark: &Path, arguments: &[String], timeout: Duration) -> io::Result<Report> {
     // Files need no reader while the program runs, unlike pipes.
     let directory = tempfile::tempdir()?;
     let (output, errors) = (directory.path().join("output"), directory.path().join("errors"));
     let mut command = Command::new(benchmark);
     command
-        .args(workload.arguments(&server_flags(server), total.max(1)))
+        .args(arguments)
         .stdin(Stdio::null())
         .stdout(fs::File::create(&output)?)
         .stderr(fs::File::create(&errors)?);
     let mut child = Child::spawn(&mut command)?;
-    match child.wait(LOAD_TIMEOUT)? {
+    match child.wait(timeout)? {
         Some(status) if status.success() => {}
         Some(status) => {
             let mut what = fs::read_to_string(&errors)?;
@@ -273,7 +278,7 @@ fn load(benchmark: &Path, workload: &Workload, server: &Cluster, total: u64) -> 
             return Err(io::Error::other(format!("the load generator failed ({status}): {what}")));
         }
         None => {
-            let late = format!("the load is not done after {LOAD_TIMEOUT:?}");
+            let late = format!("the load is not done after {timeout:?}");
             return Err(io::Error::new(io::ErrorKind::TimedOut, late));
         }
     }

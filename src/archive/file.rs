@@ -3,11 +3,13 @@
 //! ```text
 //! head     magic 8 ("urd-arch") | format 4 | kind 4 (1 log, 2 base) | cluster 8 | member 8 | timeline 8
 //!          | first entry 8 | crc 4
-//! base     head, then the chunks of a tree's stream (tree::export), each after its length 4; it has its own checksums
+//! base     head, then the chunks of the engine's stream, each after its length 4; it has its own checksums
 //! log      head, records, end
 //! record   length of the batch 4 | crc 4 | index 8 | term 8 | revision 8 | time 8 | batch
 //! end      magic 8 ("urd-aend") | records 8 | index 8 | term 8 | revision 8 | time 8 | crc 4
 //! ```
+//!
+//! A log has format 1, and a base format 2. A base of format 1 has the stream of a [tree](crate::tree).
 //!
 //! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part. Revision and time are those
 //! after the entry. Files are written under another name, made durable, and renamed (`output`).
@@ -26,7 +28,7 @@ use crate::version::NEWER;
 
 const MAGIC: [u8; 8] = *b"urd-arch";
 const END_MAGIC: [u8; 8] = *b"urd-aend";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 pub(super) const HEAD_BYTES: usize = 52;
 pub(super) const RECORD_HEAD_BYTES: usize = 40;
 pub(super) const END_BYTES: usize = 52;
@@ -105,7 +107,8 @@ pub(super) fn encode_head(
 ) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];
     head[..8].copy_from_slice(&MAGIC);
-    head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+    let format = if kind == Kind::Base { FORMAT } else { 1 };
+    head[8..12].copy_from_slice(&format.to_le_bytes());
     head[12..16].copy_from_slice(&kind_number(kind).to_le_bytes());
     put(&mut head[16..48], &[owner.cluster.0, owner.member.0, timeline, first.0]);
     let crc = crc32fast::hash(&head[..48]);

@@ -1,4 +1,4 @@
-//! Restores a store from an archive: imports a base into a new checkpoint file, and applies the entries that follow it.
+//! Restores a store from an archive: imports a base into a new directory, and applies the entries that follow it.
 
 use std::path::{Path, PathBuf};
 
@@ -11,13 +11,11 @@ use super::input::{LogReader, Reader};
 use super::time::Time;
 use super::{last, output};
 use crate::ids::Revision;
-use crate::limits::{EVICT_PAGES_PER_SLICE, RESTORE_HEAP_PAGES, RESTORE_PUBLISH_BYTES};
+use crate::storage::{Failure, Import};
 use crate::store::command::{Batch, BatchBuilder, Command};
 use crate::store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
 use crate::store::{Fault, Store};
-use crate::tree::checkpoint::{CheckpointFile, OpenError};
-use crate::tree::import::{Failure, Import};
-use crate::tree::{Stamp, checkpoint};
+use crate::tree::Stamp;
 
 /// Why nothing was restored.
 #[derive(Debug, Error)]
@@ -30,12 +28,9 @@ pub enum RestoreError {
     /// A file of the archive cannot be read.
     #[error(transparent)]
     File(#[from] file::Error),
-    /// The new checkpoint cannot be written.
+    /// The base is damaged, or the new files cannot be written.
     #[error(transparent)]
-    Import(#[from] Failure),
-    /// The new checkpoint cannot be opened.
-    #[error(transparent)]
-    Open(#[from] OpenError),
+    Storage(#[from] Failure),
     #[error("the base is not one of a store: {0}")]
     Store(#[from] Fault),
     /// The state is incomplete.
@@ -43,16 +38,13 @@ pub enum RestoreError {
         "at {0} the cluster was copying the data of an etcd, and did not have all of them: choose a later revision or time"
     )]
     Migrating(Time),
-    /// The new checkpoint cannot be written.
-    #[error(transparent)]
-    Checkpoint(#[from] checkpoint::Failure),
 }
 
 pub struct Restored<D: Disk> {
     /// Already published.
     pub store: Store,
-    /// The checkpoint file that the store reads from.
-    pub file: CheckpointFile<D>,
+    /// The store's directory.
+    disk: D,
     pub moment: Moment,
     /// The member that wrote the archive.
     pub owner: Owner,
@@ -96,27 +88,23 @@ pub fn check_files(archive: &Path) -> Result<(), RestoreError> {
     }
 }
 
-/// Restores `target` into the new checkpoint file `name` on `disk`. After an error that file is incomplete.
+/// Restores `target` into the empty directory `disk`. The caller writes the last checkpoint.
 pub async fn restore<D: Disk>(
     archive: &Path,
     target: Target,
     disk: D,
-    name: &str,
 ) -> Result<Restored<D>, RestoreError> {
     let (base, logs) = plan(archive, target)?;
     let (mut reader, owner) = Reader::open(archive, &base)?;
-    let mut import = Import::begin(disk, name).await?;
+    let mut import = Import::new(disk.clone());
     while let Some(chunk) = reader.next_chunk()? {
         import = import.write(&chunk).await?;
     }
-    let incoming = import.finish().await?;
-    let stamp = incoming.stamp();
-    if stamp.index != base.end.index {
+    let store = Store::open(import.finish().await?.install().await?)?;
+    if store.applied() != base.end.index {
         return Err(reader.damaged("it has another state than its name says").into());
     }
-    let opened = incoming.install().await?;
-    let store = Store::open_at(opened.tree, stamp)?;
-    let mut restored = Restored { store, file: opened.file, moment: base.end, owner };
+    let mut restored = Restored { store, disk, moment: base.end, owner };
     for log in &logs {
         if !restored.apply_log(archive, log, target).await? {
             break;
@@ -139,7 +127,6 @@ impl<D: Disk> Restored<D> {
         if owner != self.owner {
             return Err(reader.source.damaged("it belongs to another member than the base").into());
         }
-        let mut bytes = 0;
         while let Some(record) = reader.next_record()? {
             if record.moment.index <= self.store.applied() {
                 continue;
@@ -151,14 +138,12 @@ impl<D: Disk> Restored<D> {
                 Target::Revision(revision) => revision,
                 Target::Newest | Target::Time(_) => Revision(i64::MAX),
             };
-            bytes += record.batch.len();
             let is_done = self.apply(&record, until).map_err(|what| reader.source.damaged(what))?;
             if is_done {
                 return Ok(false);
             }
-            if bytes >= RESTORE_PUBLISH_BYTES {
-                bytes = 0;
-                self.leave_heap().await?;
+            if self.store.engine().is_full() {
+                self.store.settle(&self.disk).await?;
             }
         }
         Ok(true)
@@ -208,18 +193,6 @@ impl<D: Disk> Restored<D> {
         if self.store.mirror().is_some() {
             return Err(RestoreError::Migrating(self.moment.time));
         }
-        Ok(())
-    }
-
-    /// Writes a checkpoint if many pages are only in memory.
-    async fn leave_heap(&mut self) -> Result<(), RestoreError> {
-        self.store.publish();
-        if self.store.statistics().pages_unwritten < RESTORE_HEAP_PAGES {
-            return Ok(());
-        }
-        let written = self.store.begin_checkpoint().write(&self.file).await?;
-        self.store.end_checkpoint(written);
-        while !self.store.free_pages(EVICT_PAGES_PER_SLICE) {}
         Ok(())
     }
 

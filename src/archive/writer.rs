@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use urd_engine::Export;
+
 use super::catalogue::{Kind, Moment, Piece, Span};
 use super::directory::Directory;
 use super::file::{Error, Record, UNKNOWN};
@@ -23,7 +25,6 @@ use super::time::Time;
 use crate::ids::{Index, Term};
 use crate::limits::{ARCHIVE_BASE_LOG_BYTES, ARCHIVE_EXPIRY_INTERVAL};
 use crate::store::View;
-use crate::tree::Export;
 
 /// Chunks of a base, 512 KiB each, that are written in one step.
 const CHUNKS_PER_STEP: usize = 8;

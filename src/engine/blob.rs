@@ -36,10 +36,10 @@ pub(crate) enum Storage {
 pub(crate) struct Blob {
     storage: Storage,
     body_bytes: usize,
-    file: Option<Box<File>>,
+    file: Option<Box<Origin>>,
 }
 
-struct File {
+struct Origin {
     id: FileId,
     /// The path, for messages.
     name: String,
@@ -70,7 +70,7 @@ impl Blob {
         };
         let verified = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
         let id = FileId { number, bytes: bytes as u64, fingerprint };
-        blob.file = Some(Box::new(File { id, name, verified: verified.collect() }));
+        blob.file = Some(Box::new(Origin { id, name, verified: verified.collect() }));
         blob.body_bytes = body_bytes;
         Ok(blob)
     }

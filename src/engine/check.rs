@@ -5,18 +5,23 @@
 
 use std::hash::Hasher;
 
-use crate::blob::{Blob, Checked};
+use crate::blob::{Blob, Checked, PAGE_BYTES};
 use crate::change::ChangeId;
 use crate::damage::Damage;
-use crate::history::{Part, cost};
+use crate::history::{Part, SLOT_BYTES, cost};
 use crate::index::Index;
 use crate::reader::{RECORD_BYTES, Reader, merged};
 use crate::run::Entry;
 
+const SMALL_TABLES_BYTES: usize = 32 << 20;
+
 /// `previous` is the version that the change replaces, if no sweep has read the change yet.
 fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
-    std::hash::Hash::hash(&(entry.key, entry.id, entry.is_live, entry.payload, previous), &mut hasher);
+    std::hash::Hash::hash(
+        &(entry.key, entry.id, entry.is_live, entry.payload, previous),
+        &mut hasher,
+    );
     hasher.finish()
 }
 
@@ -28,9 +33,9 @@ impl Reader {
     /// The pages with a wrong checksum, up to `most` of them. It is for snapshots only.
     pub fn damaged_pages(&self, most: usize) -> Vec<Damage> {
         let pages = |blob: &'_ Blob| {
-            let pages = (0..blob.len()).step_by(crate::blob::PAGE_BYTES);
+            let pages = (0..blob.len()).step_by(PAGE_BYTES);
             let damaged = pages.filter_map(|offset| {
-                blob.read_ahead(offset, offset + crate::blob::PAGE_BYTES);
+                blob.read_ahead(offset, offset + PAGE_BYTES);
                 blob.verified(offset..offset + 1).err()
             });
             damaged.take(most).collect::<Vec<_>>()
@@ -38,12 +43,16 @@ impl Reader {
         self.blobs().flat_map(pages).map(|damage| *damage).take(most).collect()
     }
 
-    /// Verifies the runs of the tables, so that they can be read. It takes time for each record of the tables.
+    /// Verifies the pages of the tables, unless they are large. So a start reports damage there as an error.
     ///
     /// # Errors
     /// The first damage.
-    pub fn check_tables(&self) -> Result<(), Box<Damage>> {
-        self.tables.runs.iter().try_for_each(|run| run.check())
+    pub fn verify_small_tables(&self) -> Result<(), Box<Damage>> {
+        let mut blobs = self.tables.runs.iter().map(|run| &run.blob);
+        if blobs.clone().map(Blob::len).sum::<usize>() > SMALL_TABLES_BYTES {
+            return Ok(());
+        }
+        blobs.try_for_each(|blob| blob.get(0..blob.len()).map(drop))
     }
 
     /// It is for snapshots only.
@@ -54,8 +63,7 @@ impl Reader {
         if let Some(damage) = self.damaged_pages(1).pop() {
             return Err(Box::new(damage));
         }
-        self.check_tables()?;
-        self.keys.runs.iter().try_for_each(|run| run.check())?;
+        self.keys.runs.iter().chain(&self.tables.runs).try_for_each(|run| run.check())?;
         let mut bytes = 0;
         chains(&self.tables, |entry, is_newest, _| {
             let size = (entry.key.len() + entry.payload.len()) as u64 + RECORD_BYTES;
@@ -118,7 +126,7 @@ fn check_part(part: &Part, swept: u64, sum: &mut u64, kept_bytes: &mut u64) -> C
             return Err(blob.damage(records.range(index)?.start, "a record is out of order"));
         }
         if part.is_dead(index) {
-            (dead, dead_bytes) = (dead + 1, dead_bytes + record.len() as u64 + 12);
+            (dead, dead_bytes) = (dead + 1, dead_bytes + (record.len() + SLOT_BYTES) as u64);
             continue;
         }
         *kept_bytes += cost(record.len(), change.key.len());

@@ -10,7 +10,7 @@ use thiserror::Error;
 use urd_wal::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, Checked, PAGE_BYTES, Storage};
+use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Storage};
 use crate::damage::Damage;
 use crate::engine::Engine;
 use crate::manifest::{self, FORMAT, Manifest};
@@ -58,35 +58,56 @@ impl Failure {
     }
 }
 
-/// The number in the name of a run or a segment.
+/// The role and the number in the name of a run or a segment.
+fn parse(name: &str) -> Option<(Role, u64)> {
+    let number =
+        u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
+    Role::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
+}
+
 pub(crate) fn file_number(name: &str) -> Option<u64> {
-    let (number, suffix) = name.split_once('.')?;
-    let is_own = number.len() == 16 && Role::ALL.iter().any(|role| role.suffix() == suffix);
-    u64::from_str_radix(number, 16).ok().filter(|_| is_own)
+    parse(name).map(|(_, number)| number)
 }
 
 /// Whether the checkpoint is a tree, as releases before the engine have written it. [`open`] does not read that.
 pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     let io = Failure::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io)?;
-    let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE) else {
+    let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)
+    else {
         return Ok(false);
     };
-    let beginning = disk.map(CHECKPOINT_FILE, 0..file.bytes.min(2 * PAGE_BYTES as u64)).map_err(&io)?;
+    let beginning =
+        disk.map(CHECKPOINT_FILE, 0..file.bytes.min(2 * PAGE_BYTES as u64)).map_err(&io)?;
     // A tree has two meta pages, of which one or both may be empty or torn. A manifest is never incomplete.
     let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
     let is_old = |page: &&[u8]| manifest::format(page).is_some_and(|format| format < FORMAT);
-    let is_empty = |page: &&[u8]| page.iter().all(|byte| *byte == 0);
     let has_files = listed.iter().any(|file| file_number(&file.name).is_some());
     let is_later = pages.first().and_then(|page| manifest::format(page)) >= Some(FORMAT);
-    Ok(pages.iter().any(is_old) || !is_later && !has_files || pages.iter().all(is_empty) && !has_files)
+    Ok(pages.iter().any(is_old) || !is_later && !has_files)
 }
 
-/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without one, the engine is empty.
+/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without one, the engine is empty, and
+/// so is the manifest's file.
 pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
+    let io = Failure::of(disk, "open", CHECKPOINT_FILE);
+    disk.open_cached(CHECKPOINT_FILE).await.map_err(&io)?.close().await.map_err(&io)?;
     // A killed process may have left a manifest whose name is not durable. The one before needs other files.
-    disk.sync_directory().await.map_err(Failure::of(disk, "sync the directory of", CHECKPOINT_FILE))?;
-    let engine = read(disk).await?;
+    disk.sync_directory().await.map_err(&io)?;
+    let mut engine = read(disk).await?;
+    if engine.plan.checkpoint == 0 {
+        // The files may be of a manifest that is lost. They stay until the owner has had the chance to notice that.
+        for file in disk.list().await.map_err(&io)? {
+            if let Some((role, number)) = parse(&file.name) {
+                engine
+                    .plan
+                    .obsolete
+                    .push((role, FileId { number, bytes: file.bytes, fingerprint: 0 }));
+                engine.plan.next_file = engine.plan.next_file.max(number + 1);
+            }
+        }
+        return Ok(engine);
+    }
     let files = engine.blobs().filter_map(Blob::file);
     let used: BTreeSet<u64> = files.map(|file| file.number).collect();
     remove_if(disk, |name| {
@@ -106,7 +127,7 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let listed = disk.list().await.map_err(Failure::of(disk, "find", name))?;
     let load = |name: &str| {
         let bytes = listed.iter().find(|file| file.name == name).map(|file| file.bytes);
-        bytes.map(|bytes| storage(disk, name, bytes)).transpose()
+        bytes.filter(|bytes| *bytes > 0).map(|bytes| storage(disk, name, bytes)).transpose()
     };
     let Some(own) = load(name)? else { return Ok(Engine::new()) };
     let beginning = match &own {
@@ -121,11 +142,17 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let mut blobs = Vec::new();
     for file in &manifest.files {
         let name = file.role.file_name(file.id.number);
-        let missing = || own.damage(0, &format!("it lists {name}, which is missing"));
-        blobs.push(Blob::of_file(disk.path(&name), file.id.number, load(&name)?.ok_or_else(missing)?)?);
+        let missing = || own.damage(0, &format!("it lists {name}, which is missing or empty"));
+        blobs.push(Blob::of_file(
+            disk.path(&name),
+            file.id.number,
+            load(&name)?.ok_or_else(missing)?,
+        )?);
     }
     let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
-    Ok(Engine::of(manifest.assemble(&own, blobs)?, next_file))
+    let mut engine = Engine::of(manifest.assemble(&own, blobs)?, next_file);
+    engine.plan.checkpoint = manifest.number;
+    Ok(engine)
 }
 
 fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
@@ -136,15 +163,20 @@ fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Fai
     storage.map_err(Failure::of(disk, "map", name))
 }
 
-pub(crate) async fn remove_if<D: Disk>(disk: &D, is_removed: impl Fn(&str) -> bool) -> Result<(), Failure> {
-    let listed = disk.list().await.map_err(Failure::of(disk, "list the files beside", CHECKPOINT_FILE))?;
+pub(crate) async fn remove_if<D: Disk>(
+    disk: &D,
+    is_removed: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let listed =
+        disk.list().await.map_err(Failure::of(disk, "list the files beside", CHECKPOINT_FILE))?;
     for file in listed.iter().filter(|file| is_removed(&file.name)) {
         remove(disk, &file.name).await?;
     }
     Ok(())
 }
 
-pub(crate) async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
+/// Removes a file, if it exists.
+pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
     match disk.remove(name).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Failure::of(disk, "remove", name)(error))
@@ -212,7 +244,11 @@ async fn fill<D: Disk>(
 }
 
 /// Writes a manifest under another name, and makes it and the names of its files durable.
-pub(crate) async fn write_draft<D: Disk>(disk: &D, name: &str, manifest: Manifest) -> Result<(), Failure> {
+pub(crate) async fn write_draft<D: Disk>(
+    disk: &D,
+    name: &str,
+    manifest: Manifest,
+) -> Result<(), Failure> {
     remove(disk, name).await?;
     let io = Failure::of(disk, "write", name);
     let file = disk.open_cached(name).await.map_err(&io)?;
@@ -228,4 +264,15 @@ pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result
     let io = Failure::of(disk, "replace", name);
     disk.rename(draft, name).await.map_err(&io)?;
     disk.sync_directory().await.map_err(&io)
+}
+
+/// Makes the file `draft` the checkpoint, durably, and removes the files of the engine. It is for going back to a tree.
+pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), Failure> {
+    commit(disk, draft, CHECKPOINT_FILE).await?;
+    remove_files(disk).await
+}
+
+/// Removes all runs and segments. No manifest may list them.
+pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), Failure> {
+    remove_if(disk, |name| file_number(name).is_some()).await
 }

@@ -77,7 +77,10 @@ impl Engine {
     /// copy of `head`, which should be short.
     #[inline]
     pub fn put(&mut self, place: Place, id: ChangeId, key: &[u8], head: &[u8], value: &[u8]) {
-        self.append(place, &Change { id, key, is_live: true, previous: place.previous, head, value });
+        self.append(
+            place,
+            &Change { id, key, is_live: true, previous: place.previous, head, value },
+        );
     }
 
     /// Adds a deletion of the key of `place`, which need not be live.
@@ -89,9 +92,14 @@ impl Engine {
     #[inline]
     fn append(&mut self, place: Place, change: &Change<'_>) {
         let Reader { keys, history, .. } = &mut self.data;
-        assert_eq!(place.after, history.last(), "invariant: a place is used before the next change");
+        assert_eq!(
+            place.after,
+            history.last(),
+            "invariant: a place is used before the next change"
+        );
         let Change { id, key, is_live, previous, head, .. } = *change;
-        self.plan.unwritten_bytes += history.push(change) + (key.len() + head.len() + ENTRY_BYTES) as u64;
+        self.plan.unwritten_bytes +=
+            history.push(change) + (key.len() + head.len() + ENTRY_BYTES) as u64;
         let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
         if keys.insert(place.position, &entry) {
             keys.seal(&mut self.key_merges, history.swept);
@@ -168,12 +176,14 @@ impl Engine {
         let (unwritten_bytes, leaving_bytes) = (plan.unwritten_bytes, plan.leaving_bytes);
         let (bytes_in_use, obsolete_bytes) = (data.bytes_in_use(), plan.obsolete_bytes());
         Statistics {
-            bytes: bytes_in_use.max(plan.file_bytes + obsolete_bytes + unwritten_bytes + leaving_bytes),
+            bytes: bytes_in_use
+                .max(plan.file_bytes + obsolete_bytes + unwritten_bytes + leaving_bytes),
             bytes_in_use,
             records: data.history.kept + data.tables.live,
             unwritten_bytes,
             leaving_bytes,
             obsolete_bytes,
+            checkpoint: plan.checkpoint,
             files: plan.files,
             runs: data.keys.files().max(data.tables.files()) as u64,
         }

@@ -34,9 +34,14 @@ pub enum Kind {
 }
 
 pub(crate) enum Work {
-    Checkpoint { outputs: Vec<Output>, manifest: Manifest, name: &'static str, obsolete: Vec<(Role, FileId)> },
+    Checkpoint {
+        outputs: Vec<Output>,
+        manifest: Manifest,
+        name: &'static str,
+        obsolete: Vec<(Role, FileId)>,
+    },
     Sweep(Sweep),
-    File(Output),
+    Output(Output),
 }
 
 /// A job that [`Engine::finish`](crate::Engine::finish) must get back.
@@ -71,7 +76,9 @@ impl Job {
         let run = async {
             match work {
                 Work::Sweep(sweep) => done.swept = Some(disk.compute(move || sweep.run()).await?),
-                Work::File(output) => done.files.push(directory::write(disk, output, &is_canceled).await?),
+                Work::Output(output) => {
+                    done.files.push(directory::write(disk, output, &is_canceled).await?)
+                }
                 Work::Checkpoint { outputs, mut manifest, name, obsolete } => {
                     for output in outputs {
                         let (output, blob) = directory::write(disk, output, &is_canceled).await?;
@@ -97,7 +104,9 @@ impl Job {
     /// # Panics
     /// If the job is of another kind.
     pub fn sweep(self) -> Done {
-        let Self { kind, number, work: Work::Sweep(sweep), .. } = self else { panic!("not a sweep") };
+        let Self { kind, number, work: Work::Sweep(sweep), .. } = self else {
+            panic!("not a sweep")
+        };
         let (swept, result) = match sweep.run() {
             Ok(swept) => (Some(swept), Ok(())),
             Err(damage) => (None, Err(damage.into())),

@@ -48,7 +48,7 @@ mod transfer;
 
 pub use change::ChangeId;
 pub use damage::Damage;
-pub use directory::{CHECKPOINT_FILE, Failure, is_tree, open, read};
+pub use directory::{CHECKPOINT_FILE, Failure, is_tree, open, read, remove, remove_files, replace};
 pub use engine::{Engine, Place};
 pub use history::{Change, Changes};
 pub use index::{Count, Cursor, Direction, Keys};
@@ -58,3 +58,4 @@ pub use reader::{Reader, Snapshot, Statistics};
 pub use run::Entry;
 pub use staging::{Incoming, Staging};
 pub use transfer::{CHUNK_BYTES, Export, Import};
+pub use urd_wal::disk::Disk;

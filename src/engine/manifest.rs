@@ -25,6 +25,8 @@ pub(crate) struct Listed {
 pub(crate) struct Manifest {
     /// The files of each role, the oldest first.
     pub(crate) files: Vec<Listed>,
+    /// Counts the checkpoints of a directory.
+    pub(crate) number: u64,
     swept: u64,
     kept_bytes: u64,
     table_bytes: u64,
@@ -45,7 +47,7 @@ impl Manifest {
             Some(Listed { role, id: blob.file()?, marks: marks.clone() })
         });
         let History { swept, kept_bytes, .. } = data.history;
-        Self { files: files.collect(), swept, kept_bytes, table_bytes: data.table_bytes }
+        Self { files: files.collect(), number: 1, swept, kept_bytes, table_bytes: data.table_bytes }
     }
 
     /// Adds the newest file of a role.
@@ -58,12 +60,18 @@ impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
         let count = self.files.len() as u64;
-        put_numbers(&mut body, &[self.swept, self.kept_bytes, self.table_bytes, count]);
+        put_numbers(
+            &mut body,
+            &[self.number, self.swept, self.kept_bytes, self.table_bytes, count],
+        );
         let none = Arc::default();
         for Listed { role, id, marks } in &self.files {
             let Marks { bits, bytes, .. } = &**marks.as_ref().unwrap_or(&none);
             let (fingerprint, words) = (id.fingerprint.into(), bits.len() as u64);
-            put_numbers(&mut body, &[*role as u64, id.number, id.bytes, fingerprint, *bytes, words]);
+            put_numbers(
+                &mut body,
+                &[*role as u64, id.number, id.bytes, fingerprint, *bytes, words],
+            );
             put_numbers(&mut body, bits);
         }
         Sealer::default().piece(&mut body, true)
@@ -73,11 +81,12 @@ impl Manifest {
         let body = blob.verified(0..blob.len())?;
         let decode = || {
             let mut input = Input(body.get(12..).filter(|_| format(body) == Some(FORMAT))?);
-            let [swept, kept_bytes, table_bytes, count] = input.numbers()?;
+            let [number, swept, kept_bytes, table_bytes, count] = input.numbers()?;
             let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
-            let is_sound = input.0.is_empty() && swept.max(kept_bytes).max(table_bytes) < 1 << 63;
+            let is_sound =
+                input.0.is_empty() && number.max(swept).max(kept_bytes).max(table_bytes) < 1 << 63;
             let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
-            is_sound.then_some(Self { files, swept, kept_bytes, table_bytes })
+            is_sound.then_some(Self { files, number, swept, kept_bytes, table_bytes })
         };
         decode().ok_or_else(|| blob.damage(0, "the list of files is invalid"))
     }

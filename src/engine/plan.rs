@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use urd_wal::disk::Disk;
+
 use crate::blob::{Blob, Checked, FileId};
 use crate::directory::{CHECKPOINT_FILE, Failure};
 use crate::engine::{ALL_FOLDED, Engine};
@@ -17,6 +19,9 @@ use crate::manifest::Manifest;
 use crate::output::{Output, Role, Source};
 use crate::reader::Reader;
 use crate::run::{Merge, Run};
+
+/// Bytes in memory at which [`Engine::relieve`] writes them.
+const LOAD_BYTES: u64 = 96 << 20;
 
 /// The work that the owner allows now.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,10 +71,12 @@ pub(crate) struct Plan {
     /// The number of the last job.
     jobs: u64,
     pub(crate) next_file: u64,
+    /// The number of the newest durable checkpoint.
+    pub(crate) checkpoint: u64,
     /// Set if the manifest has another name than [`CHECKPOINT_FILE`].
     pub(crate) manifest: Option<&'static str>,
     /// Files that are not used any more. The checkpoint under way deletes the first `deleting` of them.
-    obsolete: Vec<(Role, FileId)>,
+    pub(crate) obsolete: Vec<(Role, FileId)>,
     deleting: usize,
     defragmentation: Option<Defragmentation>,
     /// No merge or rewrite was found, and no job has finished since.
@@ -108,7 +115,9 @@ impl Plan {
 
     fn begin(&mut self, kind: Kind, work: Work) -> Job {
         let (role, runs) = match &work {
-            Work::File(Output { role, source: Source::Merge(merge), .. }) => (*role, merge.inputs.clone()),
+            Work::Output(Output { role, source: Source::Merge(merge), .. }) => {
+                (*role, merge.inputs.clone())
+            }
             _ => (Role::History, Vec::new()),
         };
         self.jobs += 1;
@@ -126,14 +135,19 @@ impl Plan {
 
 impl Reader {
     fn index(&self, role: Role) -> (&Index, u64) {
-        if role == Role::Keys { (&self.keys, self.history.swept) } else { (&self.tables, ALL_FOLDED) }
+        if role == Role::Keys {
+            (&self.keys, self.history.swept)
+        } else {
+            (&self.tables, ALL_FOLDED)
+        }
     }
 
     /// The files that take the place of what is in memory. `number` returns the number of the next one.
     pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
         let (mut outputs, mut rest) = (Vec::new(), &parts[..]);
-        while let Some(parts) = rest.split_off(..Rewrite::fitting(rest)).filter(|it| !it.is_empty()) {
+        while let Some(parts) = rest.split_off(..Rewrite::fitting(rest)).filter(|it| !it.is_empty())
+        {
             outputs.push(Output::of_parts(number(), parts));
         }
         for role in [Role::Keys, Role::Tables] {
@@ -152,7 +166,12 @@ impl Reader {
         // At least the entries that are kept, without those that the other runs may have.
         let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
-        Output::new(role, number, Source::Merge(Box::new(Merge::new(inputs, folded, runs.start > 0))), estimate)
+        Output::new(
+            role,
+            number,
+            Source::Merge(Box::new(Merge::new(inputs, folded, runs.start > 0))),
+            estimate,
+        )
     }
 
     /// The entries that an index would have after a merge of all its runs.
@@ -169,7 +188,8 @@ impl Reader {
             3 * sizes(&index.runs).1.saturating_sub(self.history.kept) >= sizes(old).1
         } else {
             // The sizes of records differ too much to count them.
-            2 * old.iter().map(|run| run.blob.len() as u64).sum::<u64>() >= 3 * self.table_bytes + 4096
+            2 * old.iter().map(|run| run.blob.len() as u64).sum::<u64>()
+                >= 3 * self.table_bytes + 4096
         };
         (is_worth && can_shrink(old, folded)).then_some(0..old.len())
     }
@@ -217,7 +237,8 @@ impl Engine {
         }
         // Rewrites and merges that free space gain more after the whole compaction.
         let is_swept = sweep.is_none() && !self.plan.runs(Kind::Sweep);
-        let job = [Role::Keys, Role::Tables].into_iter().find_map(|role| self.next_merge(role, is_swept));
+        let job =
+            [Role::Keys, Role::Tables].into_iter().find_map(|role| self.next_merge(role, is_swept));
         let job = job.or_else(|| if is_swept { self.next_rewrite() } else { None });
         self.plan.is_settled = job.is_none() && is_swept;
         if job.is_none()
@@ -244,14 +265,17 @@ impl Engine {
         let outputs = self.data.flush(|| plan.file_number());
         plan.leaving_bytes = std::mem::take(&mut plan.unwritten_bytes);
         (plan.deleting, plan.is_sweep_next) = (plan.obsolete.len(), true);
-        let (manifest, obsolete) = (Manifest::of(&self.data), plan.obsolete.clone());
+        let (mut manifest, obsolete) = (Manifest::of(&self.data), plan.obsolete.clone());
+        manifest.number = plan.checkpoint + 1;
         let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
         plan.begin(Kind::Checkpoint, Work::Checkpoint { outputs, manifest, name, obsolete })
     }
 
     /// Whether a defragmentation has to copy this file.
     fn is_defragmented(&self, blob: &Blob) -> bool {
-        let Some(Defragmentation::Copy { before }) = self.plan.defragmentation else { return false };
+        let Some(Defragmentation::Copy { before }) = self.plan.defragmentation else {
+            return false;
+        };
         blob.file().is_some_and(|file| file.number < before)
     }
 
@@ -274,7 +298,7 @@ impl Engine {
             return None;
         }
         let output = self.data.merge(role, runs, self.plan.file_number());
-        Some(self.plan.begin(Kind::Merge, Work::File(output)))
+        Some(self.plan.begin(Kind::Merge, Work::Output(output)))
     }
 
     fn next_rewrite(&mut self) -> Option<Job> {
@@ -287,7 +311,7 @@ impl Engine {
                 || part.dead_bytes() > 0 && self.is_defragmented(&part.segment.blob)
         })?;
         let output = Output::of_parts(self.plan.file_number(), &files[parts]);
-        Some(self.plan.begin(Kind::Rewrite, Work::File(output)))
+        Some(self.plan.begin(Kind::Rewrite, Work::Output(output)))
     }
 
     /// Takes over the result of a job. Readers see it after the next publication.
@@ -354,6 +378,7 @@ impl Engine {
             plan.unwritten_bytes += leaving;
             return;
         }
+        plan.checkpoint += 1;
         plan.obsolete.drain(..plan.deleting);
         plan.defragmentation = match plan.defragmentation {
             Some(Defragmentation::Flush { after }) if number > after => {
@@ -366,7 +391,8 @@ impl Engine {
 
     /// Lets the next jobs free all space that dead changes and removed records take. With `false`, gives that up.
     pub fn set_defragmenting(&mut self, is_so: bool) {
-        self.plan.defragmentation = is_so.then_some(Defragmentation::Flush { after: self.plan.jobs });
+        self.plan.defragmentation =
+            is_so.then_some(Defragmentation::Flush { after: self.plan.jobs });
     }
 
     pub fn is_defragmenting(&self) -> bool {
@@ -388,8 +414,19 @@ impl Engine {
         jobs.for_each(|job| job.is_canceled.store(true, Relaxed));
     }
 
+    /// Whether [`Engine::relieve`] has work.
+    pub fn is_full(&self) -> bool {
+        self.plan.unwritten_bytes >= LOAD_BYTES
+    }
+
+    /// Writes what is in memory, if that is much. For loading data into a directory that no start will use before it is complete.
+    pub async fn relieve<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
+        let checkpoint = self.is_full();
+        self.settle(disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await
+    }
+
     /// Runs jobs one after the other, until none is left. For tools.
-    pub async fn settle<D: urd_wal::disk::Disk>(&mut self, disk: &D, mut wanted: Wanted) -> Result<(), Failure> {
+    pub async fn settle<D: Disk>(&mut self, disk: &D, mut wanted: Wanted) -> Result<(), Failure> {
         while let Some(job) = self.next_job(wanted) {
             wanted.checkpoint &= job.kind() != Kind::Checkpoint;
             let done = job.run(disk).await;

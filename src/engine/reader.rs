@@ -30,6 +30,8 @@ pub struct Statistics {
     pub leaving_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
     pub obsolete_bytes: u64,
+    /// The number of the newest durable checkpoint. 0 if there is none.
+    pub checkpoint: u64,
     pub files: u64,
     /// The runs in files that a look-up may have to ask.
     pub runs: u64,
@@ -168,18 +170,15 @@ impl Reader {
 
 /// Hints for the CPU and the kernel. They change no result.
 impl Reader {
-    /// Loads the beginnings of some records into the CPU's cache, all at the same time.
+    /// Loads the beginnings of some records into the CPU's cache, all at the same time. While reads are scattered, it first
+    /// requests them from the disk.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId>) {
         let places = ids.filter_map(|id| self.history.find(id));
         let places: Vec<_> = places.map(|(it, index)| (it, insist(it.range(index)))).collect();
-        std::hint::black_box(places.into_iter().fold(0, |sum, (it, range)| sum ^ it.touch(range)));
-    }
-
-    /// Requests the record of a change from the disk, without waiting for it.
-    pub fn request_change(&self, id: ChangeId) {
-        if let Some((records, index)) = self.history.find(id) {
-            records.request(insist(records.range(index)));
+        if self.expects_scattered_reads() {
+            places.iter().for_each(|(records, range)| records.request(range.clone()));
         }
+        std::hint::black_box(places.into_iter().fold(0, |sum, (it, range)| sum ^ it.touch(range)));
     }
 
     /// Requests the leaf with the newest change of `key` from the disk, without waiting for it.
@@ -205,7 +204,10 @@ impl Reader {
 }
 
 /// The entries of all runs of an index from `from` on, sorted by key, the newest first.
-pub(crate) fn merged<'a>(index: &'a Index, from: &[u8]) -> impl Iterator<Item = Entry<'a>> + use<'a> {
+pub(crate) fn merged<'a>(
+    index: &'a Index,
+    from: &[u8],
+) -> impl Iterator<Item = Entry<'a>> + use<'a> {
     let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
     cursors.iter_mut().for_each(|cursor| cursor.seek(from, ChangeId::MAX));
     std::iter::from_fn(move || {

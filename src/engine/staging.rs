@@ -14,8 +14,6 @@ use crate::reader::Reader;
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
 /// The generation is in the bits of a file's number above these.
 const GENERATION_SHIFT: u32 = 40;
-/// Bytes in memory at which [`Staging::relieve`] writes them.
-const MEMORY_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 96 << 20 };
 
 pub struct Staging<D: Disk> {
     pub(crate) disk: D,
@@ -28,7 +26,11 @@ pub struct Incoming<D: Disk>(pub(crate) Staging<D>);
 
 impl<D: Disk> Staging<D> {
     pub async fn begin(disk: D) -> Result<Self, Failure> {
-        let listed = disk.list().await.map_err(Failure::of(&disk, "list the files beside", CHECKPOINT_FILE))?;
+        let listed = disk.list().await.map_err(Failure::of(
+            &disk,
+            "list the files beside",
+            CHECKPOINT_FILE,
+        ))?;
         let newest = listed.iter().filter_map(|file| file_number(&file.name)).max().unwrap_or(0);
         directory::remove(&disk, INCOMING_FILE).await?;
         Ok(Self { disk, first: ((newest >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT })
@@ -43,17 +45,6 @@ impl<D: Disk> Staging<D> {
         let mut engine = Engine::of(Reader::default(), self.first);
         engine.plan.manifest = Some(INCOMING_FILE);
         engine
-    }
-
-    /// Whether [`Staging::relieve`] has work.
-    pub fn is_full(engine: &Engine) -> bool {
-        engine.plan.unwritten_bytes >= MEMORY_BYTES
-    }
-
-    /// Writes what the engine has in memory, if that is much.
-    pub async fn relieve(&self, engine: &mut Engine) -> Result<(), Failure> {
-        let checkpoint = Self::is_full(engine);
-        engine.settle(&self.disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await
     }
 
     /// Makes all data of the engine durable. After an error the files are removed.

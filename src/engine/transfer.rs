@@ -47,9 +47,11 @@ impl Export {
             let bytes = shared.blob().file()?.bytes;
             Some(Output::new(role, 0, Source::Copy(shared, 0), bytes))
         };
-        let parts = snapshot.history.parts().map(|it| (Role::History, Shared::Segment(it.segment.clone())));
+        let parts =
+            snapshot.history.parts().map(|it| (Role::History, Shared::Segment(it.segment.clone())));
         let keys = snapshot.keys.runs.iter().map(|run| (Role::Keys, Shared::Run(run.clone())));
-        let tables = snapshot.tables.runs.iter().map(|run| (Role::Tables, Shared::Run(run.clone())));
+        let tables =
+            snapshot.tables.runs.iter().map(|run| (Role::Tables, Shared::Run(run.clone())));
         let files = parts.chain(keys).chain(tables).filter_map(|(role, shared)| copy(role, shared));
         let mut outputs: Vec<Output> = files.collect();
         let mut manifest = Manifest::of(snapshot);
@@ -59,13 +61,17 @@ impl Export {
         }
         outputs.sort_by_key(|output| output.role);
         let total = outputs.iter().map(|output| output.estimate + PAGE_BYTES as u64).sum();
-        let (outputs, ready, data_bytes) = (outputs.into(), Default::default(), CHUNK_BYTES - PAGE_BYTES);
+        let (outputs, ready, data_bytes) =
+            (outputs.into(), Default::default(), CHUNK_BYTES - PAGE_BYTES);
         Self { outputs, manifest, files: 0, ready, is_ended: false, data_bytes, sent: 0, total }
     }
 
     /// Sets a smaller size of chunks. They have at least a page.
     pub fn in_chunks_of(self, bytes: usize) -> Self {
-        Self { data_bytes: bytes.next_multiple_of(PAGE_BYTES).clamp(PAGE_BYTES, self.data_bytes), ..self }
+        Self {
+            data_bytes: bytes.next_multiple_of(PAGE_BYTES).clamp(PAGE_BYTES, self.data_bytes),
+            ..self
+        }
     }
 
     /// About how many bytes there will be.
@@ -95,7 +101,8 @@ impl Export {
             if let Some((offset, piece)) = output.next_piece(self.data_bytes)? {
                 self.ready = (output.role as u32, offset, piece.into());
             } else {
-                self.manifest.files[self.files].id = output.file().expect("invariant: it is complete");
+                self.manifest.files[self.files].id =
+                    output.file().expect("invariant: it is complete");
                 self.outputs.pop_front();
                 self.files += 1;
             }
@@ -130,7 +137,12 @@ impl<D: Disk> Import<D> {
     }
 
     pub async fn begin(disk: D) -> Result<Self, Failure> {
-        Ok(Self { staging: Staging::begin(disk).await?, file: None, last: None, manifest: Vec::new() })
+        Ok(Self {
+            staging: Staging::begin(disk).await?,
+            file: None,
+            last: None,
+            manifest: Vec::new(),
+        })
     }
 
     /// Writes the next chunk, and flushes it. After an error the files are removed.
@@ -148,7 +160,8 @@ impl<D: Disk> Import<D> {
         let refused = |text: &str| Failure::Refused(text.to_owned());
         let mut input = Input(chunk.strip_prefix(&MAGIC).unwrap_or_default());
         let head = (|| Some((input.u32()?, input.u32()?, input.numbers()?)))();
-        let (format, role, [number, offset]) = head.ok_or_else(|| refused("a chunk has no head"))?;
+        let (format, role, [number, offset]) =
+            head.ok_or_else(|| refused("a chunk has no head"))?;
         if format > FORMAT {
             return Err(refused(&format!("their format is {format}, {NEWER}")));
         }
@@ -163,12 +176,18 @@ impl<D: Disk> Import<D> {
         }
         self.last = Some((role, number, offset + data.len() as u64));
         let disk = &self.staging.disk;
-        if offset == 0 && let Some((file, name)) = self.file.take() {
+        if offset == 0
+            && let Some((file, name)) = self.file.take()
+        {
             file.close().await.map_err(Failure::of(disk, "close", &name))?;
         }
         let Some(role) = Role::ALL.get(role as usize) else {
             self.manifest.extend_from_slice(data);
-            return if self.manifest.len() > MANIFEST_BYTES_MAX { Err(refused("too many files")) } else { Ok(()) };
+            return if self.manifest.len() > MANIFEST_BYTES_MAX {
+                Err(refused("too many files"))
+            } else {
+                Ok(())
+            };
         };
         let name = role.file_name(self.staging.first + number);
         let io = Failure::of(disk, "write", &name);

@@ -8,7 +8,6 @@
 //! database has no place.
 
 use std::borrow::Cow;
-use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,14 +15,11 @@ use prost::Message;
 use serde_json::json;
 use urd_proto::etcdserverpb::AlarmType;
 
-use self::cold::Cold;
 use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
 use super::buckets::{self, ChangeKey};
 use crate::ids::Revision;
 use crate::store::lease::Lease;
-use crate::store::{Block, ChangePlace, Measure, RestingView, Table, View};
-
-mod cold;
+use crate::store::{Block, ChangePlace, Measure, Table, View};
 
 /// The version of the format. etcd 3.7 has the same one, but an etcd 3.6 does not start with a database of version 3.7.
 pub const STORAGE_VERSION: &str = "3.6.0";
@@ -36,13 +32,6 @@ const PIECE_BYTES: usize = 256 * 1024;
 const PIECE_BYTES_MAX: usize = 1024 * 1024;
 /// Length of the longest key in the bucket `key`.
 const CHANGE_KEY_BYTES: u64 = 18;
-
-/// The longest time to read a record from memory.
-const WARM_RECORD: Duration = Duration::from_micros(2);
-/// The longest time to write a piece of [`PIECE_BYTES`] from memory.
-const WARM_PIECE: Duration = Duration::from_millis(3);
-/// After a slow piece, this many are requested from the disk before they are written.
-const PIECES_PREFETCHED: usize = 64;
 
 /// The source of a bucket's entries.
 #[derive(Debug)]
@@ -78,7 +67,7 @@ pub fn to_bytes(view: View) -> BytesMut {
 /// A snapshot whose length is not yet known.
 #[derive(Debug)]
 pub struct Plan {
-    view: RestingView,
+    view: View,
     changes: Measure,
     /// Sorted by name.
     buckets: Vec<Measured>,
@@ -86,9 +75,6 @@ pub struct Plan {
     next_bucket: usize,
     /// The key at which to continue there.
     next_key: Vec<u8>,
-    /// Whether a step has waited for the disk.
-    is_cold: bool,
-    cold: Cold,
 }
 
 impl Plan {
@@ -109,15 +95,7 @@ impl Plan {
             bucket(buckets::URD, Source::Table(Table::V2)),
         ];
         let changes = Measure::new(view.clone(), LEAF_BYTES);
-        Self {
-            view: view.rest(),
-            changes,
-            buckets,
-            next_bucket: 0,
-            next_key: Vec::new(),
-            is_cold: false,
-            cold: Cold::new(),
-        }
+        Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
     /// Omits v2's keys, for a database with a `.snap` file, which has them. An etcd with the v2 API changes them there, not in
@@ -129,11 +107,10 @@ impl Plan {
 
     /// Measures about `records` records. True once the length is known.
     pub fn step(&mut self, records: usize) -> bool {
-        let begun = Instant::now();
         let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return true };
         let Measured { source, leaves, .. } = bucket;
         let is_measured = match source {
-            Source::Changes => self.changes.step(records, self.is_cold).is_some_and(|blocks| {
+            Source::Changes => self.changes.step(records).is_some_and(|blocks| {
                 leaves.extend(blocks.iter().map(leaf_of_block));
                 true
             }),
@@ -144,7 +121,7 @@ impl Plan {
             Source::Table(table) => {
                 let mut left = records;
                 let from = std::mem::take(&mut self.next_key);
-                self.view.wake().for_each_entry(*table, &from, |key, record| {
+                self.view.clone().for_each_entry(*table, &from, |key, record| {
                     if left == 0 {
                         self.next_key = key.to_vec();
                         return false;
@@ -156,9 +133,6 @@ impl Plan {
                 self.next_key.is_empty()
             }
         };
-        // Once true, it stays true: with prefetching, a step is as fast as one in memory.
-        let warm = WARM_RECORD * u32::try_from(records).unwrap_or(u32::MAX);
-        self.is_cold = self.is_cold || self.cold.is_cold(begun.elapsed(), warm);
         self.next_bucket += usize::from(is_measured);
         self.next_bucket == self.buckets.len()
     }
@@ -181,8 +155,6 @@ impl Plan {
             remaining: layout.bytes(),
             layout,
             hash: Some(Context::new(&SHA256)),
-            prefetched: 0,
-            cold: self.cold,
         }
     }
 }
@@ -232,7 +204,7 @@ fn value<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
 
 /// A snapshot that is being written.
 pub struct Export {
-    view: RestingView,
+    view: View,
     layout: Layout,
     /// One for each bucket of the layout.
     sources: Vec<Source>,
@@ -246,9 +218,6 @@ pub struct Export {
     remaining: u64,
     /// Of everything so far. `None` once it is written.
     hash: Option<Context>,
-    /// How many pieces to request from the disk before they are written.
-    prefetched: usize,
-    cold: Cold,
 }
 
 impl Export {
@@ -289,12 +258,8 @@ impl Export {
             }
             return;
         }
-        let (begin, begun) = (out.len(), Instant::now());
-        let view = self.view.wake();
-        if self.prefetched > 0 {
-            self.prefetched -= 1;
-            self.prefetch(&view, bytes as u64);
-        }
+        let begin = out.len();
+        let view = self.view.clone();
         let next_leaf = self.layout.leaf(self.next_leaf);
         let is_long = next_leaf.is_some_and(|(_, leaf)| leaf.page_bytes() > PIECE_BYTES_MAX as u64);
         if self.ready.is_empty() && is_long {
@@ -315,23 +280,6 @@ impl Export {
             hash.update(written);
         }
         self.remaining -= bytes as u64;
-        if self.cold.is_cold(begun.elapsed(), WARM_PIECE) {
-            self.prefetched = PIECES_PREFETCHED;
-        }
-    }
-
-    /// Requests the changes in the next `bytes` bytes of leaves from the disk.
-    fn prefetch(&self, view: &View, mut bytes: u64) {
-        for number in self.next_leaf.. {
-            let Some((bucket, leaf)) = self.layout.leaf(number) else { return };
-            if let Some(Source::Changes) = self.sources.get(bucket) {
-                view.prefetch_changes(change_place(&leaf.first_key), leaf.entries);
-            }
-            bytes = bytes.saturating_sub(leaf.page_bytes());
-            if bytes == 0 {
-                return;
-            }
-        }
     }
 
     fn write_leaf(&mut self, view: &View, out: &mut BytesMut) {

@@ -9,46 +9,49 @@
 use std::io;
 
 use prost::Message;
+use urd_engine::Engine;
 use urd_proto::authpb::{Role, User};
 use urd_proto::etcdserverpb::AlarmMember;
 
 use super::Error;
-use super::bolt::read::{Bucket, Database};
+use super::bolt::read::Database;
 use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 use crate::ids::{Index, Revision, Term};
 use crate::limits::RECEIVED_NUMBER_MAX;
-use crate::store::load::{Change, Contents, Position, Refused, Source};
+use crate::store::load::{Change, Contents, Position, Refused};
 use crate::store::{Record, Store, Value};
-use crate::tree::build::Built;
 
 /// The lowest index of a restored store: members of a new cluster without data begin at 1.
 const INDEX_MIN: u64 = 2;
 
-/// Builds the checkpoint file of the store in a database; see [`Contents::build`].
+/// Builds the store in a database; see [`Contents::build`].
 ///
 /// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that
 /// clients never see a revision again that they know from before the restore.
 pub fn build(
     database: &Database,
     bump: u64,
-    mut write: impl FnMut(Vec<u8>) -> io::Result<()>,
-) -> Result<Built, Error> {
+    mut relieve: impl FnMut(&mut Engine) -> io::Result<()>,
+) -> Result<Store, Error> {
     let position = position(database, bump)?;
-    let write = |pages| write(pages).map_err(Error::Write);
-    Ok(contents(database)?.build(&position, &Changes::of(database)?, write)?)
+    let bucket = database.bucket(buckets::KEY.as_bytes())?;
+    let changes = || {
+        let entries = bucket.into_iter().flat_map(|bucket| bucket.entries());
+        entries.filter_map(|entry| entry.and_then(|(key, value)| change(key, value)).transpose())
+    };
+    let relieve = |engine: &mut Engine| relieve(engine).map_err(Error::Write);
+    Ok(contents(database)?.build(&position, changes, Engine::new(), relieve)?)
 }
 
 /// Builds the same store in memory.
 pub fn read(database: &Database, bump: u64) -> Result<Store, Error> {
-    let position = position(database, bump)?;
-    Ok(contents(database)?.into_store(&position, &Changes::of(database)?)?)
+    build(database, bump, |_| Ok(()))
 }
 
 impl From<Refused<Error>> for Error {
     fn from(refused: Refused<Error>) -> Self {
         match refused {
             Refused::Other(error) => error,
-            Refused::Changed => Self::Changed,
             Refused::Store(fault) => Self::Store(fault),
             Refused::Change { revision: (main, sub), reason } => {
                 let mut key = Vec::new();
@@ -56,41 +59,6 @@ impl From<Refused<Error>> for Error {
                 buckets::refused(buckets::KEY, &key, reason)
             }
         }
-    }
-}
-
-/// The changes of keys in a database.
-struct Changes<'a> {
-    database: &'a Database,
-    /// The bucket `key`, if there is one.
-    bucket: Option<Bucket<'a>>,
-}
-
-impl<'a> Changes<'a> {
-    fn of(database: &'a Database) -> Result<Self, Error> {
-        Ok(Self { database, bucket: database.bucket(buckets::KEY.as_bytes())? })
-    }
-}
-
-impl Source for Changes<'_> {
-    type Error = Error;
-
-    fn changes(&self) -> impl Iterator<Item = Result<(u64, Change<'_>), Error>> {
-        let mut entries = self.bucket.map(|bucket| bucket.entries());
-        std::iter::from_fn(move || {
-            let entries = entries.as_mut()?;
-            loop {
-                let change = entries.next()?.and_then(|(key, value)| change(key, value));
-                if let Some(change) = change.transpose() {
-                    return Some(change.map(|change| (entries.place(), change)));
-                }
-            }
-        })
-    }
-
-    fn at(&self, place: u64) -> Option<Change<'_>> {
-        let (key, value) = self.database.at(place)?;
-        change(key, value).ok()?
     }
 }
 
@@ -210,7 +178,6 @@ pub(crate) fn position(database: &Database, bump: u64) -> Result<Position, Error
         term: Term(term.unwrap_or(0).max(1)),
         revision,
         compacted,
-        finished_compaction,
     })
 }
 

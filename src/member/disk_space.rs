@@ -1,11 +1,11 @@
 //! Space on the disk: segments of the log that are prepared ahead, and what follows when the disk is full.
 //!
-//! The log prepares its next segment before it needs it, and a checkpoint reserves its space before it is written. So the
+//! The log prepares its next segment before it needs it, and a checkpoint that finds no space is repeated later. So the
 //! member notices a full disk while the log still has some room. From then on it reports that (`/readyz`, `/metrics`, its own
 //! log). Reads continue. Writes continue until the last segment is full, then they are refused.
 //!
-//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. That write then waits,
-//! and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
+//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. A write to the log then
+//! waits, and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
 //!
 //! Other members may have space, so a leader on a full disk transfers leadership. It does so once each time that its disk is
 //! full. Otherwise leadership would change for ever where all disks are full.
@@ -56,10 +56,6 @@ impl DiskSpace {
     /// Whether writes to the log wait for space.
     pub(super) fn is_write_waiting(&self) -> bool {
         self.is_write_waiting
-    }
-
-    pub(super) fn is_tree_full(&self) -> bool {
-        self.is_tree_full
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -115,10 +111,6 @@ impl<W: World> Member<W> {
 
     /// Notices writes that wait for space, and lets those of the log try again.
     pub(super) fn watch_waiting_writes(&mut self, now: Instant) {
-        if let Some(error) = self.upkeep.checkpoints.waits_for_space() {
-            self.upkeep.space.note_tree(Some(&error));
-            self.end_defragmentation(false);
-        }
         let (log, space) = (self.driver.log(), &mut self.upkeep.space);
         let error = log.waits_for_space();
         space.note(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);

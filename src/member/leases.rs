@@ -7,7 +7,6 @@ use slab::Slab;
 use super::Member;
 use super::lessor::Lessor;
 use super::peer_request::PeerResponse;
-use super::prefetch::Slice;
 use super::proposals::Owner;
 use super::world::{Key, Measurement, Response, Ticket, World};
 use crate::error::Unavailable;
@@ -164,7 +163,7 @@ impl<W: World> Member<W> {
     fn has_prefetched_leases(&mut self) -> bool {
         let due = self.leases.lessor.due();
         due.is_empty()
-            || self.is_prefetched(Slice::Leases, move |view| {
+            || self.are_leases_prefetched(move |view| {
                 view.prefetch_leases(&due, limits::LEASE_KEYS_PER_EXPIRY + 1);
             })
     }

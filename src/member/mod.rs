@@ -14,15 +14,15 @@
 //! 4. Join queued batches into one entry, if the disk is idle or the queue is worth another write ([`proposals`]).
 //! 5. Drive raft until it has nothing to do ([`Member::drive`]): send messages, write entries to the log, apply what is
 //!    committed.
-//! 6. Run a slice of a compaction or a defragmentation ([`upkeep`]).
-//! 7. Publish the new data. Then respond: a client that has a response finds its write published on every shard.
-//! 8. Start background work: prepare a segment of the log, write a checkpoint, install a snapshot ([`snapshots`]).
+//! 6. Publish the new data. Then respond: a client that has a response finds its write published on every shard.
+//! 7. Start background work: prepare a segment of the log, run the engine's jobs ([`upkeep`]), install a snapshot
+//!    ([`snapshots`]).
 //!
 //! The rule that gives the order: an entry is durable on a quorum before it is applied, applied before it is published, and
 //! published before anybody has a response that depends on it.
 //!
 //! A pass applies a bounded amount of work ([`Bounds::apply_work`]), so a long entry takes many passes. These send heartbeats
-//! and write entries as usual, but publish no data, and leave out the work on the store in steps 6 and 8.
+//! and write entries as usual, but publish no data, and leave out the work on the store in step 7.
 
 mod applied;
 pub(crate) mod checkpoints;
@@ -40,7 +40,6 @@ mod proposals;
 mod quota;
 pub mod raft;
 mod reads;
-mod slack;
 pub(crate) mod slow;
 pub mod snapshots;
 pub mod stages;
@@ -84,7 +83,7 @@ use crate::ids::MemberId;
 use crate::limits;
 use crate::member::raft::{Driver, Fatal, Write};
 use crate::published::Published;
-use crate::tree::checkpoint::{self, CheckpointFile};
+use crate::storage;
 use crate::version::Version;
 
 /// Settings, which do not change while a member runs.
@@ -122,9 +121,7 @@ pub struct Bounds {
     pub entry_requests: usize,
     /// See [`limits::APPLY_WORK_PER_PASS`]. At least 1.
     pub apply_work: usize,
-    /// Changes that a slice of a compaction looks at.
-    pub compaction_changes: usize,
-    /// Memory of changed pages after which a checkpoint begins.
+    /// Memory of unwritten changes after which a checkpoint begins.
     pub heap_bytes: u64,
 }
 
@@ -134,7 +131,6 @@ impl Default for Bounds {
             entry_bytes: limits::BATCH_BYTES,
             entry_requests: limits::BATCH_REQUESTS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
-            compaction_changes: limits::COMPACT_CHANGES_PER_SLICE_MAX,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
         }
     }
@@ -148,7 +144,7 @@ pub enum Failure {
     #[error("write to the log: {0}")]
     Write(#[from] WriteError),
     #[error("checkpoint: {0}")]
-    Checkpoint(#[from] checkpoint::Failure),
+    Checkpoint(#[from] storage::Failure),
     /// A snapshot of another member could not replace the checkpoint.
     #[error("install a snapshot: {0}")]
     Install(String),
@@ -193,7 +189,7 @@ pub struct Member<W: World> {
 }
 
 impl<W: World> Member<W> {
-    /// A member with an opened log and store. `file` is where it writes checkpoints.
+    /// A member with an opened log and store. `disk` is the store's directory.
     ///
     /// # Errors
     /// Raft cannot start.
@@ -201,13 +197,13 @@ impl<W: World> Member<W> {
         world: W,
         settings: Settings,
         mut driver: MemberDriver<W::Disk>,
-        file: CheckpointFile<W::Disk>,
+        disk: W::Disk,
         defragmentations: Arc<Requests>,
     ) -> Result<Self, Failure> {
         driver.campaign_if_alone()?;
         world.require_version(driver.required_version());
         let now = world.now();
-        let checkpoints = Checkpoints::new(file, settings.checkpoint_entries, settings.bounds);
+        let checkpoints = Checkpoints::new(settings.checkpoint_entries, settings.bounds.heap_bytes);
         let mut member = Self {
             peers: Peers::default(),
             notices: CommitNotices::default(),
@@ -217,7 +213,7 @@ impl<W: World> Member<W> {
             v2_expiry: V2Expiry::new(settings.v2_history),
             membership: Membership::new(settings.upgrade_after),
             snapshots: Snapshots::default(),
-            upkeep: Upkeep::new(checkpoints, defragmentations),
+            upkeep: Upkeep::new(disk, checkpoints, defragmentations),
             prefetch: Prefetch::default(),
             timings: Timings::new(now),
             stopping: Stopping::default(),
@@ -241,7 +237,7 @@ impl<W: World> Member<W> {
             Event::Peer(event) => self.peers.push(event),
             Event::Written(written) => self.written(written)?,
             Event::SegmentPrepared(prepared) => self.segment_prepared(prepared),
-            Event::Checkpointed(result) => self.checkpointed(result)?,
+            Event::JobDone(done) => self.job_done(*done)?,
             Event::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
             Event::SnapshotInstalled(installed) => {
                 self.install(*installed.map_err(Failure::Install)?)?;
@@ -301,10 +297,6 @@ impl<W: World> Member<W> {
         next.is_now |= self.prefetch_entries();
         next.is_now |= self.driver.has_entry_to_apply();
         let is_between_entries = !self.driver.is_applying();
-        if is_between_entries {
-            next.is_now |= self.compact();
-            next.is_now |= self.defragment();
-        }
         self.publish();
         let published = self.measure(&applied);
         if applied.has_member_changes {
@@ -319,16 +311,14 @@ impl<W: World> Member<W> {
         self.follow_transfers();
         self.prepare_segment();
         if is_between_entries {
-            next.is_now |= !self.driver.free_pages() || self.driver.has_unpublished();
             self.begin_install()?;
-            if !self.snapshots.is_installing() {
-                self.checkpoint();
+            if !self.snapshots.is_waiting() {
+                next.not_after(self.start_jobs());
             }
         }
         next.is_now |= self.has_due_proposals();
         next.not_after(self.notices.release_at());
         next.not_after(self.proposals.paused_until(self.world.now()));
-        next.not_after(self.upkeep.compaction.retry_at());
         Ok(next)
     }
 
@@ -364,7 +354,6 @@ impl<W: World> Member<W> {
         self.watch_waiting_writes(now);
         self.leave_a_full_disk();
         self.watch_quota(now);
-        self.watch_slack(now);
         self.promote_learners(now);
         Ok(())
     }
@@ -515,8 +504,7 @@ impl<W: World> Member<W> {
     /// Whether leases or nodes of v2 have expired that this pass has not proposed.
     fn has_due_proposals(&mut self) -> bool {
         let now = self.world.now();
-        let has_leases = !self.prefetch.is_under_way(prefetch::Slice::Leases)
-            && self.leases.wants_to_propose(now);
+        let has_leases = !self.prefetch.is_reading_leases() && self.leases.wants_to_propose(now);
         if !self.driver.leads() {
             return has_leases;
         }

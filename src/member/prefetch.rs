@@ -1,10 +1,10 @@
 //! Prefetching: pages that are not in memory are read on other threads before the member's thread needs them.
 //!
-//! The checkpoint file is mapped, and the kernel keeps in memory what there is room for. A thread that touches another page
+//! The engine's files are mapped, and the kernel keeps in memory what there is room for. A thread that touches another page
 //! waits for the disk. So while memory is short ([`World::is_short_of_memory`]):
 //!
 //! - The pages of an entry are read while the entry is written to the log, and it is not applied before that is done.
-//! - A slice of a compaction, of a defragmentation, or of leases to revoke begins when its pages have been read.
+//! - Expired leases are revoked when their pages have been read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,22 +27,12 @@ const PUTS_PER_PART: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prefetched {
     /// A part of an entry.
-    Entry {
-        index: Index,
-        term: Term,
-    },
-    Slice(Slice),
-}
-
-/// Background work that is done in slices.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Slice {
-    Compaction,
-    Defragmentation,
+    Entry { index: Index, term: Term },
+    /// The leases that expire next.
     Leases,
 }
 
-/// How far the prefetch of the next slice is.
+/// How far the prefetch of the leases that expire next is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Progress {
     #[default]
@@ -56,7 +46,7 @@ enum Progress {
 pub(super) struct Prefetch {
     is_on: bool,
     entries: Entries,
-    slices: [Progress; 3],
+    leases: Progress,
 }
 
 impl Prefetch {
@@ -64,15 +54,15 @@ impl Prefetch {
         self.is_on
     }
 
-    /// Whether the next slice of some background work is being prefetched.
-    pub(super) fn is_under_way(&self, slice: Slice) -> bool {
-        self.slices[slice as usize] == Progress::UnderWay
+    /// Whether the leases that expire next are being prefetched.
+    pub(super) fn is_reading_leases(&self) -> bool {
+        self.leases == Progress::UnderWay
     }
 
     pub(super) fn done(&mut self, job: Prefetched) {
         match job {
             Prefetched::Entry { index, term } => self.entries.done(index, term),
-            Prefetched::Slice(slice) => self.slices[slice as usize] = Progress::Done,
+            Prefetched::Leases => self.leases = Progress::Done,
         }
     }
 }
@@ -161,7 +151,7 @@ impl<W: World> Member<W> {
             let (view, batch) = (self.driver.published().clone(), Arc::clone(&batch));
             self.world.prefetch(Prefetched::Entry { index, term }, move || {
                 let commands = batch.commands().chunks(part_len).nth(part).unwrap_or_default();
-                store::request_leaves(&view, commands);
+                view.request_leaves(commands);
                 for command in commands {
                     store::prefetch(&view, command, limits::PREFETCH_BYTES_PER_COMMAND);
                 }
@@ -170,14 +160,13 @@ impl<W: World> Member<W> {
         parts
     }
 
-    /// Whether the pages of the next slice are in memory. If not, starts `read`, which reads them; a pass follows when it is
-    /// done.
-    pub(super) fn is_prefetched(
+    /// Whether the pages of the leases that expire next are in memory. If not, starts `read`, which reads them. A pass
+    /// follows when it is done.
+    pub(super) fn are_leases_prefetched(
         &mut self,
-        slice: Slice,
         read: impl FnOnce(&View) + Send + 'static,
     ) -> bool {
-        let progress = &mut self.prefetch.slices[slice as usize];
+        let progress = &mut self.prefetch.leases;
         match progress {
             _ if !self.prefetch.is_on => true,
             Progress::UnderWay => false,
@@ -188,7 +177,7 @@ impl<W: World> Member<W> {
             Progress::Idle => {
                 *progress = Progress::UnderWay;
                 let view = self.driver.published().clone();
-                self.world.prefetch(Prefetched::Slice(slice), move || read(&view));
+                self.world.prefetch(Prefetched::Leases, move || read(&view));
                 false
             }
         }

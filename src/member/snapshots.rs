@@ -1,14 +1,14 @@
 //! Snapshots of other members, for a member that lags behind the leader's window of entries.
 //!
-//! raft announces a snapshot by a message without data. The data themselves, the pages of the view that was published when
+//! raft announces a snapshot by a message without data. The data themselves, the files of the view that was published when
 //! raft asked for it, are sent on a connection of their own, so that neither puts nor heartbeats wait for them.
 //!
 //! # Installing one
 //!
-//! 1. [`receive`] writes the pages to a file beside the checkpoint, verifies them, makes the file durable, and checks its
+//! 1. [`receive`] writes the files beside those of the store, makes them durable, and checks their
 //!    content. One snapshot arrives at a time.
 //! 2. The member asks the driver whether raft will install it. From then on no message is stepped.
-//! 3. When no write to the log and no checkpoint is under way, the file replaces the checkpoint in one step.
+//! 3. When no write to the log and no job of the engine is under way, they replace the checkpoint in one step.
 //! 4. The driver installs store and message. Only then the sender is informed.
 //!
 //! A transfer that fails leaves nothing behind, and raft requests another one. Views of the former data stay readable.
@@ -16,18 +16,15 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_engine::{Engine, Incoming};
 use urd_wal::disk::Disk;
 
 use super::world::{Event, Measurement, World};
 use super::{Failure, Member};
 use crate::ids::MemberId;
 use crate::member::raft::received_snapshot;
+use crate::storage::Import;
 use crate::store::Store;
-use crate::tree::checkpoint::Opened;
-use crate::tree::import::{Import, Incoming};
-
-/// The name of the checkpoint's file.
-pub const CHECKPOINT_FILE: &str = "checkpoint";
 
 /// A snapshot that is durable beside the checkpoint.
 pub struct Arrived<D: Disk> {
@@ -37,9 +34,9 @@ pub struct Arrived<D: Disk> {
 }
 
 /// A snapshot that has replaced the checkpoint.
-pub struct Installed<D: Disk> {
+pub struct Installed {
     message: Message,
-    opened: Opened<D>,
+    engine: Engine,
 }
 
 /// See the module's page.
@@ -57,6 +54,11 @@ impl<D: Disk> Default for Snapshots<D> {
 impl<D: Disk> Snapshots<D> {
     pub(super) fn arrived(&mut self, arrived: Box<Arrived<D>>) {
         self.arrived = Some(arrived);
+    }
+
+    /// Whether a snapshot has arrived and is not installed yet. No job of the engine may begin meanwhile.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.arrived.is_some() || self.is_installing
     }
 
     /// Whether raft has agreed to a snapshot that is not installed yet.
@@ -77,14 +79,13 @@ pub async fn receive<D: Disk>(
 ) -> Result<Arrived<D>, String> {
     let metadata = message.get_snapshot().get_metadata();
     tracing::info!(from = %MemberId(message.from), index = metadata.index, "receiving a snapshot");
-    let mut import =
-        Import::begin(disk, CHECKPOINT_FILE).await.map_err(|error| error.to_string())?;
+    let mut import = Import::new(disk);
     loop {
         match next().await {
-            // If a chunk is refused, its file is deleted.
+            // If a chunk is refused, the files are deleted.
             Ok(Some(chunk)) => {
-                let written = import.write_with_pauses(&chunk, &mut pause).await;
-                import = written.map_err(|error| error.to_string())?;
+                import = import.write(&chunk).await.map_err(|error| error.to_string())?;
+                pause().await;
             }
             Ok(None) => break,
             Err(error) => {
@@ -94,7 +95,7 @@ pub async fn receive<D: Disk>(
         }
     }
     let incoming = import.finish().await.map_err(|error| error.to_string())?;
-    if let Err(reason) = received_snapshot::verify(&incoming, &message, pause).await {
+    if let Err(reason) = received_snapshot::verify(&incoming, &message).await {
         incoming.discard().await;
         return Err(reason);
     }
@@ -105,8 +106,11 @@ impl<W: World> Member<W> {
     /// Begins to replace the checkpoint by a snapshot that has arrived, if raft will install it and nothing else uses the
     /// files.
     pub(super) fn begin_install(&mut self) -> Result<(), Failure> {
-        // The end of a write or a checkpoint starts another pass.
-        if self.driver.writes_in_flight() > 0 || self.driver.is_checkpointing() {
+        if self.snapshots.arrived.is_some() {
+            self.driver.engine().cancel(|_| true);
+        }
+        // The end of a write or a job starts another pass.
+        if self.driver.writes_in_flight() > 0 || self.driver.engine().has_jobs() {
             return Ok(());
         }
         let Some(arrived) = self.snapshots.arrived.take() else { return Ok(()) };
@@ -115,7 +119,7 @@ impl<W: World> Member<W> {
             // The log already has what the snapshot would bring. raft reports that to the leader.
             self.driver.step(message)?;
             self.world.spawn(async move {
-                // The next snapshot is written to the same file.
+                // The next snapshot is written to files of the same names.
                 incoming.discard().await;
                 Event::SnapshotDiscarded
             });
@@ -123,11 +127,11 @@ impl<W: World> Member<W> {
         }
         self.snapshots.is_installing = true;
         self.world.measure(Measurement::Installing(true));
-        // The new file has no free pages, so there is nothing to defragment.
+        // The files that it was for are replaced.
         self.end_defragmentation(true);
         self.world.spawn(async move {
             let installed = incoming.install().await;
-            let installed = installed.map(|opened| Box::new(Installed { message, opened }));
+            let installed = installed.map(|engine| Box::new(Installed { message, engine }));
             Event::SnapshotInstalled(installed.map_err(|error| error.to_string()))
         });
         Ok(())
@@ -139,14 +143,9 @@ impl<W: World> Member<W> {
     }
 
     /// Continues with the data of a snapshot that has replaced the checkpoint.
-    pub(super) fn install(&mut self, installed: Installed<W::Disk>) -> Result<(), Failure> {
-        let Installed { message, opened } = installed;
-        for warning in &opened.warnings {
-            tracing::warn!("{warning}");
-        }
-        let store =
-            Store::open(opened.tree).map_err(|fault| Failure::Install(fault.to_string()))?;
-        self.upkeep.checkpoints.replace(opened.file);
+    pub(super) fn install(&mut self, installed: Installed) -> Result<(), Failure> {
+        let Installed { message, engine } = installed;
+        let store = Store::open(engine).map_err(|fault| Failure::Install(fault.to_string()))?;
         self.driver.install_snapshot(message, store)?;
         self.snapshots.is_installing = false;
         self.world.measure(Measurement::Installing(false));

@@ -4,6 +4,8 @@
 
 use std::time::Instant;
 
+use urd_engine::Kind;
+
 use super::Member;
 use super::world::World;
 use crate::limits;
@@ -72,6 +74,11 @@ impl<W: World> Member<W> {
         is_over.then_some(End::Stopped)
     }
 
+    /// Whether the member is waiting for its last checkpoint, or has it.
+    pub(super) fn is_ending(&self) -> bool {
+        self.stopping.checkpoint_until.is_some()
+    }
+
     /// Whether [`Member::stop`] has started something that needs a pass.
     pub fn needs_pass(&mut self) -> bool {
         std::mem::take(&mut self.stopping.needs_pass)
@@ -113,7 +120,7 @@ impl<W: World> Member<W> {
         let now = self.world.now();
         let until =
             *self.stopping.checkpoint_until.get_or_insert(now + limits::LAST_CHECKPOINT_TIMEOUT);
-        let is_under_way = self.upkeep.wants_checkpoint() || self.driver.is_checkpointing();
+        let is_under_way = self.upkeep.wants_checkpoint || self.driver.is_checkpointing();
         let log_bytes = self.driver.log_since_checkpoint().bytes;
         if !is_under_way && log_bytes < limits::LAST_CHECKPOINT_LOG_BYTES {
             return true;
@@ -122,17 +129,18 @@ impl<W: World> Member<W> {
             tracing::warn!(
                 "stopping without a new checkpoint: the next start replays more of the log"
             );
-            self.upkeep.checkpoints.give_up();
+            self.driver.engine().cancel(|_| true);
             self.stopping.has_no_checkpoint = true;
             return true;
         }
         if !is_under_way && self.stopping.has_checkpoint {
             return true;
         }
-        self.upkeep.checkpoints.hurry();
+        // The checkpoint gets the whole disk.
+        self.driver.engine().cancel(|kind| kind != Kind::Checkpoint);
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");
-            self.upkeep.want_checkpoint(false);
+            self.upkeep.wants_checkpoint = true;
             self.stopping.has_checkpoint = true;
             self.stopping.needs_pass = true;
         }

@@ -27,7 +27,6 @@ use crate::store::command::BatchBuilder;
 use crate::store::members::Members;
 use crate::store::{Outcome, View};
 use crate::tree::Format;
-use crate::tree::checkpoint;
 use crate::version::Version;
 
 /// A shard's number for a batch or a request. The response has the same number.
@@ -98,11 +97,12 @@ pub enum Event<D: Disk> {
     Peer(PeerEvent),
     Written(Written),
     SegmentPrepared(Prepared<D>),
-    Checkpointed(Result<checkpoint::Written, checkpoint::Failure>),
+    /// A job of the engine has ended.
+    JobDone(Box<urd_engine::Done>),
     /// A peer has sent a snapshot. It is durable beside the checkpoint.
     SnapshotArrived(Box<Arrived<D>>),
     /// A snapshot has replaced the checkpoint.
-    SnapshotInstalled(Result<Box<Installed<D>>, String>),
+    SnapshotInstalled(Result<Box<Installed>, String>),
     /// A snapshot that this member does not need was deleted.
     SnapshotDiscarded,
     Prefetched(Prefetched),
@@ -161,12 +161,9 @@ pub enum Measurement<'a> {
         stages: Stages,
         requests: usize,
     },
-    /// A checkpoint is durable. `writing` is its time without pauses.
-    Checkpoint {
-        took: Duration,
-        writing: Duration,
-    },
-    /// A slice of a compaction. `ended`: how long the whole compaction took, if this slice was the last.
+    /// A checkpoint is durable, and has taken this long.
+    Checkpoint(Duration),
+    /// A sweep of a compaction. `ended`: how long the whole compaction took, if this sweep was the last.
     Compaction {
         took: Duration,
         changes: u64,
@@ -205,10 +202,10 @@ pub trait World: 'static {
     /// Starts a write to the log. It returns the result if the write is done already, else an [`Event::Written`] arrives
     /// later. With `after_messages` the write begins after the messages that were sent in this pass have left.
     fn write(&self, write: Write, waiting: Waiting, after_messages: bool) -> Option<Written>;
-    /// The future must complete before a checkpoint of this format is written.
+    /// The future must complete before a checkpoint is written whose data a tree of this format could have.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
 
-    /// Whether pages of the checkpoint have to be read from disk now. Then the member prefetches them.
+    /// Whether pages of the store have to be read from disk now. Then the member prefetches them.
     fn is_short_of_memory(&self) -> bool;
     /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows for each call.
     fn prefetch(&self, job: Prefetched, work: impl FnOnce() + Send + 'static);

@@ -125,9 +125,13 @@ impl Store {
 
     pub(super) fn show(&self, page: &mut Page, published: &Published) {
         let (sizes, view) = (&published.sizes, &published.view);
-        page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the tree's file.", sizes.bytes);
+        page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", sizes.bytes);
         let used = sizes.bytes_in_use;
-        page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Used bytes of the file.", used);
+        page.gauge(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Bytes of the data that are kept.",
+            used,
+        );
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", view.live_keys());
         let revision = view.revision().0;
         page.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", revision);

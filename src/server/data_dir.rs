@@ -36,7 +36,7 @@ pub(super) use self::identity::IDENTITY;
 use self::identity::store;
 pub use self::identity::{StoredIdentity, refuse_first_release};
 use crate::config::state_dir;
-pub use crate::member::snapshots::CHECKPOINT_FILE;
+pub use crate::storage::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
 /// An empty file of a member that has begun a migration.
@@ -217,6 +217,12 @@ pub(super) fn sync(directory: &Path) -> Result<(), DataDirError> {
 /// Creates a directory and its parents, durably. Only the owner can enter it, as in etcd.
 pub fn make_private(path: &Path) -> Result<(), DataDirError> {
     make_directory(path).map_err(|source| io_error("create the directory", path, source))
+}
+
+/// Free space of a directory's file system. Unlimited if that does not report it.
+pub(super) fn free_bytes(directory: &Path) -> u64 {
+    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
+    found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 #[cfg(test)]

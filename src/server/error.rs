@@ -80,7 +80,7 @@ pub enum RunError {
     #[error("open the checkpoint's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
     TreeDir { directory: String, source: io::Error },
     #[error("{source}{}", ownership::explain(directory.as_ref(), source))]
-    OpenCheckpoint { directory: String, source: crate::tree::checkpoint::OpenError },
+    OpenCheckpoint { directory: String, source: crate::storage::Failure },
     #[error("open the checkpoint: {0}")]
     Store(#[from] crate::store::Fault),
     #[error("replay the log: {0}")]

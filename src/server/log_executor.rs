@@ -79,12 +79,7 @@ pub type LogEnd = (SendingEnd<ToShard>, ReceivingEnd<ToLog>);
 
 impl LogExecutor {
     pub async fn run(mut self, log_ends: Vec<LogEnd>) -> Result<End, RunError> {
-        let cpus = self.cpus.clone();
-        // The executor's one thread for blocking work writes checkpoints.
-        let made = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await;
-        if let Err(error) = made {
-            tracing::info!(%error, "checkpoints are written at the shards' own priority");
-        }
+        lower_blocking_work(self.cpus.clone()).await;
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&self.cpus)));
         let local = Shard::new(0, Arc::clone(&self.shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local);
@@ -97,7 +92,7 @@ impl LogExecutor {
         let mut ports = vec![Rc::new(Port::Local(Rc::clone(&frontend)))];
         ports.extend(connect_shards(&inbox, log_ends).await);
 
-        let Data { mut driver, checkpoint, disk } = self.open_data().await?;
+        let Data { mut driver, disk } = self.open_data().await?;
         migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
         self.warn_of_flags(&driver);
         self.report(Report::Opened);
@@ -105,7 +100,8 @@ impl LogExecutor {
         let recorder =
             EndRecorder::start(&self.config.state_dir(), driver.durable_end(), &self.cpus);
         let hasher = Rc::new(Hasher::new(&self.cpus));
-        let (transport, peer_ports) = self.connect_peers(&inbox, disk, &frontend, &driver, &hasher);
+        let (transport, peer_ports) =
+            self.connect_peers(&inbox, disk.clone(), &frontend, &driver, &hasher);
         corruption::start(&local, &transport, &hasher, self.corruption_checks());
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
         let opened = (!is_checked.get()).then(|| driver.publish());
@@ -114,10 +110,10 @@ impl LogExecutor {
             member_reports::start(&self.shared, &transport);
         }
 
-        let world = self.world(inbox, &ports, transport, &driver);
+        let world = self.world(inbox, &ports, transport, &driver, &disk);
         let defragmentations = Arc::clone(&self.shared.defragment);
         let settings = self.member_settings();
-        let member = Member::new(world, settings, driver, checkpoint, defragmentations)?;
+        let member = Member::new(world, settings, driver, disk, defragmentations)?;
         let (tick, stop) = (self.config.heartbeat_interval, self.stop.flag());
         let placement = Rc::new(Placement::new(std::mem::take(&mut self.connections)));
         drop(self.early_probes.take());
@@ -155,8 +151,10 @@ impl LogExecutor {
         ports: &[Rc<Port>],
         transport: Rc<Transport>,
         driver: &MemberDriver,
+        disk: &runtime::Disk,
     ) -> ServerWorld {
         ServerWorld {
+            disk: disk.clone(),
             inbox,
             shared: Arc::clone(&self.shared),
             ports: ports.to_vec(),
@@ -357,8 +355,14 @@ fn accept_peers(
     accepting.collect()
 }
 
-/// Ends the tasks that accept peers, and waits until the thread that writes checkpoints is idle. It may still write some pages of
-/// one that the member has given up, and needs the executor until then.
+/// Lets the shards come before the executor's thread for blocking work.
+async fn lower_blocking_work(cpus: Vec<usize>) {
+    if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
+        tracing::info!(%error, "blocking work runs at the shards' own priority");
+    }
+}
+
+/// Ends the tasks that accept peers, and waits until the thread for blocking work is idle: it needs the executor until then.
 async fn finish(peer_ports: Vec<Task<()>>) {
     for port in peer_ports {
         port.cancel().await;

@@ -9,17 +9,13 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
-use std::thread;
 
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
+use urd_engine::Engine;
 use urd_wal::disk::plain::PlainDisk;
-use urd_wal::disk::read_only::ReadOnlyDisk;
 use urd_wal::{AppendError, Log};
 
 use super::data_dir::{
@@ -31,13 +27,10 @@ use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 use crate::limits;
 use crate::member::raft::entry::{encode_hard_state, encode_head};
 use crate::random;
+use crate::storage;
 use crate::store::{Fault, Store};
-use crate::tree::build::{Build, Built};
-use crate::tree::{Format, checkpoint};
+use crate::tree::Format;
 
-/// Chunks of a checkpoint that are built, but not written.
-const CHUNKS_WAITING: usize = 16;
-const FLUSH_BYTES: usize = 64 << 20;
 /// Entries are joined to writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -64,9 +57,7 @@ pub enum Error {
     )]
     NotEmpty { directory: PathBuf, names: Vec<String> },
     #[error(transparent)]
-    Checkpoint(#[from] checkpoint::Failure),
-    #[error(transparent)]
-    OpenCheckpoint(#[from] checkpoint::OpenError),
+    Checkpoint(#[from] storage::Failure),
     #[error(transparent)]
     Store(#[from] Fault),
     #[error("{}: write the log: {reason}", directory.display())]
@@ -127,41 +118,36 @@ impl NewMember {
         Ok(member)
     }
 
-    /// The directory of the future checkpoint file.
+    /// The directory of the future store.
     pub fn tree_dir(&self) -> PathBuf {
         tree_dir(&self.lock.state_dir())
     }
 
-    /// Builds the checkpoint file. `build` gets a function that writes pages in their order, and returns the meta page. Another
-    /// thread writes meanwhile.
+    /// Builds the store. `build` gets a function that writes what an empty engine has collected in memory, if that is much.
     ///
     /// # Errors
     /// Those of `build`, or an error of the disk.
     pub fn build<E: From<Error>>(
         &self,
-        build: impl FnOnce(&mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<Built, E>,
+        build: impl FnOnce(&mut dyn FnMut(&mut Engine) -> io::Result<()>) -> Result<Store, E>,
     ) -> Result<Store, E> {
+        let disk = self.disk()?;
+        build(&mut |engine| {
+            if !engine.is_full() {
+                return Ok(());
+            }
+            block_on(engine.relieve(&disk)).map_err(|failure| match failure {
+                storage::Failure::Full { .. } => {
+                    io::Error::new(io::ErrorKind::StorageFull, failure)
+                }
+                failure => io::Error::other(failure),
+            })
+        })
+    }
+
+    fn disk(&self) -> Result<PlainDisk, Error> {
         let directory = self.tree_dir();
-        let path = directory.join(CHECKPOINT_FILE);
-        let failed = |source| Error::from(io_error("write", &path, source));
-        let file =
-            fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = file.map_err(failed)?;
-        let (built, written) = thread::scope(|scope| {
-            let (pages, waiting) = mpsc::sync_channel(CHUNKS_WAITING);
-            let writer = scope.spawn(|| write_pages(&file, waiting));
-            let stopped = |_| io::Error::other("the writer has stopped");
-            let built = build(&mut |chunk| pages.send(chunk).map_err(stopped));
-            drop(pages);
-            (built, writer.join().expect("invariant: the writer does not panic"))
-        });
-        // If the writer has stopped, its error is the cause of that of `build`.
-        written.map_err(failed)?;
-        let Built { meta, offset } = built?;
-        file.write_all_at(&meta, offset).map_err(failed)?;
-        let disk = ReadOnlyDisk::new(&directory);
-        let found = block_on(checkpoint::read(&disk, CHECKPOINT_FILE)).map_err(Error::from)?;
-        Ok(Store::open(found.tree).map_err(Error::from)?)
+        Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
     }
 
     /// Completes the directory. The members in the store are replaced by those of the new cluster.
@@ -220,20 +206,14 @@ impl NewMember {
 
     /// Returns whether the first release cannot read the checkpoint.
     async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
-        let directory = self.tree_dir();
+        let disk = self.disk()?;
         let Some(mut store) = store else {
-            let path = directory.join(CHECKPOINT_FILE);
-            fs::remove_file(&path).map_err(|source| io_error("remove", &path, source))?;
+            urd_engine::remove(&disk, CHECKPOINT_FILE).await?;
+            urd_engine::remove_files(&disk).await?;
             return Ok(false);
         };
-        let disk =
-            PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?;
-        let file = checkpoint::open(disk, CHECKPOINT_FILE).await?.file;
-        let checkpoint = store.begin_checkpoint();
-        let is_for_newer = checkpoint.format() > Format::V1;
-        // The store is dropped here, so it does not have to know that the checkpoint is durable.
-        checkpoint.write(&file).await?;
-        Ok(is_for_newer)
+        store.write_checkpoint(&disk).await?;
+        Ok(store.view().tree_format() > Format::V1)
     }
 
     async fn write(
@@ -278,21 +258,6 @@ impl Drop for NewMember {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.building).ok();
     }
-}
-
-/// Writes pages in their order. They are flushed regularly, so that the disk is busy from the beginning.
-fn write_pages(file: &fs::File, pages: mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
-    let (mut end, mut unflushed) = (Build::BEGIN, 0);
-    for chunk in pages {
-        file.write_all_at(&chunk, end)?;
-        end += chunk.len() as u64;
-        unflushed += chunk.len();
-        if unflushed >= FLUSH_BYTES {
-            file.sync_data()?;
-            unflushed = 0;
-        }
-    }
-    Ok(())
 }
 
 /// Writes a log that continues after the entry `applied`.
@@ -345,6 +310,8 @@ async fn write_log(
 
 #[cfg(test)]
 mod tests {
+    use urd_wal::disk::read_only::ReadOnlyDisk;
+
     use super::*;
     use crate::identity::InitialMember;
     use crate::ids::{Index, MemberId};
@@ -376,8 +343,7 @@ mod tests {
         let stored = DataDir::open_read_only(data_dir).unwrap().stored_identity().unwrap();
         assert_eq!(stored, Some(target(data_dir).identity));
         let disk = ReadOnlyDisk::new(tree_dir(&state_dir(data_dir)));
-        let found = block_on(checkpoint::read(&disk, CHECKPOINT_FILE)).unwrap();
-        let store = Store::open_at(found.tree, found.checkpoint.unwrap().stamp).unwrap();
+        let store = Store::open(block_on(urd_engine::read(&disk)).unwrap()).unwrap();
         assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![MemberId(7)]));
         let log = block_on(urd_wal::Offline::open(ReadOnlyDisk::new(log))).unwrap();
         assert_eq!((log.entries().first(), log.entries().last()), (2, 1));
@@ -448,8 +414,8 @@ mod tests {
         drop(member);
         assert_eq!(names(directory.path()), [""; 0]);
         let member = NewMember::begin(target(&data_dir)).unwrap();
-        let failed = member.build(|write| {
-            write(vec![0; 4096]).unwrap();
+        let failed = member.build(|relieve| {
+            relieve(&mut Engine::new()).unwrap();
             Err(Error::Log { directory: PathBuf::new(), reason: "no store".to_owned() })
         });
         assert!(failed.is_err());

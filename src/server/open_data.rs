@@ -7,7 +7,7 @@ use urd_proto::etcdserverpb::Member;
 use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
-use super::data_dir::{CHECKPOINT_FILE, StoredIdentity, log_end};
+use super::data_dir::{StoredIdentity, free_bytes, log_end};
 use super::error::RunError;
 use crate::archive::Queue;
 use crate::config::Config;
@@ -17,8 +17,8 @@ use crate::member::raft::{self, Driver};
 use crate::member::{self, Failure};
 use crate::random;
 use crate::runtime;
+use crate::storage;
 use crate::store::Store;
-use crate::tree::checkpoint::{self, CheckpointFile};
 
 /// The kernel frees a killed process's files only some time after its end, so a full disk may have room at the next attempt.
 const LOG_OPEN_ATTEMPTS: usize = 20;
@@ -29,7 +29,6 @@ pub type MemberDriver = member::MemberDriver<runtime::Disk>;
 /// The data of a member, with the log applied to the checkpoint.
 pub struct Data {
     pub driver: MemberDriver,
-    pub checkpoint: CheckpointFile<runtime::Disk>,
     pub disk: runtime::Disk,
 }
 
@@ -48,20 +47,17 @@ impl Data {
         let disk = runtime::open_disk(tree_dir, cpus)
             .await
             .map_err(|source| RunError::TreeDir { directory: directory(), source })?;
-        let opened = checkpoint::open(disk.clone(), CHECKPOINT_FILE)
+        let engine = storage::open(&disk, free_bytes(tree_dir))
             .await
             .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
-        let stamp = opened.checkpoint.map(|meta| meta.stamp);
-        let mut store = match stamp {
-            Some(stamp) => Store::open_at(opened.tree, stamp)?,
-            None => Store::open(opened.tree)?,
-        };
+        let has_checkpoint = engine.statistics().checkpoint > 0;
+        let mut store = Store::open(engine)?;
         let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
-        for warning in opened.warnings.iter().chain(&recovered.warnings) {
+        for warning in &recovered.warnings {
             tracing::warn!("{warning}");
         }
         tracing::info!(
-            checkpoint = stamp.map(|stamp| stamp.index.0),
+            checkpoint = has_checkpoint.then(|| store.applied().0),
             first = log.first_index(),
             last = log.last_index(),
             "opened checkpoint and log"
@@ -70,7 +66,7 @@ impl Data {
         let observer = archive.map(|queue| Box::new(queue) as Box<dyn ApplyObserver>);
         let driver = Driver::open_with_observer(options, log, &recovered, store, observer);
         let driver = driver.map_err(RunError::Replay)?;
-        let mut data = Self { driver, checkpoint: opened.file, disk };
+        let mut data = Self { driver, disk };
         if let Some(own) = alone {
             data.force_new_cluster(&own).await?;
         }
@@ -81,10 +77,7 @@ impl Data {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
         self.driver.force_new_cluster(own).map_err(RunError::Replay)?;
         // The change is not in the log, so a checkpoint must contain it before the next entry.
-        self.driver.publish();
-        let written = self.driver.begin_checkpoint().write(&self.checkpoint).await;
-        self.driver.end_checkpoint(written.map_err(Failure::from)?);
-        Ok(())
+        Ok(self.driver.write_checkpoint(&self.disk).await.map_err(Failure::from)?)
     }
 }
 

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
+use urd_wal::disk::Disk;
 
 use super::inbox::Inbox;
 use super::shard::Shared;
@@ -24,8 +25,11 @@ use crate::ids::{Index, MemberId};
 use crate::limits;
 use crate::member::{Event, PeerEvent, snapshots};
 use crate::peer::{SnapshotReader, Transport, snapshot_message};
+use crate::random;
 use crate::runtime;
+use crate::storage::Stream;
 use crate::store::View;
+use crate::version::Feature;
 
 /// The receiver's longest pause after a piece.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -139,15 +143,22 @@ impl Receiver {
 }
 
 /// Sends a snapshot, which `message` announces, to a member that lags.
-pub fn send(inbox: &Rc<Inbox>, transport: &Rc<Transport>, message: Message, view: View) {
+pub fn send(
+    inbox: &Rc<Inbox>,
+    transport: &Rc<Transport>,
+    disk: &runtime::Disk,
+    message: Message,
+    view: View,
+) {
     let to = MemberId(message.to);
     let (inbox, transport) = (Rc::clone(inbox), Rc::clone(transport));
+    let disk = disk.clone();
     let index = message.get_snapshot().get_metadata().index;
     runtime::spawn_local(async move {
         tracing::info!(%to, index, "sending a snapshot to a member that lags");
         let sent = match message.write_to_bytes() {
             Err(error) => Err(format!("encode the announcement: {error}")),
-            Ok(header) => stream(&inbox, &transport, to, header.into(), view).await,
+            Ok(header) => stream(&inbox, &transport, &disk, to, header.into(), view).await,
         };
         if let Err(error) = &sent {
             tracing::warn!(%to, index, "the snapshot was not installed: {error}");
@@ -161,17 +172,26 @@ pub fn send(inbox: &Rc<Inbox>, transport: &Rc<Transport>, message: Message, view
 async fn stream(
     inbox: &Inbox,
     transport: &Transport,
+    disk: &runtime::Disk,
     to: MemberId,
     header: Bytes,
     view: View,
 ) -> Result<(), String> {
-    let mut export = Some(view.export());
+    let version = transport.highest_version(to).unwrap_or(view.members().version());
+    let mut export = Some(if version.has(Feature::FileSnapshots) {
+        Stream::of(&view)
+    } else {
+        tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
+        let number = random::unpredictable().map_err(|error| error.to_string())?;
+        Stream::of_tree(disk, &view, number).await.map_err(|error| error.to_string())?
+    });
+    drop(view);
     let mut begun: Option<Instant> = None;
     let mut pace = Pace::default();
     let next = async || {
         let mut source = export.take().ok_or("the chunk before has failed")?;
         if let Some(begun) = begun {
-            let (took, sent) = (begun.elapsed(), source.progress().part());
+            let (took, sent) = (begun.elapsed(), source.progress());
             runtime::sleep(pace.pause(took, sent, inbox.log.get())).await;
         }
         begun = Some(Instant::now());
@@ -180,9 +200,9 @@ async fn stream(
             let chunk = source.next_chunk();
             (source, chunk)
         };
-        let (source, chunk) = runtime::spawn_blocking(read).await;
+        let (source, chunk) = disk.compute(read).await;
         export = Some(source);
-        chunk.map_err(|damage| damage.to_string())
+        chunk
     };
     let sent = transport.send_snapshot(to, header, next).await;
     sent.map_err(|error| error.to_string())

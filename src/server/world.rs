@@ -48,6 +48,8 @@ pub struct ServerWorld {
     pub ports: Vec<Rc<Port>>,
     pub transport: Rc<Transport>,
     pub data_dir: PathBuf,
+    /// The directory of the store.
+    pub disk: runtime::Disk,
     /// Numbers of the last published data.
     pub last: Cell<Last>,
     /// The learners as of the last change of the members.
@@ -215,7 +217,7 @@ impl World for ServerWorld {
     }
 
     fn send_snapshot(&self, message: Message, view: View) {
-        snapshots::send(&self.inbox, &self.transport, message, view);
+        snapshots::send(&self.inbox, &self.transport, &self.disk, message, view);
     }
 
     fn end_snapshot(&self, outcome: Result<(), String>) {
@@ -274,7 +276,7 @@ impl World for ServerWorld {
                 let Stages { queue, log_write, replication, apply, .. } = stages;
                 metrics.put([queue, log_write, replication, apply], requests as u64);
             }
-            Measurement::Checkpoint { took, writing } => metrics.checkpoint(took, writing),
+            Measurement::Checkpoint(took) => metrics.checkpoint(took, took),
             Measurement::Compaction { took, changes, ended } => {
                 metrics.compacted(took, changes);
                 if let Some(took) = ended {

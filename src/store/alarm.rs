@@ -4,6 +4,7 @@
 //! `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change it. Reads are always allowed, and so is
 //! the expiry of leases.
 
+use urd_engine::{Engine, Reader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -16,7 +17,6 @@ use super::keys;
 use super::view::View;
 use crate::error::Rejected;
 use crate::ids::Revision;
-use crate::tree::{Counted, Cursor, Read, Tree};
 
 /// The kinds of alarm that any member has raised.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct Raised {
 }
 
 impl Raised {
-    pub(super) fn read<R: Read>(reader: &R) -> Self {
+    pub(super) fn read(reader: &Reader) -> Self {
         let mut raised = Self::default();
         for_each(reader, |alarm| match alarm.alarm() {
             AlarmType::Nospace => raised.no_space = true,
@@ -75,23 +75,27 @@ fn has_put(request: &TxnRequest) -> bool {
     })
 }
 
-pub(super) fn apply(tree: &mut Tree, revision: Revision, request: &AlarmRequest) -> AlarmResponse {
+pub(super) fn apply(
+    engine: &mut Engine,
+    revision: Revision,
+    request: &AlarmRequest,
+) -> AlarmResponse {
     let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
     let key = keys::alarm(alarm.alarm, alarm.member_id);
     let is_known = alarm.alarm() != AlarmType::None;
     let alarms = match request.action() {
-        AlarmAction::Get => list(tree, request.alarm()),
+        AlarmAction::Get => list(engine, request.alarm()),
         AlarmAction::Activate if is_known => {
-            tree.insert(&key, b"", Counted::No);
+            engine.insert(&key, b"");
             vec![alarm]
         }
-        AlarmAction::Deactivate if tree.remove(&key) => vec![alarm],
+        AlarmAction::Deactivate if engine.remove(&key) => vec![alarm],
         AlarmAction::Activate | AlarmAction::Deactivate => Vec::new(),
     };
     AlarmResponse { header: header(revision), alarms }
 }
 
-fn list<R: Read>(reader: &R, wanted: AlarmType) -> Vec<AlarmMember> {
+fn list(reader: &Reader, wanted: AlarmType) -> Vec<AlarmMember> {
     let mut alarms = Vec::new();
     for_each(reader, |alarm| {
         if wanted == AlarmType::None || wanted == alarm.alarm() {
@@ -101,7 +105,7 @@ fn list<R: Read>(reader: &R, wanted: AlarmType) -> Vec<AlarmMember> {
     alarms
 }
 
-fn for_each<R: Read>(reader: &R, mut show: impl FnMut(AlarmMember)) {
+fn for_each(reader: &Reader, mut show: impl FnMut(AlarmMember)) {
     let mut cursor = reader.cursor_at(&keys::alarm(0, 0));
     while cursor.valid()
         && let Some((alarm, member_id)) = keys::alarm_key(cursor.key())

@@ -9,7 +9,6 @@ use std::task::{Poll, ready};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
-use super::ahead::{self, WrittenKeys};
 use super::alarm::{self, Raised};
 use super::auth::{self, Caller};
 use super::command::{Batch, Command, LeaseExpiry};
@@ -29,7 +28,6 @@ use crate::version::Feature;
 /// The state of applying, between two calls.
 #[derive(Debug, Default)]
 pub(super) struct Application {
-    ahead: WrittenKeys,
     paused: Option<Box<Paused>>,
     /// Whether the current entry is [from etcd's log](super::command::FromEtcd).
     is_from_etcd: bool,
@@ -81,11 +79,7 @@ impl Store {
             self.begin_entry(index, term, batch);
             (Vec::with_capacity(batch.len()), Progress::default())
         };
-        for (at, (command, caller)) in batch.requests().enumerate().skip(outcomes.len()) {
-            if at % ahead::REQUESTS == 0 && !progress.is_admitted {
-                let next = &batch.commands()[at..batch.len().min(at + ahead::REQUESTS)];
-                self.tree.warm(self.application.ahead.of(next));
-            }
+        for (command, caller) in batch.requests().skip(outcomes.len()) {
             let outcome = match *work {
                 0 => Poll::Pending,
                 _ => self.apply_command(index, (command, caller), &mut progress, work),
@@ -104,11 +98,6 @@ impl Store {
     /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
     pub fn is_applying(&self) -> bool {
         self.application.paused.is_some()
-    }
-
-    /// Requests the leaves that the puts of `batch` change from the kernel, so that the disk reads them side by side.
-    pub(crate) fn request_leaves(&mut self, batch: &Batch) {
-        self.tree.prefetch_each(self.application.ahead.of(batch.commands()));
     }
 
     /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
@@ -170,7 +159,7 @@ impl Store {
             {
                 return Err(Rejected::UserNameEmpty);
             }
-            auth::permit(&self.state.auth, &self.tree, caller, command)?;
+            auth::permit(&self.state.auth, &self.engine, caller, command)?;
         }
         Ok(())
     }
@@ -210,11 +199,11 @@ impl Store {
                 return self.change_mirror(index, request, &mut progress.copied, work);
             }
             Command::V2(request) => {
-                let data = (&mut self.tree, &mut self.state.v2);
+                let data = (&mut self.engine, &mut self.state.v2);
                 Response::V2(ready!(progress.v2.apply(data, request, work)))
             }
             Command::V2Expiry(request) => {
-                let data = (&mut self.tree, &mut self.state.v2);
+                let data = (&mut self.engine, &mut self.state.v2);
                 Response::V2Expiry(ready!(progress.v2.expire(data, request, work)))
             }
             _ => {
@@ -238,8 +227,8 @@ impl Store {
                 Poll::Ready(Ok(Response::LeaseCheckpoints))
             })),
             Command::Alarm(request) => {
-                let response = alarm::apply(&mut self.tree, self.state.meta.revision, request);
-                self.alarms = Raised::read(&self.tree);
+                let response = alarm::apply(&mut self.engine, self.state.meta.revision, request);
+                self.alarms = Raised::read(&self.engine);
                 Ok(Response::Alarm(response))
             }
             Command::MemberAdd(_)
@@ -271,8 +260,8 @@ impl Store {
         work: &mut usize,
     ) -> Poll<Outcome> {
         let Progress { changes, drafting, .. } = progress;
-        let response = ready!(self.write(values, changes, |writer, meta| {
-            check_put(writer.tree(), request, meta.revision)?;
+        let response = ready!(self.write(values, changes, |writer, _| {
+            check_put(writer.engine(), request)?;
             Poll::Ready(Ok(drafting.put(writer, request, work)))
         }))?;
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
@@ -341,7 +330,7 @@ impl Store {
         }
         let begin = self.state.meta.revision;
         let mut writer =
-            Writer::new(&mut self.tree, &mut self.scratch, begin).resume(values, *changes);
+            Writer::new(&mut self.engine, &mut self.scratch, begin).resume(values, *changes);
         let result = request(&mut writer, &self.state.meta);
         *changes = writer.changes();
         let result = ready!(result);

@@ -7,15 +7,16 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::task::{Poll, ready};
 
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::Compare;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
+use super::record::Live;
 use super::value::Value;
-use super::walk::{Bounds, Live, walk_newest};
+use super::walk::{Bounds, walk_newest};
 use super::work::{self, spend};
 use crate::error::Rejected;
 use crate::limits;
-use crate::tree::Read;
 
 /// Progress in the compares of one transaction and those nested in it.
 #[derive(Debug, Default)]
@@ -31,9 +32,9 @@ pub(super) struct Compares {
 impl Compares {
     /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails after
     /// [`limits::COMPARED_KEYS_MAX`].
-    pub(super) fn all_hold<R: Read>(
+    pub(super) fn all_hold(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         compares: &[Compare],
         is_limited: bool,
         work: &mut usize,
@@ -53,13 +54,12 @@ impl Compares {
         Poll::Ready(Ok(all_hold))
     }
 
-    fn is_over_limit<R: Read>(&self, reader: &R) -> bool {
+    fn is_over_limit(&self, reader: &Reader) -> bool {
         let keys = self.compared / work::COMPARED_KEY as u64;
-        keys > limits::COMPARED_KEYS_MAX
-            && keys > limits::COMPARED_KEYS_MAX + reader.count(&[], None)
+        keys > limits::COMPARED_KEYS_MAX && keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
-    fn holds<R: Read>(&mut self, reader: &R, compare: &Compare, work: &mut usize) -> Poll<bool> {
+    fn holds(&mut self, reader: &Reader, compare: &Compare, work: &mut usize) -> Poll<bool> {
         let mut has_keys = self.rest.is_some();
         let mut rest =
             self.rest.take().unwrap_or_else(|| Bounds::new(&compare.key, &compare.range_end));

@@ -4,15 +4,14 @@
 //! they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
 
 use bytes::Bytes;
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::compression;
-use super::fault::Fault;
 use super::keys::COMPRESSED_KEY;
 use super::value::{Form, Value};
 use crate::limits;
-use crate::tree::{Read, Tree};
 
 /// Shorter values are not compressed. About two of this length fill a page of the tree, and longer ones soon need pages of
 /// their own.
@@ -98,9 +97,8 @@ impl Values {
 }
 
 /// Whether a tree may have compressed values.
-pub(super) fn open(tree: &Tree) -> Result<bool, Fault> {
-    tree.verify_path(COMPRESSED_KEY).map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-    Ok(tree.get(COMPRESSED_KEY).is_some())
+pub(super) fn open(reader: &Reader) -> bool {
+    reader.get(COMPRESSED_KEY).is_some()
 }
 
 /// Reads the value of a put in such a request. `None` if it is invalid, but damage within a compressed value is only found by

@@ -1,21 +1,23 @@
 //! Counts the keys of a range whose scan stops before the end.
 //!
-//! The tree counts the keys of the newest revision only. At an older one they have to be walked, and a client that lists a range
-//! in pages asks for the count of the rest with each page. So the latest counts are remembered ([`RecentCounts`]). The next page
-//! subtracts the keys that lie between its range and the remembered one, and a list walks its keys about twice in all.
+//! The engine counts at any revision without a walk. At an old one, it reads the leaves in which keys were created or deleted
+//! since then, and a client that lists a range in pages asks for the count of the rest with each page. So the latest counts are
+//! remembered ([`RecentCounts`]), and the next page only subtracts the keys between its range and the remembered one.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::keys::ChangeId;
-use super::walk::{Bounds, Direction, Progress, Walk};
-use crate::tree::Read;
+use urd_engine::{Count, Reader};
+
+use super::change_id::ChangeId;
+use super::walk::Bounds;
 
 /// Counts that are remembered. Each list under way needs one.
 const RECENT_MAX: usize = 512;
 /// A range whose bounds have more bytes is not remembered.
 const BOUNDS_BYTES_MAX: usize = 8 * 1024;
+/// Cost of one cell of the index in a slice's budget.
+const CELL_COST_BYTES: usize = 8;
 
 /// The number of keys that a range had after a change.
 #[derive(Debug)]
@@ -35,11 +37,11 @@ impl RecentCounts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The smallest range that contains `bounds`.
+    /// The smallest range that has the end of `bounds`, and contains them.
     fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<Counted>> {
         let contains = |counted: &&Arc<Counted>| {
             let Bounds { from, to, .. } = &counted.bounds;
-            counted.until == until && *from <= bounds.from && bounds.to <= *to
+            counted.until == until && *from <= bounds.from && bounds.to == *to
         };
         self.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
     }
@@ -70,8 +72,9 @@ struct OldCount {
     recent: Arc<RecentCounts>,
     bounds: Bounds,
     until: ChangeId,
-    /// The count of a larger range, and the walks of its keys before and after `bounds`.
-    larger: Option<(Arc<Counted>, [Walk; 2])>,
+    /// The count of a range that begins earlier. Then only the keys before `bounds` are counted.
+    larger: Option<Arc<Counted>>,
+    count: Count,
 }
 
 impl Counter {
@@ -83,29 +86,12 @@ impl Counter {
         Self { keys: 0, is_walked: true, old: None }
     }
 
-    /// For a range as it was after the change `until`, which is not the last one of `reader`.
-    pub(super) fn old<R: Read>(
-        reader: &R,
-        recent: &Arc<RecentCounts>,
-        bounds: &Bounds,
-        until: ChangeId,
-    ) -> Self {
-        // The newest counts are a guess at which walk is shorter.
-        let guess = |bounds: &Bounds| reader.count(&bounds.from, Some(&bounds.to));
-        let larger = recent.find(bounds, until);
-        let larger = larger.filter(|larger| guess(&larger.bounds) <= 2 * guess(bounds) + 1);
-        let counter = larger.as_ref().map_or(Self::walked(), |larger| Self::known(larger.keys));
-        let walk = |from: &[u8], to: &[u8]| {
-            let bounds = Bounds { from: from.to_vec(), to: to.to_vec(), is_one_key: false };
-            Walk::until(bounds, until, Direction::Ascending)
-        };
-        let larger = larger.map(|larger| {
-            let Bounds { from, to, .. } = &larger.bounds;
-            let outside = [walk(from, &bounds.from), walk(&bounds.to, to)];
-            (larger, outside)
-        });
-        let old = OldCount { recent: Arc::clone(recent), bounds: bounds.clone(), until, larger };
-        Self { old: Some(Box::new(old)), ..counter }
+    /// For a range as it was after the change `until`.
+    pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &Bounds, until: ChangeId) -> Self {
+        let (larger, recent) = (recent.find(bounds, until), Arc::clone(recent));
+        let old =
+            OldCount { recent, bounds: bounds.clone(), until, larger, count: Count::default() };
+        Self { old: Some(Box::new(old)), ..Self::known(0) }
     }
 
     /// Whether the scan has to walk to the end of its range.
@@ -119,24 +105,23 @@ impl Counter {
     }
 
     /// Completes the count after the walk of the scan, until `budget` is spent.
-    pub(super) fn finish<R: Read>(&mut self, reader: &R, budget: &mut usize) -> Option<u64> {
-        let larger = self.old.as_mut().and_then(|old| old.larger.as_mut());
-        for walk in larger.into_iter().flat_map(|(_, outside)| outside) {
-            let progress = walk.run(reader, budget, |_| {
-                self.keys -= 1;
-                ControlFlow::Continue(0)
-            });
-            if progress == Progress::More {
-                return None;
-            }
+    pub(super) fn finish(&mut self, reader: &Reader, budget: &mut usize) -> Option<u64> {
+        let Some(old) = &mut self.old else { return Some(self.keys) };
+        let OldCount { recent, bounds, until, larger, count } = &mut **old;
+        let range = match larger {
+            Some(larger) => (&larger.bounds.from[..], Some(&bounds.from[..])),
+            None => bounds.range(),
+        };
+        let mut cells = (*budget / CELL_COST_BYTES).max(1);
+        let counted = reader.count_at(count, range, (*until).into(), &mut cells);
+        *budget = (cells * CELL_COST_BYTES).min(*budget);
+        let counted = counted?;
+        self.keys = larger.as_ref().map_or(counted, |larger| larger.keys - counted);
+        if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= BOUNDS_BYTES_MAX {
+            let counted = Counted { bounds: bounds.clone(), until: *until, keys: self.keys };
+            recent.remember(counted, larger.as_ref());
         }
-        if let Some(old) = self.old.take()
-            && old.bounds.from.len() + old.bounds.to.len() <= BOUNDS_BYTES_MAX
-        {
-            let OldCount { recent, bounds, until, larger } = *old;
-            let replaced = larger.as_ref().map(|(larger, _)| larger);
-            recent.remember(Counted { bounds, until, keys: self.keys }, replaced);
-        }
+        self.old = None;
         Some(self.keys)
     }
 }

@@ -16,16 +16,14 @@ use urd_proto::etcdserverpb::{
     TxnResponse,
 };
 
+use super::change_id::ChangeId;
 use super::encoding::header;
-use super::keys::ChangeId;
 use super::mvcc::Writer;
 use super::outcome::Response;
-use super::scan::{Scan, ScanEnd, stops_early};
+use super::scan::{Scan, ScanEnd};
 use super::view::View;
-use super::walk::Bounds;
 use super::work::{self, spend};
 use crate::ids::Revision;
-use crate::tree::Read;
 
 /// About the memory of one operation while its response is made: request, response and scan.
 pub(super) const OPERATION_BYTES: usize = 1024;
@@ -48,14 +46,12 @@ pub(super) struct DeferredRead {
     request: RangeRequest,
     /// The last change that the read sees.
     until: ChangeId,
-    /// The keys in the range, if the tree could count them when the operation ran.
-    count: Option<u64>,
 }
 
 impl DeferredRead {
     pub(super) fn scan(&self, view: &View) -> Scan {
         assert!(self.until.main <= view.revision(), "invariant: the view contains the request");
-        Scan::new(view, &self.request, self.until, self.count)
+        Scan::new(view, &self.request, self.until)
             .expect("invariant: all operations were checked before the first one ran")
     }
 }
@@ -70,22 +66,16 @@ pub(super) struct Drafting {
 }
 
 impl Drafting {
-    /// A range that was checked. `newest` is the last change of `reader`.
-    pub(super) fn range<R: Read>(
+    /// A range that was checked. `newest` is the last change so far.
+    pub(super) fn range(
         &mut self,
-        reader: &R,
         request: &RangeRequest,
         newest: ChangeId,
         work: &mut usize,
     ) -> Operation {
         let is_newest = request.revision <= 0;
         let until = if is_newest { newest } else { ChangeId::last_of(Revision(request.revision)) };
-        // A later view could count these keys only by walking them.
-        let count = (is_newest && stops_early(request)).then(|| {
-            let bounds = Bounds::new(&request.key, &request.range_end);
-            reader.count(&bounds.from, Some(&bounds.to))
-        });
-        self.end_operation(Some(request.clone()), until, count);
+        self.end_operation(Some(request.clone()), until);
         spend(work, work::OPERATION);
         Operation::ResponseRange(RangeResponse {
             header: header(newest.main),
@@ -103,7 +93,7 @@ impl Drafting {
         let before = writer.last_change();
         let has_previous = writer.put(request, work);
         let previous = || RangeRequest { key: request.key.clone(), ..RangeRequest::default() };
-        self.end_operation((request.prev_kv && has_previous).then(previous), before, None);
+        self.end_operation((request.prev_kv && has_previous).then(previous), before);
         PutResponse { header: header(writer.revision()), prev_kv: None }
     }
 
@@ -123,14 +113,14 @@ impl Drafting {
             let (key, range_end) = (request.key.clone(), request.range_end.clone());
             RangeRequest { key, range_end, ..RangeRequest::default() }
         };
-        self.end_operation((request.prev_kv && deleted > 0).then(previous), before, None);
+        self.end_operation((request.prev_kv && deleted > 0).then(previous), before);
         let header = header(writer.revision());
         Poll::Ready(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() })
     }
 
-    fn end_operation(&mut self, read: Option<RangeRequest>, until: ChangeId, count: Option<u64>) {
+    fn end_operation(&mut self, read: Option<RangeRequest>, until: ChangeId) {
         if let Some(request) = read {
-            self.reads.push(DeferredRead { operation: self.operations, request, until, count });
+            self.reads.push(DeferredRead { operation: self.operations, request, until });
         }
         self.operations += 1;
     }

@@ -6,9 +6,8 @@ use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
 
-use super::record::Record;
+use super::record::{Live, Record};
 use super::value::Value;
-use super::walk::Live;
 use crate::ids::Revision;
 
 /// Tag of `RangeResponse.kvs`: field 2, length-delimited.
@@ -60,7 +59,7 @@ impl Shape {
 /// Copies a key-value.
 pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
     KeyValue {
-        key: Bytes::from(live.user_key().to_vec()),
+        key: Bytes::copy_from_slice(live.key),
         create_revision: live.record.create_revision.0,
         mod_revision: live.mod_revision().0,
         version: live.record.version,
@@ -69,7 +68,7 @@ pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
     }
 }
 
-/// A `KeyValue` message that is encoded directly from the tree's page.
+/// A `KeyValue` message that is encoded directly from the engine's bytes.
 pub(super) struct KeyValueFields<'a> {
     live: &'a Live<'a>,
     key_bytes: usize,
@@ -82,7 +81,7 @@ pub(super) struct KeyValueFields<'a> {
 impl<'a> KeyValueFields<'a> {
     pub(super) fn of(live: &'a Live<'a>, shape: Shape) -> Self {
         let (value, lease) = (shape.value(live.record), shape.lease(live.record));
-        Self { live, key_bytes: live.user_key().len(), value, value_bytes: value.len(), lease }
+        Self { live, key_bytes: live.key.len(), value, value_bytes: value.len(), lease }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -126,7 +125,7 @@ impl<'a> KeyValueFields<'a> {
         if self.key_bytes > 0 {
             out.put_u8(KEY_TAG);
             encode_varint(self.key_bytes as u64, out);
-            self.live.user_key().write(out);
+            out.put_slice(self.live.key);
         }
         let [numbers @ .., _] = self.numbers();
         for (tag, number) in numbers {

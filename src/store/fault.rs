@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::tree::Damage;
+use urd_engine::Damage;
+
 use crate::version::NEWER;
 
 /// An inconsistency in the data.
@@ -36,8 +37,8 @@ impl fmt::Display for Fault {
     }
 }
 
-impl From<Damage> for Fault {
-    fn from(damage: Damage) -> Self {
-        Self::new(&format!("the tree is damaged: {damage}"))
+impl From<Box<Damage>> for Fault {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::new(&damage.to_string())
     }
 }

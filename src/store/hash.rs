@@ -11,21 +11,20 @@
 //!   is empty);
 //! - a tombstone at c itself never counts (versions of etcd differ in keeping it).
 //!
-//! [`TreeHash`] covers every record of the tree, for `Maintenance.Hash`. Like etcd's, it differs between members whose
+//! [`TreeHash`] covers the tables and the history, for `Maintenance.Hash`. Like etcd's, it differs between members whose
 //! removal of compacted changes has progressed differently.
 
 use std::ops::ControlFlow;
 
 use crc32c::{crc32c, crc32c_append};
 
-use super::compaction::is_newest;
+use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, Shape, encode_tombstone};
-use super::keys::{self, ChangeId, ChangeKind};
-use super::view::{RestingView, View};
-use super::walk::{Bounds, Direction, Live, Progress, Walk};
+use super::record::Live;
+use super::view::View;
+use super::walk::{Bounds, Direction, Progress, Walk, is_newest};
 use crate::error::Rejected;
 use crate::ids::Revision;
-use crate::tree::{Cursor, Read};
 
 /// The name of etcd's table, with which the hash begins.
 const BUCKET: &[u8] = b"key";
@@ -54,7 +53,7 @@ enum Kept {
 /// Computes the HashKV of one view.
 #[derive(Debug)]
 pub struct HashScan {
-    view: RestingView,
+    view: View,
     /// The last revision to cover. Clients may request any number.
     revision: Revision,
     /// Up to this revision, changes count by the rule above.
@@ -104,7 +103,7 @@ impl HashScan {
 
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
-            view: view.rest(),
+            view,
             revision,
             compacted,
             kept: Kept::Unknown,
@@ -117,7 +116,7 @@ impl HashScan {
 
     /// Processes about `budget_bytes`. Returns the hash at the end.
     pub fn step(&mut self, mut budget_bytes: usize) -> Option<HashKv> {
-        let view = self.view.wake();
+        let view = self.view.clone();
         let kept = match self.kept {
             Kept::NewestAt(revision) => revision,
             Kept::Unknown => {
@@ -151,36 +150,20 @@ impl HashScan {
     /// True at the end.
     fn hash_slice(&mut self, view: &View, kept: Revision, mut budget: usize) -> bool {
         let Self { revision, compacted, hash, next, buffer, .. } = self;
-        let mut changes = view.snapshot().cursor_at(&keys::rev(*next));
-        let mut versions = view.snapshot().cursor();
-        while changes.valid()
-            && let Some(change) = keys::rev_key(changes.key())
-            && change.main <= *revision
-        {
+        let reader = view.snapshot();
+        let mut changes = reader.changes((*next).into());
+        while let Some(id) = changes.peek().map(ChangeId::from).filter(|id| id.main <= *revision) {
             if budget == 0 {
-                *next = change;
+                *next = id;
                 return false;
             }
-            let (kind, user_key) = keys::rev_value(changes.value());
-            let is_tombstone = kind == ChangeKind::Tombstone;
-            let counts = if change.main > *compacted {
-                true
-            } else {
-                !is_tombstone && is_newest(&mut versions, buffer, user_key, change, kept)
-            };
-            budget = budget.saturating_sub(CHANGE_COST_BYTES);
-            if counts {
-                keys::kv_prefix(buffer, user_key);
-                keys::kv_push_change(buffer, change);
-                versions.seek(buffer);
-                let found = versions.valid() && versions.key() == buffer.as_slice();
-                assert!(found, "invariant: {change:?} is in both tables");
-                let live = Live::read(versions.key(), versions.value());
-                let value_bytes = live.map_or(0, |live| live.record.value.len());
-                budget = budget.saturating_sub(value_bytes);
-                *hash = hash_change(*hash, change, user_key, live.as_ref(), buffer);
+            let change = changes.next().expect("invariant: it was peeked");
+            budget = budget.saturating_sub(CHANGE_COST_BYTES + change.value.len());
+            if id.main > *compacted || change.is_live && is_newest(reader, &change, kept) {
+                let live = Live::of_change(&change);
+                budget = budget.saturating_sub(live.map_or(0, |live| live.record.value.len()));
+                *hash = hash_change(*hash, id, change.key, live.as_ref(), buffer);
             }
-            changes.next();
         }
         true
     }
@@ -212,34 +195,48 @@ fn hash_change(
     crc32c_append(hash, buffer)
 }
 
-/// Computes a hash of all records of a view.
+/// Computes a hash of all tables and changes of a view.
 #[derive(Debug)]
 pub struct TreeHash {
-    view: RestingView,
+    view: View,
     hash: u32,
-    next: Vec<u8>,
+    /// The next record of the tables. `None` after the last one.
+    next: Option<Vec<u8>>,
+    next_change: urd_engine::ChangeId,
 }
 
 impl TreeHash {
     pub fn new(view: View) -> Self {
-        Self { view: view.rest(), hash: crc32c(&[]), next: Vec::new() }
+        Self { view, hash: crc32c(&[]), next: Some(Vec::new()), next_change: Default::default() }
     }
 
     /// Processes about `budget_bytes`. Returns the hash at the end.
     pub fn step(&mut self, mut budget_bytes: usize) -> Option<u32> {
-        let view = self.view.wake();
-        let mut cursor = view.snapshot().cursor_at(&self.next);
-        while cursor.valid() {
-            if budget_bytes == 0 {
-                self.next.clear();
-                self.next.extend_from_slice(cursor.key());
+        let Self { view, hash, next, next_change } = self;
+        // Returns false, and adds nothing, once the budget is spent.
+        let mut add = |parts: &[&[u8]]| {
+            let has_budget = budget_bytes > 0;
+            for part in parts.iter().filter(|_| has_budget) {
+                *hash = crc32c_append(*hash, part);
+                budget_bytes = budget_bytes.saturating_sub(part.len() + CHANGE_COST_BYTES / 2);
+            }
+            has_budget
+        };
+        if let Some(mut cursor) = next.take().map(|from| view.snapshot().cursor_at(&from)) {
+            while cursor.valid() {
+                if !add(&[cursor.key(), cursor.value()]) {
+                    *next = Some(cursor.key().to_vec());
+                    return None;
+                }
+                cursor.next();
+            }
+        }
+        for change in view.snapshot().changes(*next_change) {
+            if !add(&[&change.id.revision.to_be_bytes(), change.key, change.head, change.value]) {
+                *next_change = change.id;
                 return None;
             }
-            self.hash = crc32c_append(crc32c_append(self.hash, cursor.key()), cursor.value());
-            let bytes = cursor.key().len() + cursor.value().len();
-            budget_bytes = budget_bytes.saturating_sub(bytes + CHANGE_COST_BYTES);
-            cursor.next();
         }
-        Some(self.hash)
+        Some(*hash)
     }
 }

@@ -12,14 +12,14 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
+use super::change_id::ChangeId;
 use super::draft::{DeferredRead, Draft, OPERATION_BYTES};
 use super::encoding::{KVS_TAG, KeyValueFields, Shape};
 use super::range_scan::RangeScan;
+use super::record::Live;
 use super::scan::{Measure, Scan, ScanEnd, Sink};
-use super::view::{RestingView, View};
-use super::walk::Live;
+use super::view::View;
 use super::work::{self, spend};
-use crate::tree::{Cursor, Read};
 
 /// Budget of the walk for one part, which limits the records that it skips.
 const PART_WORK_BYTES: usize = 512 * 1024;
@@ -87,7 +87,6 @@ impl LargeRead {
             let read = self.waiting.next()?;
             Some((read.operation, Box::new(read.scan(&self.view)), Measure::default()))
         }) {
-            scan.prefetch_measured(snapshot, budget_bytes, &measure);
             let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure) else {
                 self.current = Some((operation, scan, measure));
                 return false;
@@ -209,7 +208,7 @@ impl Layout {
 /// A message that is encoded in parts.
 #[derive(Debug)]
 pub struct Message {
-    view: RestingView,
+    view: View,
     pieces: VecDeque<Piece>,
     /// Bytes not encoded yet.
     left: u64,
@@ -230,17 +229,16 @@ enum Piece {
 
 #[derive(Debug)]
 struct LongValue {
-    /// Its `kv` key.
-    key: Box<[u8]>,
+    id: ChangeId,
     /// Bytes of the value that are encoded.
     made: usize,
-    /// The value, if it is compressed in the tree and not very long.
+    /// The value, if it is stored compressed and not very long.
     decompressed: Option<Bytes>,
 }
 
 impl Message {
     fn new(view: View) -> Self {
-        Self { view: view.rest(), pieces: VecDeque::new(), left: 0, long: None }
+        Self { view, pieces: VecDeque::new(), left: 0, long: None }
     }
 
     fn push_bytes(&mut self, bytes: Bytes) {
@@ -257,7 +255,7 @@ impl Message {
     /// records were skipped.
     pub fn part(&mut self, room: usize) -> Bytes {
         let mut out = BytesMut::with_capacity(room);
-        let (view, mut work) = (self.view.wake(), PART_WORK_BYTES);
+        let (view, mut work) = (&self.view, PART_WORK_BYTES);
         while out.len() < room
             && let Some(piece) = self.pieces.front_mut()
         {
@@ -271,11 +269,10 @@ impl Message {
                 }
                 Piece::Range { left: 0, .. } => drop(self.pieces.pop_front()),
                 Piece::Range { left, .. } if self.long.is_some() => {
-                    self.long.take_if(|long| long.copy(&view, room - before, &mut out));
+                    self.long.take_if(|long| long.copy(view, room - before, &mut out));
                     *left -= (out.len() - before) as u64;
                 }
                 Piece::Range { scan, tag, left } => {
-                    scan.prefetch(view.snapshot(), 2 * room);
                     let mut sink = Part { out: &mut out, room, tag: *tag, long: &mut self.long };
                     let end = scan.step(view.snapshot(), &mut work, &mut sink);
                     *left -= (out.len() - before) as u64;
@@ -308,8 +305,7 @@ impl Sink for Part<'_> {
         if fields.is_long() && self.out.len() + fields.field_len() > self.room {
             fields.encode_until_value(self.out);
             self.out[begin] = self.tag;
-            let key = live.key.to_boxed_slice();
-            *self.long = Some(LongValue { key, made: 0, decompressed: None });
+            *self.long = Some(LongValue { id: live.id, made: 0, decompressed: None });
             return usize::MAX;
         }
         let bytes = self.out.push(live, shape);
@@ -321,10 +317,7 @@ impl Sink for Part<'_> {
 impl LongValue {
     /// Copies up to `room` bytes. True when the key-value is complete.
     fn copy(&mut self, view: &View, room: usize, out: &mut BytesMut) -> bool {
-        let cursor = view.snapshot().cursor_at(&self.key);
-        assert!(cursor.valid() && cursor.key() == &*self.key, "a snapshot lost {:?}", self.key);
-        let live = Live::read(cursor.key(), cursor.value());
-        let live = live.expect("invariant: a value is in a live key's record");
+        let live = Live::known(view.snapshot(), self.id);
         let fields = KeyValueFields::of(&live, Shape::Whole);
         let (value, made) = (fields.value(), self.made);
         let copy = |value: &[u8], out: &mut BytesMut| {

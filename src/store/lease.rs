@@ -14,11 +14,11 @@
 //! The store has no clock. The leader's `server::lessor` follows [`LeaseChange`]s, and proposes the expiry of leases.
 
 use prost::encoding::{decode_varint, encode_varint};
+use urd_engine::{Engine, Reader};
 
 use super::keys;
 use super::view::View;
 use crate::ids::{Index, LeaseId};
-use crate::tree::{Counted, Cursor, Read, Tree};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
@@ -81,34 +81,33 @@ pub enum LeaseChange {
     HoldEnded,
 }
 
-pub(super) fn find<R: Read>(reader: &R, id: LeaseId) -> Option<Lease> {
+pub(super) fn find(reader: &Reader, id: LeaseId) -> Option<Lease> {
     reader.get(&keys::lease(id)).map(Lease::read)
 }
 
-pub(super) fn insert(tree: &mut Tree, id: LeaseId, lease: &Lease) {
+pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) {
     let mut record = Vec::new();
     lease.write(&mut record);
-    tree.insert(&keys::lease(id), &record, Counted::No);
+    engine.insert(&keys::lease(id), &record);
 }
 
 /// Removes a lease without keys. False: there is none.
-pub(super) fn remove(tree: &mut Tree, id: LeaseId) -> bool {
-    tree.remove(&keys::lease(id))
+pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> bool {
+    engine.remove(&keys::lease(id))
 }
 
 /// Calls `show` for the keys attached to a lease, from `from` on in key order, until it returns false.
-pub(super) fn walk_attached<R: Read>(
-    reader: &R,
+pub(super) fn walk_attached(
+    reader: &Reader,
     id: LeaseId,
     from: &[u8],
     mut show: impl FnMut(&[u8]) -> bool,
 ) {
     let mut place = Vec::new();
     keys::attached(&mut place, id, from);
-    let mut cursor = reader.cursor_at(&place);
+    let mut cursor = reader.cursor_in(&place, keys::attached_end(id));
     while cursor.valid()
-        && let Some((lease, user_key)) = keys::attached_key(cursor.key())
-        && lease == id
+        && let Some((_, user_key)) = keys::attached_key(cursor.key())
         && show(user_key)
     {
         cursor.next();

@@ -14,16 +14,16 @@ use super::work::{self, spend};
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId};
 
-pub(super) struct Leases<'a, 'tree> {
-    writer: &'a mut Writer<'tree>,
+pub(super) struct Leases<'a, 'engine> {
+    writer: &'a mut Writer<'engine>,
     /// The current entry.
     index: Index,
     changes: &'a mut Vec<LeaseChange>,
 }
 
-impl<'a, 'tree> Leases<'a, 'tree> {
+impl<'a, 'engine> Leases<'a, 'engine> {
     pub(super) fn new(
-        writer: &'a mut Writer<'tree>,
+        writer: &'a mut Writer<'engine>,
         index: Index,
         changes: &'a mut Vec<LeaseChange>,
     ) -> Self {
@@ -38,7 +38,7 @@ impl<'a, 'tree> Leases<'a, 'tree> {
         if id == Lease::NONE {
             return Err(Rejected::LeaseNotFound);
         }
-        if find(self.writer.tree(), id).is_some() {
+        if find(self.writer.engine(), id).is_some() {
             return Err(Rejected::LeaseExists);
         }
         self.write(id, &Lease { ttl, remaining: 0, granted: self.index });
@@ -57,7 +57,7 @@ impl<'a, 'tree> Leases<'a, 'tree> {
         work: &mut usize,
     ) -> Poll<Result<LeaseRevokeResponse, Rejected>> {
         let id = LeaseId(request.id);
-        find(self.writer.tree(), id).ok_or(Rejected::LeaseNotFound)?;
+        find(self.writer.engine(), id).ok_or(Rejected::LeaseNotFound)?;
         ready!(self.remove(id, false, work));
         Poll::Ready(Ok(LeaseRevokeResponse { header: header(self.writer.revision()) }))
     }
@@ -81,18 +81,18 @@ impl<'a, 'tree> Leases<'a, 'tree> {
 
     /// The lease with this id, if it is the one that existed as of entry `as_of`.
     fn find_as_of(&self, id: LeaseId, as_of: Index) -> Option<Lease> {
-        find(self.writer.tree(), id).filter(|lease| lease.granted <= as_of)
+        find(self.writer.engine(), id).filter(|lease| lease.granted <= as_of)
     }
 
     fn write(&mut self, id: LeaseId, lease: &Lease) {
-        insert(self.writer.tree_mut(), id, lease);
+        insert(self.writer.engine_mut(), id, lease);
     }
 
     /// The lease itself goes last, so that the next slice finds it.
     fn remove(&mut self, id: LeaseId, expired: bool, work: &mut usize) -> Poll<()> {
         ready!(self.writer.delete_attached(id, work));
         spend(work, work::OPERATION);
-        let found = remove(self.writer.tree_mut(), id);
+        let found = remove(self.writer.engine_mut(), id);
         assert!(found, "invariant: lease {id} was found");
         self.changes.push(LeaseChange::Revoked { id, expired });
         Poll::Ready(())

@@ -17,10 +17,11 @@ use std::collections::BTreeSet;
 use prost::Message;
 pub use urd_proto::etcdserverpb::Member;
 
+use urd_engine::{Engine, Reader};
+
 use super::fault::Fault;
 use super::keys;
 use crate::ids::{Index, MemberId, Term};
-use crate::tree::{Counted, Cursor, Read, Tree};
 use crate::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
 
 /// The index at which the log of a new cluster begins, after the first members.
@@ -36,7 +37,7 @@ pub struct Members {
 
 impl Members {
     /// `None` if a record is invalid.
-    pub(super) fn read<R: Read>(reader: &R) -> Option<Self> {
+    pub(super) fn read(reader: &Reader) -> Option<Self> {
         let mut members = Vec::new();
         let mut cursor = reader.cursor_at(&keys::member(MemberId(0)));
         while cursor.valid()
@@ -121,12 +122,12 @@ impl Members {
     }
 
     /// Inconsistencies of the members, for `store::check`.
-    pub(super) fn faults(&self, tree: &impl Read) -> Vec<String> {
+    pub(super) fn faults(&self, reader: &Reader) -> Vec<String> {
         let mut faults = Vec::new();
         let mut urls = BTreeSet::new();
         for member in &self.list {
             let id = MemberId(member.id);
-            if is_removed(tree, id) {
+            if is_removed(reader, id) {
                 faults.push(format!("member {id} was removed, and is there"));
             }
             // One member may name a URL twice, as in etcd.
@@ -144,31 +145,27 @@ pub fn is_started(member: &Member) -> bool {
     !member.name.is_empty()
 }
 
-pub(super) fn is_removed<R: Read>(reader: &R, id: MemberId) -> bool {
+pub(super) fn is_removed(reader: &Reader, id: MemberId) -> bool {
     let mut key = Vec::new();
     keys::removed(&mut key, id);
     reader.get(&key).is_some()
 }
 
-pub(super) fn write(tree: &mut Tree, member: &Member) {
-    tree.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec(), Counted::No);
+pub(super) fn write(engine: &mut Engine, member: &Member) {
+    engine.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec());
 }
 
-pub(super) fn remove(tree: &mut Tree, id: MemberId) {
-    tree.remove(&keys::member(id));
+pub(super) fn remove(engine: &mut Engine, id: MemberId) {
+    engine.remove(&keys::member(id));
     let mut key = Vec::new();
     keys::removed(&mut key, id);
-    tree.insert(&key, b"", Counted::No);
+    engine.insert(&key, b"");
 }
 
-/// Reads the members of a tree that may be damaged.
-pub(super) fn open(tree: &Tree) -> Result<Members, Fault> {
-    let (first, last) = (keys::member(MemberId(0)), keys::member(MemberId(u64::MAX)));
-    for key in [&first[..], &last, keys::VERSION_KEY, keys::DOWNGRADE_KEY] {
-        tree.verify_path(key).map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-    }
-    let members = Members::read(tree)
-        .ok_or_else(|| Fault::new("a member's record in the tree is not readable"))?;
+/// Reads the members of a store that may be damaged.
+pub(super) fn open(reader: &Reader) -> Result<Members, Fault> {
+    let members =
+        Members::read(reader).ok_or_else(|| Fault::new("a member's record is not readable"))?;
     let (found, highest) = (members.version, UNDERSTOOD.highest);
     if found > highest {
         let text = format!("the cluster has version {found}, this program understands {highest}");

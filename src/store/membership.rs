@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use urd_engine::Engine;
 use urd_proto::etcdserverpb::{
     DowngradeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
@@ -16,11 +17,10 @@ use super::v2::meta::Numbers;
 use super::view::View;
 use crate::error::Rejected;
 use crate::ids::{Index, MemberId, Term};
-use crate::tree::{Counted, Cursor, Read, Tree};
 use crate::version::{Feature, UNDERSTOOD, Version};
 
 struct Change<'a> {
-    tree: &'a mut Tree,
+    engine: &'a mut Engine,
     /// The members before the change.
     members: &'a Members,
 }
@@ -32,7 +32,7 @@ impl Change<'_> {
 
     fn add(&mut self, request: &MemberAdd) -> Result<Member, Rejected> {
         let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes } = *request;
-        if id == 0 || is_removed(self.tree, MemberId(id)) {
+        if id == 0 || is_removed(self.engine, MemberId(id)) {
             return Err(Rejected::MemberNotFound);
         }
         if self.members.get(MemberId(id)).is_some() {
@@ -52,7 +52,7 @@ impl Change<'_> {
             urd_auto_promote: is_learner && auto_promotes,
             ..Member::default()
         };
-        write(self.tree, &member);
+        write(self.engine, &member);
         Ok(member)
     }
 
@@ -62,7 +62,7 @@ impl Change<'_> {
         if !member.is_learner && self.members.voters().count() == 1 {
             return Err(Rejected::LastVoter);
         }
-        remove(self.tree, MemberId(id));
+        remove(self.engine, MemberId(id));
         Ok(())
     }
 
@@ -72,7 +72,7 @@ impl Change<'_> {
             return Err(Rejected::MemberNotLearner);
         }
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
-        write(self.tree, &member);
+        write(self.engine, &member);
         Ok(())
     }
 
@@ -82,24 +82,24 @@ impl Change<'_> {
             return Err(Rejected::PeerUrlExists);
         }
         let member = Member { peer_ur_ls: request.peer_ur_ls.clone(), ..member.clone() };
-        write(self.tree, &member);
+        write(self.engine, &member);
         Ok(())
     }
 
     fn raise_version(&mut self, to: Version) {
         if to > self.members.version() {
-            self.tree.insert(keys::VERSION_KEY, &[to.0], Counted::No);
+            self.engine.insert(keys::VERSION_KEY, &[to.0]);
         }
     }
 
     /// Enables a downgrade, or ends it if the request has no target.
     fn downgrade(&mut self, request: &Downgrade) -> Result<(), Rejected> {
         if request.target.is_empty() {
-            self.tree.remove(keys::DOWNGRADE_KEY);
+            self.engine.remove(keys::DOWNGRADE_KEY);
         } else if self.members.downgrade().is_some() {
             return Err(Rejected::DowngradeInProgress);
         } else {
-            self.tree.insert(keys::DOWNGRADE_KEY, request.target.as_bytes(), Counted::No);
+            self.engine.insert(keys::DOWNGRADE_KEY, request.target.as_bytes());
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Change<'_> {
         let member = self.find(published.id)?;
         let (name, client_ur_ls) = (published.name.clone(), published.client_ur_ls.clone());
         let member = Member { name, client_ur_ls, ..member.clone() };
-        write(self.tree, &member);
+        write(self.engine, &member);
         Ok(())
     }
 }
@@ -116,7 +116,7 @@ impl Change<'_> {
 impl Store {
     pub(super) fn change_members(&mut self, command: &Command) -> Outcome {
         let before = Arc::clone(&self.state.members);
-        let mut change = Change { tree: &mut self.tree, members: &before };
+        let mut change = Change { engine: &mut self.engine, members: &before };
         // Responses about members carry no revision; the api fills the header.
         let header = None;
         let mut response = match command {
@@ -167,7 +167,7 @@ impl Store {
     }
 
     fn read_members(&mut self) {
-        let members = Members::read(&self.tree).expect("invariant: they were written here");
+        let members = Members::read(&self.engine).expect("invariant: they were written here");
         self.state.members = Arc::new(members);
     }
 
@@ -189,20 +189,20 @@ impl Store {
     /// once. All new members must understand what this program does.
     pub fn begin_cluster(&mut self, members: &[Member]) {
         let mut before = Vec::new();
-        let mut cursor = self.tree.cursor_at(keys::MEMBERS_BEGIN);
+        let mut cursor = self.engine.cursor_at(keys::MEMBERS_BEGIN);
         while cursor.valid() && cursor.key() < keys::MEMBERS_END {
             before.push(cursor.key().to_vec());
             cursor.next();
         }
         for key in &before {
-            self.tree.remove(key);
+            self.engine.remove(key);
         }
-        self.tree.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0], Counted::No);
-        self.tree.remove(keys::DOWNGRADE_KEY);
+        self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0]);
+        self.engine.remove(keys::DOWNGRADE_KEY);
         if self.state.v2 == Numbers::default() {
             self.state.v2 = Numbers::of_cluster(members.len());
         }
-        members.iter().for_each(|member| write(&mut self.tree, member));
+        members.iter().for_each(|member| write(&mut self.engine, member));
         self.read_members();
         self.publish();
     }
@@ -215,8 +215,8 @@ impl Store {
         removed: &[MemberId],
         (index, term): (Index, Term),
     ) {
-        removed.iter().for_each(|id| remove(&mut self.tree, *id));
-        self.tree.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0], Counted::No);
+        removed.iter().for_each(|id| remove(&mut self.engine, *id));
+        self.engine.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0]);
         self.begin_at(index, term);
         self.set_members(members);
     }
@@ -224,27 +224,27 @@ impl Store {
     /// Sets the members of a store that an old version without a members table has written. Readers see them at once.
     pub(crate) fn set_members(&mut self, members: &[Member]) {
         assert!(self.state.members.is_empty(), "the store has no members");
-        members.iter().for_each(|member| write(&mut self.tree, member));
+        members.iter().for_each(|member| write(&mut self.engine, member));
         self.read_members();
         self.publish();
     }
 
     /// Whether a member was removed, as of the last applied entry.
     pub fn is_removed(&self, id: MemberId) -> bool {
-        is_removed(&self.tree, id)
+        is_removed(&self.engine, id)
     }
 
     /// Keeps `member` as the only member, and marks the others as removed. This is not in the log: make a checkpoint of it
     /// before anything else is written.
     pub fn force_new_cluster(&mut self, member: &Member) {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
-            remove(&mut self.tree, MemberId(other.id));
+            remove(&mut self.engine, MemberId(other.id));
         }
         let mut key = Vec::new();
         keys::removed(&mut key, MemberId(member.id));
-        self.tree.remove(&key);
+        self.engine.remove(&key);
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
-        write(&mut self.tree, &member);
+        write(&mut self.engine, &member);
         self.read_members();
         self.publish();
     }

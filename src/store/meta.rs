@@ -1,4 +1,4 @@
-//! The store's position, in one record of the tree, so that a checkpoint always has the log position of its data.
+//! The store's position, in one record of the tables, so that a checkpoint always has the log position of its data.
 //!
 //! ```text
 //! applied    8    index of the last applied entry
@@ -8,7 +8,7 @@
 //! finished   8    superseded changes up to this revision have been removed; -1 before the first time
 //! ```
 //!
-//! All big-endian. `finished` is this member's own progress, not replicated state: see [`compaction`](super::compaction).
+//! All big-endian. `finished` is this member's own progress, not replicated state. The engine knows it, too.
 
 use crate::error::Rejected;
 use crate::ids::{Index, Revision, Term};

@@ -6,10 +6,10 @@
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
 //! - `apply`: applies an entry, in slices of `work` if it is long. `estimate`: how long it may be. `outcome`: its results.
-//! - `keys`, `record`, `meta`: the records in the tree. `check`: checks them.
+//! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them. `trees`: converts those of earlier releases.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
-//!   `membership`: the members and their changes. `compaction`, `change_set`: remove superseded changes.
+//!   `membership`: the members and their changes.
 //! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`: responses to writes, whose
 //!   key-values are read afterwards. `large`: responses encoded in parts. [`watch`]: changes since a revision. `hash`: compares
 //!   members.
@@ -18,10 +18,10 @@
 //! - `prefetch`: reads pages before the writer needs them.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
 //!
-//! All versions of all keys are in one copy-on-write tree. There is no other index to build at start or keep in memory: a
-//! range is a walk over adjacent records, and the tree counts live keys.
+//! The [engine](urd_engine) keeps the versions of users' keys, counts them, and removes those that are compacted. The store gives
+//! them etcd's meaning.
 //!
-//! The store writes no files, and does not know when a lease expires (`server::lessor` does).
+//! The store does not know when a lease expires (`server::lessor` does).
 
 pub mod auth;
 pub mod command;
@@ -33,13 +33,11 @@ pub mod v2;
 pub(crate) mod validate;
 pub mod watch;
 
-mod ahead;
 mod alarm;
 mod apply;
-mod change_set;
+mod change_id;
 mod changes;
 mod check;
-mod compaction;
 mod compare;
 pub(crate) mod compressed;
 mod compression;
@@ -65,6 +63,7 @@ mod sorted;
 #[expect(clippy::module_inception, reason = "the file is named after the type it exports")]
 mod store;
 mod tables;
+mod trees;
 mod txn;
 mod value;
 mod versions;
@@ -77,20 +76,20 @@ mod tests;
 
 pub use changes::{Block, ChangePlace, KeyValue, Measure};
 pub use check::{check, check_records};
-pub use compaction::CompactionSlice;
 pub use draft::Draft;
 pub use fault::Fault;
 pub use hash::{HashKv, HashScan, TreeHash};
 pub use large::{LargeRead, Message};
 pub use outcome::{Outcome, Response};
-pub use prefetch::{prefetch, request_leaves};
+pub use prefetch::prefetch;
 pub use range_scan::{Begun, RangeScan, RangeTail, Step};
 pub use record::Record;
 pub use store::Store;
 pub use tables::Table;
+pub use trees::FromTree;
 pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
 pub use value::Value;
 pub use versions::{Version, for_each_version};
-pub use view::{RestingView, View};
+pub use view::View;
 
-pub use crate::tree::Statistics;
+pub use urd_engine::Statistics;

@@ -4,39 +4,39 @@
 //! request that changes nothing takes none. A key's version counts from 1 after its creation; after a deletion the next put
 //! creates the key anew. A request's reads see its own changes so far.
 //!
-//! Every change writes two records, one in `kv` and one in `rev`, and clears the `Counted` flag of the record that it
-//! supersedes. So exactly the newest versions of live keys are counted. Exactly the live keys whose newest version names a
-//! lease are attached to it.
+//! Exactly the live keys whose newest version names a lease are attached to it.
 
 use std::ops::ControlFlow;
 use std::task::Poll;
 
+use urd_engine::{Engine, Place, Reader};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
+use super::change_id::ChangeId;
 use super::compressed::Values;
-use super::keys::{self, ChangeId, ChangeKind, KvKey, UserKey};
+use super::keys;
 use super::lease::{self, Lease};
-use super::record::{Record, TOMBSTONE_RECORD};
-use super::walk::{Bounds, Live, find, walk_newest};
+use super::record::{Live, Record};
+use super::value::Value;
+use super::walk::{Bounds, newest, walk_newest};
 use super::work::{self, spend};
 use crate::error::Rejected;
 use crate::ids::{LeaseId, Revision};
-use crate::tree::{Counted, Cursor, Read, Tree};
 
 /// Work of the keys that a deletion collects before it deletes them.
 const ROUND_WORK: usize = 1024 * work::DELETED_KEY;
 
-/// Buffers for keys and records, reused by all requests.
+/// Buffers for keys and heads, reused by all requests.
 #[derive(Debug, Default)]
 pub(super) struct Scratch {
     key: Vec<u8>,
-    record: Vec<u8>,
+    head: Vec<u8>,
 }
 
 /// Applies one write request.
 #[derive(Debug)]
 pub(super) struct Writer<'a> {
-    tree: &'a mut Tree,
+    engine: &'a mut Engine,
     scratch: &'a mut Scratch,
     /// The newest revision before this request.
     begin: Revision,
@@ -46,8 +46,8 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(tree: &'a mut Tree, scratch: &'a mut Scratch, begin: Revision) -> Self {
-        Self { tree, scratch, begin, changes: 0, values: Values::Plain }
+    pub(super) fn new(engine: &'a mut Engine, scratch: &'a mut Scratch, begin: Revision) -> Self {
+        Self { engine, scratch, begin, changes: 0, values: Values::Plain }
     }
 
     /// Continues a request that has made `changes` in earlier slices.
@@ -56,13 +56,13 @@ impl<'a> Writer<'a> {
     }
 
     /// The state with the changes so far.
-    pub(super) fn tree(&self) -> &Tree {
-        self.tree
+    pub(super) fn engine(&self) -> &Engine {
+        self.engine
     }
 
     /// For tables that changes of keys do not use.
-    pub(super) fn tree_mut(&mut self) -> &mut Tree {
-        self.tree
+    pub(super) fn engine_mut(&mut self) -> &mut Engine {
+        self.engine
     }
 
     /// The newest revision, with the changes so far.
@@ -91,126 +91,54 @@ impl<'a> Writer<'a> {
     /// Applies a put that [`check_put`] has accepted. Returns whether the key existed.
     pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> bool {
         let at = self.next_change();
-        let Scratch { key, record } = &mut *self.scratch;
-        keys::kv_prefix(key, &request.key);
-
-        let (mut lease_before, mut lease) = (0, request.lease);
-        let value = self.values.of(request);
-        let mut value_bytes = value.other_len();
-        // The newest record of a key is its first one, and the new record goes before it. So one search is enough, unless the
-        // place is at the end of a page.
-        let place = self.tree.find_place(key);
-        let next = self.tree.record_after(&place);
-        let has_next = next.is_some();
-        let build = |previous: Live<'_>| {
-            assert!(previous.key.change < at, "revisions grow: {:?}, {at:?}", previous.key.change);
-            lease_before = previous.record.lease;
-            if request.ignore_lease {
-                lease = lease_before;
-            }
-            let value = if request.ignore_value { previous.record.value } else { value };
-            value_bytes = value.other_len();
-            Record {
-                create_revision: previous.record.create_revision,
-                version: previous.record.version + 1,
-                lease,
-                value,
-            }
-            .write(at, record);
-            previous.key.change
-        };
-        let superseded = match next {
-            Some((next, value)) if next.starts_with(key) => Live::read(next, value).map(build),
-            Some(_) => None,
-            None => newest(self.tree, key, build),
-        };
-        if superseded.is_none() {
-            Record { create_revision: at.main, version: 1, lease, value }.write(at, record);
-        }
-        spend(work, work::OPERATION + request.key.len() + record.len());
-        let leases = (lease_before, lease);
-        if has_next {
-            keys::kv_push_change(key, at);
-            self.tree.insert_newest(place, key, record, superseded.is_some());
-            self.insert_change(at, &request.key, value_bytes, leases);
-        } else {
-            self.supersede(superseded);
-            self.insert_version(at, &request.key, value_bytes, leases);
-        }
-        superseded.is_some()
+        let (place, previous) = self.place(&request.key);
+        let lease_before = previous.map_or(0, |previous| previous.lease);
+        let lease = if request.ignore_lease { lease_before } else { request.lease };
+        let (create_revision, version) =
+            previous.map_or((at.main, 1), |it| (it.create_revision, it.version + 1));
+        // The engine cannot append bytes that it lends.
+        let kept = previous
+            .filter(|_| request.ignore_value)
+            .map(|it| (it.value.form(), it.value.stored_bytes().to_vec()));
+        let value = kept
+            .as_ref()
+            .map_or(self.values.of(request), |(form, bytes)| Value::stored(*form, bytes));
+        spend(work, work::OPERATION + request.key.len() + value.stored_bytes().len());
+        let existed = previous.is_some();
+        let record = Record { create_revision, version, lease, value };
+        self.write((place, lease_before), at, &request.key, Some(&record));
+        existed
     }
 
-    /// Writes a version with the numbers of another store. Change `at` must be later than all changes of the key.
-    pub(super) fn copy_version(&mut self, at: ChangeId, user_key: &[u8], version: &Record<'_>) {
-        keys::kv_prefix(&mut self.scratch.key, user_key);
-        let (superseded, lease_before) = self.newest_change();
-        version.write(at, &mut self.scratch.record);
-        self.supersede(superseded);
-        let leases = (lease_before.0, version.lease);
-        self.insert_version(at, user_key, version.value.other_len(), leases);
+    /// Writes a change with the numbers of another store, which may have compacted all other changes of the key. Change `at`
+    /// must be later than all changes. Without a record it is a deletion.
+    pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&Record<'_>>) {
+        let (place, previous) = self.place(key);
+        self.write((place, previous.map_or(0, |previous| previous.lease)), at, key, record);
         self.changes += 1;
     }
 
-    /// Writes a deletion with the number of another store, which may have compacted all other changes of the key. Change `at`
-    /// must be later than all of them.
-    pub(super) fn copy_tombstone(&mut self, at: ChangeId, user_key: &[u8]) {
-        keys::kv_prefix(&mut self.scratch.key, user_key);
-        let (superseded, lease) = self.newest_change();
-        self.supersede(superseded);
-        let prefix = self.scratch.key.clone();
-        self.insert_tombstone(at, &prefix);
-        self.detach(lease, user_key);
-        self.changes += 1;
+    /// The place of a key's next change, and its newest version if it is live.
+    #[inline]
+    fn place(&self, key: &[u8]) -> (Place, Option<Record<'_>>) {
+        let (place, entry) = self.engine.place(key);
+        (place, entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record))
     }
 
-    /// The newest change of the key whose prefix is in the scratch buffer, and its lease. `None` if the key is not live.
-    fn newest_change(&self) -> (Option<ChangeId>, LeaseId) {
-        let found = newest(self.tree, &self.scratch.key, |live| {
-            (Some(live.key.change), LeaseId(live.record.lease))
-        });
-        found.unwrap_or((None, Lease::NONE))
-    }
-
-    /// Marks a change as no longer the newest of the key whose prefix is in the scratch buffer.
-    fn supersede(&mut self, change: Option<ChangeId>) {
-        let Some(change) = change else { return };
-        let key = &mut self.scratch.key;
-        let prefix_bytes = key.len();
-        keys::kv_push_change(key, change);
-        let found = self.tree.set_counted(key, Counted::No);
-        assert!(found, "invariant: a record that was found is there");
-        key.truncate(prefix_bytes);
-    }
-
-    /// Inserts the record in the scratch buffer for the key whose prefix is there, too. `leases`: the one before and its own.
-    fn insert_version(
+    /// Appends a change, and moves the key from its lease before to the new one.
+    #[inline]
+    fn write(
         &mut self,
+        (place, lease_before): (Place, i64),
         at: ChangeId,
-        user_key: &[u8],
-        value_bytes: Option<usize>,
-        leases: (i64, i64),
+        key: &[u8],
+        record: Option<&Record<'_>>,
     ) {
-        let Scratch { key, record } = &mut *self.scratch;
-        keys::kv_push_change(key, at);
-        self.tree.insert(key, record, Counted::Yes);
-        self.insert_change(at, user_key, value_bytes, leases);
-    }
-
-    /// Inserts the record of the change, and attaches the key to its lease.
-    fn insert_change(
-        &mut self,
-        at: ChangeId,
-        user_key: &[u8],
-        value_bytes: Option<usize>,
-        (lease_before, lease): (i64, i64),
-    ) {
-        let record = &mut self.scratch.record;
-        keys::rev_put(record, value_bytes);
-        record.extend_from_slice(user_key);
-        self.tree.insert(&keys::rev(at), record, Counted::No);
+        append(self.engine, (place, at), key, record, &mut self.scratch.head);
+        let lease = record.map_or(0, |record| record.lease);
         if lease != lease_before {
-            self.detach(LeaseId(lease_before), user_key);
-            self.attach(LeaseId(lease), user_key);
+            self.detach(LeaseId(lease_before), key);
+            self.attach(LeaseId(lease), key);
         }
     }
 
@@ -222,23 +150,23 @@ impl<'a> Writer<'a> {
     ) -> Poll<()> {
         let mut bounds = Bounds::new(&request.key, &request.range_end);
         spend(work, work::OPERATION);
-        self.delete_rounds(work, |tree, victims, work| {
-            walk_newest(tree, &mut bounds, work, |live| ControlFlow::Continue(victims.push(&live)))
+        self.delete_rounds(work, |engine, victims, work| {
+            walk_newest(engine, &mut bounds, work, |live| {
+                ControlFlow::Continue(victims.push(&live))
+            })
         })
     }
 
     /// Deletes the keys attached to a lease, in key order.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<()> {
-        let mut prefix = Vec::new();
-        self.delete_rounds(work, |tree, victims, work| {
+        self.delete_rounds(work, |engine, victims, work| {
             let mut progress = Poll::Ready(());
-            lease::walk_attached(tree, id, &[], |user_key| {
+            lease::walk_attached(engine, id, &[], |user_key| {
                 if *work == 0 && !victims.is_empty() {
                     progress = Poll::Pending;
                     return false;
                 }
-                keys::kv_prefix(&mut prefix, user_key);
-                let units = newest(tree, &prefix, |live| victims.push(&live));
+                let units = newest(engine, user_key).map(|live| victims.push(&live));
                 spend(work, units.expect("invariant: an attached key is live"));
                 true
             });
@@ -250,12 +178,12 @@ impl<'a> Writer<'a> {
     fn delete_rounds(
         &mut self,
         work: &mut usize,
-        mut collect: impl FnMut(&Tree, &mut Victims, &mut usize) -> Poll<()>,
+        mut collect: impl FnMut(&Reader, &mut Victims, &mut usize) -> Poll<()>,
     ) -> Poll<()> {
         loop {
             let given = ROUND_WORK.min(*work);
             let (mut victims, mut left) = (Victims::default(), given);
-            let progress = collect(self.tree, &mut victims, &mut left);
+            let progress = collect(self.engine, &mut victims, &mut left);
             self.delete_all(&victims);
             spend(work, given - left);
             if progress.is_ready() || *work == 0 {
@@ -267,112 +195,80 @@ impl<'a> Writer<'a> {
     fn attach(&mut self, lease: LeaseId, user_key: &[u8]) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
-            self.tree.insert(&self.scratch.key, &[], Counted::No);
+            self.engine.insert(&self.scratch.key, &[]);
         }
     }
 
     fn detach(&mut self, lease: LeaseId, user_key: &[u8]) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
-            let found = self.tree.remove(&self.scratch.key);
+            let found = self.engine.remove(&self.scratch.key);
             assert!(found, "invariant: a live key with a lease is attached to it");
         }
     }
 
     fn delete_all(&mut self, victims: &Victims) {
-        for (newest, lease) in victims.iter() {
-            self.delete(newest);
-            if lease != Lease::NONE {
-                self.detach(lease, &KvKey::split(newest).user_key().to_vec());
-            }
+        for key in victims.iter() {
+            let at = self.next_change();
+            let (place, previous) = self.place(key);
+            let lease = previous.expect("invariant: a key that was found is live").lease;
+            self.write((place, lease), at, key, None);
         }
     }
+}
 
-    /// Deletes the key whose newest record, a live one, is `newest`. The caller detaches it from its lease.
-    fn delete(&mut self, newest: &[u8]) {
-        let at = self.next_change();
-        let KvKey { prefix, change } = KvKey::split(newest);
-        assert!(change < at, "revisions grow: {change:?}, {at:?}");
-        let found = self.tree.set_counted(newest, Counted::No);
-        assert!(found, "invariant: a record that was found is there");
-        self.insert_tombstone(at, prefix);
-    }
-
-    fn insert_tombstone(&mut self, at: ChangeId, prefix: &[u8]) {
-        let Scratch { key, record } = &mut *self.scratch;
-        key.clear();
-        key.extend_from_slice(prefix);
-        keys::kv_push_change(key, at);
-        self.tree.insert(key, TOMBSTONE_RECORD, Counted::No);
-
-        keys::rev_mark(record, ChangeKind::Tombstone);
-        UserKey::of_prefix(prefix).write(record);
-        self.tree.insert(&keys::rev(at), record, Counted::No);
-    }
+/// Appends a version or a deletion, and leaves leases alone. `head` is a buffer.
+#[inline]
+pub(super) fn append(
+    engine: &mut Engine,
+    (place, at): (Place, ChangeId),
+    key: &[u8],
+    record: Option<&Record<'_>>,
+    head: &mut Vec<u8>,
+) {
+    let Some(record) = record else { return engine.delete(place, at.into(), key) };
+    record.write_head(at, head);
+    engine.put(place, at.into(), key, head, record.value.stored_bytes());
 }
 
 /// Checks a put against the state that it is applied to.
-pub(super) fn check_put<R: Read>(
-    reader: &R,
-    request: &PutRequest,
-    newest: Revision,
-) -> Result<(), Rejected> {
+pub(super) fn check_put(reader: &Reader, request: &PutRequest) -> Result<(), Rejected> {
     check_lease(reader, request)?;
-    check_previous(reader, request, newest)
-}
-
-/// Checks that the lease of a put exists.
-pub(super) fn check_lease<R: Read>(reader: &R, request: &PutRequest) -> Result<(), Rejected> {
-    let id = LeaseId(request.lease);
-    let is_there = id == Lease::NONE || lease::find(reader, id).is_some();
-    if is_there { Ok(()) } else { Err(Rejected::LeaseNotFound) }
-}
-
-/// Checks that there is a version if a put keeps its value or lease.
-pub(super) fn check_previous<R: Read>(
-    reader: &R,
-    request: &PutRequest,
-    newest: Revision,
-) -> Result<(), Rejected> {
     let needs_previous = request.ignore_value || request.ignore_lease;
-    if needs_previous && find(reader, &mut Vec::new(), &request.key, newest, |_| ()).is_none() {
+    if needs_previous && newest(reader, &request.key).is_none() {
         return Err(Rejected::KeyNotFound);
     }
     Ok(())
 }
 
-/// Calls `show` with the newest version of a key, unless that is a tombstone.
-fn newest<R: Read, T>(reader: &R, prefix: &[u8], show: impl FnOnce(Live<'_>) -> T) -> Option<T> {
-    let cursor = reader.cursor_at(prefix);
-    if !cursor.valid() || !cursor.key().starts_with(prefix) {
-        return None;
-    }
-    Live::read(cursor.key(), cursor.value()).map(show)
+/// Checks that the lease of a put exists.
+pub(super) fn check_lease(reader: &Reader, request: &PutRequest) -> Result<(), Rejected> {
+    let id = LeaseId(request.lease);
+    let is_there = id == Lease::NONE || lease::find(reader, id).is_some();
+    if is_there { Ok(()) } else { Err(Rejected::LeaseNotFound) }
 }
 
-/// The newest records of keys to delete, in one allocation, and their leases. They are collected first, because a cursor
-/// cannot continue in a changed tree.
+/// The keys to delete, in one allocation. They are collected first, because a walk cannot continue in a changed engine.
 #[derive(Debug, Default)]
 struct Victims {
     bytes: Vec<u8>,
-    ends: Vec<(usize, LeaseId)>,
+    ends: Vec<usize>,
 }
 
 impl Victims {
     /// Returns the work of deleting the key.
     fn push(&mut self, live: &Live<'_>) -> usize {
-        self.bytes.extend_from_slice(live.key.prefix);
-        keys::kv_push_change(&mut self.bytes, live.key.change);
-        self.ends.push((self.bytes.len(), LeaseId(live.record.lease)));
-        work::DELETED_KEY + live.key.prefix.len()
+        self.bytes.extend_from_slice(live.key);
+        self.ends.push(self.bytes.len());
+        work::DELETED_KEY + live.key.len()
     }
 
     fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&[u8], LeaseId)> {
-        let starts = std::iter::once(0).chain(self.ends.iter().map(|&(end, _)| end));
-        starts.zip(&self.ends).map(|(start, &(end, lease))| (&self.bytes[start..end], lease))
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let starts = std::iter::once(0).chain(self.ends.iter().copied());
+        starts.zip(&self.ends).map(|(start, &end)| &self.bytes[start..end])
     }
 }

@@ -3,33 +3,26 @@
 //! It does the same walks and lookups as the writer's work, on a published view, and drops the results. The view is a little
 //! older than the state that the writer will see; pages that changed meanwhile are mostly in memory.
 //!
-//! Some rare pages are not covered: neighbours of a page that a removal leaves nearly empty, and long separators in branches.
 //! Each prefetch has a budget in bytes. It never affects an outcome.
 
+use std::hint::black_box;
 use std::ops::ControlFlow;
 
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
-use super::ahead::WrittenKeys;
 use super::command::Command;
-use super::compaction::{CompactionSlice, Order, Slice};
-use super::keys::{self, ChangeId, KvKey};
 use super::lease::{Lease, walk_attached};
-use super::scan::stops_early;
-use super::v2;
+use super::record::Live;
 use super::view::View;
-use super::walk::{Bounds, Live, walk_newest};
-use crate::ids::{LeaseId, PageId};
-use crate::tree::{Cursor, Neighbours, Read, Snapshot};
+use super::walk::{Bounds, newest, walk_newest};
+use super::{keys, v2};
+use crate::ids::LeaseId;
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
-/// Least cost of a leaf of small records in a slice of a compaction.
-const LEAF_COST: usize = 16;
-/// Reading one byte of each page maps the whole page.
-const PAGE_BYTES: usize = 4096;
 
 /// Reads the pages that applying `command` would read, for about `budget` bytes.
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
@@ -38,82 +31,32 @@ pub fn prefetch(view: &View, command: &Command, budget: usize) {
 
 /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
 /// [`prefetch`] waits for the first one only.
-pub fn request_leaves(view: &View, commands: &[Command]) {
-    let mut written = WrittenKeys::default();
-    view.snapshot().prefetch_each(written.of(commands));
-}
-
-/// Requests the newest values of a range from the kernel until `budget` is spent: the length of each, or `cost_max` if that is
-/// less. Values that are not long are in the leaves.
-pub(super) fn prefetch_range(
-    snapshot: &Snapshot,
-    range: &Bounds,
-    mut budget: usize,
-    cost_max: usize,
-) {
-    let mut records = snapshot.cursor_at(&range.from);
-    if records.valid() && records.value_len() < PAGE_BYTES / 4 && !range.is_one_key {
-        snapshot.prefetch_leaves(&range.from, budget / PAGE_BYTES);
-        return;
-    }
-    let mut last = Vec::new();
-    while budget > 0 && records.valid() && records.key() < range.to.as_slice() {
-        let key = KvKey::split(records.key());
-        if last != key.prefix {
-            last = key.prefix.to_vec();
-            snapshot.prefetch_long_value(records.key());
-            budget = budget.saturating_sub(records.value_len().min(cost_max));
+pub(super) fn request_leaves(reader: &Reader, commands: &[Command]) {
+    for command in commands {
+        match command {
+            Command::Put(put) | Command::CompressedPut(put) => reader.request_key(&put.key),
+            Command::Txn(txn) | Command::CompressedTxn(txn) => {
+                for op in &txn.success {
+                    if let Some(Request::RequestPut(put)) = &op.request {
+                        reader.request_key(&put.key);
+                    }
+                }
+            }
+            _ => {}
         }
-        budget = budget.saturating_sub(LOOKUP_COST_BYTES);
-        records.next();
     }
 }
 
 impl View {
-    /// Reads the pages that a slice of a compaction would read.
-    pub(crate) fn prefetch_compaction(&self, slice: &CompactionSlice) {
-        let snapshot = self.snapshot();
-        let (stretch, order) = match &slice.0 {
-            Slice::Revisions(changes) => {
-                return self.prefetch_revisions(changes.iter().copied(), Neighbours::Always);
-            }
-            Slice::Search(stretch) => (stretch, None),
-            Slice::Versions(stretch, order) => (stretch, Some(*order)),
-        };
-        snapshot.prefetch_leaves_before(&stretch.end, stretch.cost / LEAF_COST);
-        let (superseded, _) = stretch.collect(snapshot, order.unwrap_or(Order::ByTable));
-        let Some(order) = order else { return };
-        if order == Order::InPairs {
-            let changes = superseded.iter().map(|(_, change)| *change);
-            self.prefetch_revisions(changes, Neighbours::OfSparse);
-        }
-        for (key, _) in &superseded {
-            snapshot.prefetch_neighbours(key, Neighbours::OfSparse);
-            if let Some(record) = snapshot.get(key) {
-                // The number of a long value's pages is in the first one.
-                std::hint::black_box(record.first().copied());
-            }
-        }
-    }
-
-    /// Reads the pages that removing these changes from `rev` would read.
-    fn prefetch_revisions(&self, changes: impl Iterator<Item = ChangeId>, of: Neighbours) {
-        let keys: Vec<_> = changes.map(keys::rev).collect();
-        self.snapshot().prefetch_each(&keys);
-        for key in &keys {
-            self.snapshot().prefetch_neighbours(key, of);
-        }
-    }
-
-    /// Reads the pages that [`Store::relocate`](super::Store::relocate) would read with the same arguments.
-    pub(crate) fn prefetch_relocation(&self, from: &[u8], limit: PageId, leaves: usize) {
-        self.snapshot().prefetch_relocation(from, limit, leaves);
+    /// See [`request_leaves`].
+    pub(crate) fn request_leaves(&self, commands: &[Command]) {
+        request_leaves(self.snapshot(), commands);
     }
 
     /// Reads the leases, and up to `keys_max` attached keys of each.
     pub(crate) fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
         for &id in leases {
-            std::hint::black_box((self.lease(id), self.count_attached(id, keys_max)));
+            black_box((self.lease(id), self.count_attached(id, keys_max)));
         }
     }
 }
@@ -176,19 +119,14 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Reads the newest record of a key, which is where the next version goes. Returns its lease.
+    /// Reads the newest version of a key. Returns its lease.
     fn newest(&mut self, user_key: &[u8], whole: bool) -> Option<LeaseId> {
         if !self.spend(LOOKUP_COST_BYTES) {
             return None;
         }
-        keys::kv_prefix(&mut self.key, user_key);
-        let cursor = self.view.snapshot().cursor_at(&self.key);
-        if !cursor.valid() || !cursor.key().starts_with(&self.key) {
-            return None;
-        }
-        let live = Live::read(cursor.key(), cursor.value())?;
+        let live = newest(self.view.snapshot(), user_key)?;
         if whole {
-            read_pages(live.record.value.stored_bytes());
+            black_box(live.record.value.stored_bytes());
         }
         Some(LeaseId(live.record.lease))
     }
@@ -197,7 +135,7 @@ impl Prefetch<'_> {
         self.walk(key, range_end, false, |prefetch, live| {
             let lease = LeaseId(live.record.lease);
             if lease != Lease::NONE {
-                prefetch.attached(lease, &live.user_key().to_vec());
+                prefetch.attached(lease, live.key);
             }
         });
     }
@@ -215,17 +153,8 @@ impl Prefetch<'_> {
                     self.deletion(&delete.key, &delete.range_end);
                 }
                 Some(Request::RequestTxn(nested)) => self.txn(nested),
-                // Applying counts such a range. The member that answers reads the key-values afterwards.
-                Some(Request::RequestRange(range)) if stops_early(range) => self.count(range),
                 Some(Request::RequestRange(_)) | None => {}
             }
-        }
-    }
-
-    fn count(&mut self, request: &RangeRequest) {
-        if self.spend(2 * LOOKUP_COST_BYTES) {
-            let Bounds { from, to, .. } = Bounds::new(&request.key, &request.range_end);
-            std::hint::black_box(self.view.snapshot().count(&from, Some(&to)));
         }
     }
 
@@ -241,7 +170,6 @@ impl Prefetch<'_> {
         // Keys beyond the budget are read when the request is applied.
         _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };
-            read_pages(value);
             show(self, &live);
             if self.spend(LOOKUP_COST_BYTES + value.len()) {
                 ControlFlow::Continue(LOOKUP_COST_BYTES + value.len())
@@ -254,7 +182,7 @@ impl Prefetch<'_> {
     /// Reads the record of a lease, or its place.
     fn lease(&mut self, id: LeaseId) {
         if id != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
-            std::hint::black_box(self.view.lease(id));
+            black_box(self.view.lease(id));
         }
     }
 
@@ -262,29 +190,16 @@ impl Prefetch<'_> {
     fn attached(&mut self, lease: LeaseId, user_key: &[u8]) {
         if lease != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
             keys::attached(&mut self.key, lease, user_key);
-            let cursor = self.view.snapshot().cursor_at(&self.key);
-            if cursor.valid() {
-                read_pages(cursor.key());
-            }
+            black_box(self.view.snapshot().get(&self.key));
         }
     }
 
     fn revocation(&mut self, id: LeaseId) {
         self.lease(id);
-        let snapshot = self.view.snapshot();
-        snapshot.prefetch_neighbours(&keys::lease(id), Neighbours::OfSparse);
-        // All of the lease's records there will be removed. The walk reads those in between.
-        keys::attached(&mut self.key, id, &[]);
-        snapshot.prefetch_neighbours(&self.key, Neighbours::Always);
-        let mut last = Vec::new();
-        walk_attached(snapshot, id, &[], |user_key| {
-            last.clear();
-            last.extend_from_slice(user_key);
+        walk_attached(self.view.snapshot(), id, &[], |user_key| {
             self.newest(user_key, false);
             self.budget > 0
         });
-        keys::attached(&mut self.key, id, &last);
-        snapshot.prefetch_neighbours(&self.key, Neighbours::Always);
     }
 
     /// Returns false if the budget was already spent.
@@ -293,9 +208,4 @@ impl Prefetch<'_> {
         self.budget = self.budget.saturating_sub(bytes);
         had
     }
-}
-
-fn read_pages(bytes: &[u8]) {
-    std::hint::black_box(bytes.iter().step_by(PAGE_BYTES).fold(0_u8, |sum, byte| sum ^ byte));
-    std::hint::black_box(bytes.last());
 }

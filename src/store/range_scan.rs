@@ -4,16 +4,16 @@ use bytes::BytesMut;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
+use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, Shape, header, key_value};
-use super::keys::ChangeId;
+use super::record::Live;
 use super::scan::{Length, Scan, ScanEnd, Sink};
 use super::view::View;
-use super::walk::Live;
 use crate::error::Rejected;
 use crate::ids::Revision;
 
 /// Cost of measuring a key-value, however long it is.
-pub(super) const MEASURED_BYTES_MAX: usize = 512;
+const MEASURED_BYTES_MAX: usize = 512;
 
 /// Reads a range of one view in steps.
 #[derive(Debug)]
@@ -91,11 +91,10 @@ impl RangeScan {
 #[inline]
 fn scan(view: &View, request: &RangeRequest) -> Result<Scan, Rejected> {
     let until = ChangeId::last_of(view.meta().readable(request.revision)?);
-    Scan::new(view, request, until, None)
+    Scan::new(view, request, until)
 }
 
 fn step(view: &View, scan: &mut Scan, mut budget_bytes: usize, out: &mut BytesMut) -> Step {
-    scan.prefetch(view.snapshot(), 2 * budget_bytes);
     match scan.step(view.snapshot(), &mut budget_bytes, out) {
         None => Step::More,
         Some(ScanEnd { more, count }) => {

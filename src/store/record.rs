@@ -1,31 +1,25 @@
-//! The value of a `kv` record: one version of one user key.
+//! One version of one user key. Its value is in the engine's history. Its numbers are the *head*, which the index has too:
 //!
 //! ```text
-//! flags      1        bit 0: tombstone (nothing follows); bit 1: a lease follows;
-//!                     from bit 2 on: how the value is stored (`value::Form`)
+//! flags      1        bit 1: a lease follows; from bit 2 on: how the value is stored (`value::Form`)
 //! age        varint   mod revision - create revision: 0 for a new key
 //! version    varint   1 for a new key
 //! lease      varint   only when flagged
-//! value      the rest
+//! length     varint   of the user's value
 //! ```
 //!
-//! Key and mod revision are in the tree's key. A new key's record takes three bytes besides its value. A record never
-//! changes; the tree cell's `Counted` flag marks the newest version of a live key.
+//! So only a reader that needs the bytes of a value reads the history.
 
 use prost::encoding::{decode_varint, encode_varint};
+use urd_engine::{Change, Entry, Reader};
 
-use super::keys::ChangeId;
+use super::change_id::ChangeId;
 use super::value::{Form, Value};
 use crate::ids::Revision;
 
-const TOMBSTONE: u8 = 1 << 0;
 const HAS_LEASE: u8 = 1 << 1;
 const FORM_SHIFT: u32 = 2;
-/// Length limit of a record without its value.
-pub(super) const HEAD_BYTES_MAX: usize = 1 + 3 * 10;
-
-/// The record of a deletion.
-pub(super) const TOMBSTONE_RECORD: &[u8] = &[TOMBSTONE];
+const SOUND: &str = "invariant: a head was checked before it was stored";
 
 /// A version of a key that has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,44 +32,84 @@ pub struct Record<'a> {
     pub value: Value<'a>,
 }
 
-pub(super) fn is_tombstone(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|flags| flags & TOMBSTONE != 0)
+/// A version with its key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Live<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) id: ChangeId,
+    pub(super) record: Record<'a>,
 }
 
-/// Whether [`Record::read`] can read the record of change `at`. Used for data that may be damaged.
-pub(super) fn is_sound(at: ChangeId, bytes: &[u8]) -> bool {
-    let Some((&flags, mut rest)) = bytes.split_first() else { return false };
-    if flags & TOMBSTONE != 0 {
-        return true;
+impl<'a> Live<'a> {
+    /// `None` for a deletion. The value is read when it is needed.
+    #[inline]
+    pub(super) fn of_entry(reader: &'a Reader, entry: Entry<'a>) -> Option<Self> {
+        let id = ChangeId::from(entry.id);
+        let value = |form, mut rest: &[u8]| {
+            Value::in_history(
+                form,
+                decode_varint(&mut rest).expect(SOUND) as usize,
+                reader,
+                entry.id,
+            )
+        };
+        let record = entry.is_live.then(|| Record::read(id, entry.payload, value).expect(SOUND))?;
+        Some(Self { key: entry.key, id, record })
     }
-    let mut number = || decode_varint(&mut rest).ok().and_then(|it| i64::try_from(it).ok());
-    let (age, version) = (number(), number());
-    let is_leased = flags & HAS_LEASE != 0;
-    age.is_some_and(|age| age <= at.main.0)
-        && version.is_some()
-        && (!is_leased || decode_varint(&mut rest).is_ok())
-        && Form::from_number(flags >> FORM_SHIFT)
-            .is_some_and(|form| Value::stored(form, rest).is_readable())
+
+    /// `None` for a deletion.
+    #[inline]
+    pub(super) fn of_change(change: &Change<'a>) -> Option<Self> {
+        let (id, value) = (ChangeId::from(change.id), |form, _| Value::stored(form, change.value));
+        let record = change.is_live.then(|| Record::read(id, change.head, value).expect(SOUND))?;
+        Some(Self { key: change.key, id, record })
+    }
+
+    /// A version that `reader` is known to have.
+    pub(super) fn known(reader: &'a Reader, id: ChangeId) -> Self {
+        let live = reader.change(id.into()).and_then(|change| Self::of_change(&change));
+        live.expect("invariant: a snapshot keeps its versions")
+    }
+
+    pub(super) fn mod_revision(&self) -> Revision {
+        self.id.main
+    }
+}
+
+/// Whether a change can be read. Used for data that may be damaged.
+pub(super) fn is_sound(change: &Change<'_>) -> bool {
+    let mut length = None;
+    let record = Record::read(change.id.into(), change.head, |form, mut rest| {
+        length = decode_varint(&mut rest).ok();
+        Value::stored(form, change.value)
+    });
+    let is_whole = |record: Record<'_>| {
+        record.value.is_readable() && length == Some(record.value.len() as u64)
+    };
+    !change.is_live || record.is_some_and(is_whole)
 }
 
 impl<'a> Record<'a> {
-    /// Reads the record of change `at`; `None` for a tombstone.
-    pub(super) fn read(at: ChangeId, bytes: &'a [u8]) -> Option<Self> {
-        let (&flags, mut rest) =
-            bytes.split_first().expect("invariant: a record starts with its flags");
-        if flags & TOMBSTONE != 0 {
-            return None;
-        }
-        let age = read_varint(&mut rest);
-        let version = read_varint(&mut rest);
-        let lease = if flags & HAS_LEASE == 0 { 0 } else { read_varint(&mut rest) };
-        let form = Form::from_number(flags >> FORM_SHIFT);
-        let value = Value::stored(form.expect("invariant: a record's form is known"), rest);
+    /// Reads the numbers of change `at` up to the lease. `value` gets the bytes after them. `None` if they are invalid.
+    #[inline]
+    pub(super) fn read(
+        at: ChangeId,
+        bytes: &'a [u8],
+        value: impl FnOnce(Form, &'a [u8]) -> Value<'a>,
+    ) -> Option<Self> {
+        let (&flags, mut rest) = bytes.split_first()?;
+        let mut number = || decode_varint(&mut rest).ok().map(u64::cast_signed);
+        let age = number().filter(|age| (0..=at.main.0).contains(age))?;
+        let version = number().filter(|version| *version >= 0)?;
+        let lease = if flags & HAS_LEASE == 0 { 0 } else { number()? };
+        let value = value(Form::from_number(flags >> FORM_SHIFT)?, rest);
         Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
     }
 
-    pub(super) fn write(&self, at: ChangeId, buffer: &mut Vec<u8>) {
-        debug_assert!(self.create_revision <= at.main && self.version >= 1);
+    /// Writes the numbers up to the lease.
+    #[inline]
+    pub(super) fn write_numbers(&self, at: ChangeId, buffer: &mut Vec<u8>) {
+        debug_assert!(self.create_revision <= at.main);
         buffer.clear();
         let has_lease = if self.lease == 0 { 0 } else { HAS_LEASE };
         buffer.push(has_lease | (self.value.form() as u8) << FORM_SHIFT);
@@ -84,10 +118,11 @@ impl<'a> Record<'a> {
         if self.lease != 0 {
             encode_varint(self.lease as u64, buffer);
         }
-        buffer.extend_from_slice(self.value.stored_bytes());
     }
-}
 
-fn read_varint(bytes: &mut &[u8]) -> i64 {
-    decode_varint(bytes).expect("invariant: a record's numbers are whole") as i64
+    #[inline]
+    pub(super) fn write_head(&self, at: ChangeId, buffer: &mut Vec<u8>) {
+        self.write_numbers(at, buffer);
+        encode_varint(self.value.len() as u64, buffer);
+    }
 }

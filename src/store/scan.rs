@@ -8,25 +8,24 @@
 //! - Keys that compare equal stay in the natural order. (etcd's sort is not stable beyond a dozen keys.)
 //! - `keys_only` sorts by the value before it drops it.
 //!
-//! In key order, each record goes from its page directly into the sink. For other orders, the scan first collects the keys
+//! In key order, each record goes from the history directly into the sink. For other orders, the scan first collects the keys
 //! ([`sorted`](super::sorted)), and then reads the records again.
 
 use std::ops::ControlFlow;
 
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
+use super::change_id::ChangeId;
 use super::count::Counter;
 use super::encoding::Shape;
-use super::keys::ChangeId;
-use super::prefetch::prefetch_range;
-use super::range_scan::MEASURED_BYTES_MAX;
+use super::record::Live;
 use super::sorted::Sorted;
 use super::view::View;
-use super::walk::{Bounds, Direction, Live, Progress, Walk};
+use super::walk::{Bounds, Direction, Progress, Walk};
 use crate::error::Rejected;
 use crate::ids::Revision;
-use crate::tree::{Read, Snapshot};
 
 /// Accepts the key-values of a range.
 pub(super) trait Sink {
@@ -96,7 +95,7 @@ pub(super) struct ScanEnd {
 }
 
 /// Whether the response may need fewer keys than the range has, so that a walk would not count them on its way.
-pub(super) fn stops_early(request: &RangeRequest) -> bool {
+fn stops_early(request: &RangeRequest) -> bool {
     !request.range_end.is_empty() && (request.count_only || request.limit > 0)
 }
 
@@ -116,12 +115,11 @@ pub(super) fn has_revision_filter(request: &RangeRequest) -> bool {
 }
 
 impl Scan {
-    /// A scan of the keys as they were after the change `until`, which must be readable. `count` is their number, if known.
+    /// A scan of the keys as they were after the change `until`, which must be readable.
     pub(super) fn new(
         view: &View,
         request: &RangeRequest,
         until: ChangeId,
-        count: Option<u64>,
     ) -> Result<Self, Rejected> {
         let order = SortOrder::try_from(request.sort_order);
         let order = order.map_err(|_| Rejected::InvalidSortOption)?;
@@ -131,21 +129,23 @@ impl Scan {
         let bounds = Bounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
-        let counter = match count {
-            Some(keys) => Counter::known(keys),
-            None if !stops_early(request) => Counter::walked(),
-            None if until == ChangeId::last_of(view.revision()) => {
-                Counter::known(reader.count(&bounds.from, Some(&bounds.to)))
-            }
-            None => Counter::old(reader, view.recent_counts(), &bounds, until),
+        let counter = if !stops_early(request) {
+            Counter::walked()
+        } else if until == ChangeId::last_of(view.revision()) {
+            let (from, to) = bounds.range();
+            Counter::known(reader.count(from, to))
+        } else {
+            Counter::old(view.recent_counts(), &bounds, until)
         };
         let descending_by_key = target == SortTarget::Key && order == SortOrder::Descend;
         let sorts = target != SortTarget::Key;
         let cuts_before_sort = sorts && is_default_order(request) && !has_revision_filter(request);
         let direction =
             if descending_by_key { Direction::Descending } else { Direction::Ascending };
+        let mut walk = Walk::until(bounds, until, direction);
+        walk.reads_values = if sorts { target == SortTarget::Value } else { !request.keys_only };
         Ok(Self {
-            walk: Walk::until(bounds, until, direction),
+            walk,
             walked: request.count_only && !counter.is_walked(),
             shape: Shape::of(request),
             filter: Filter {
@@ -170,29 +170,10 @@ impl Scan {
         })
     }
 
-    /// Requests what the next calls of [`Scan::step`] read for `budget`, unless the kernel reads ahead by itself.
-    pub(super) fn prefetch(&self, snapshot: &Snapshot, budget: usize) {
-        self.prefetch_values(snapshot, budget, usize::MAX);
-    }
-
-    /// The same for [`Scan::measure`].
-    pub(super) fn prefetch_measured(&self, snapshot: &Snapshot, budget: usize, measure: &Measure) {
-        let scan = measure.ahead.as_deref().unwrap_or(self);
-        scan.prefetch_values(snapshot, budget, MEASURED_BYTES_MAX);
-    }
-
-    /// `cost_max`: how much of the budget a value takes at most.
-    fn prefetch_values(&self, snapshot: &Snapshot, budget: usize, cost_max: usize) {
-        let reads_values = self.shape == Shape::Whole && matches!(self.order, Order::ByKey);
-        if reads_values && !self.walked && snapshot.expects_scattered_reads() {
-            prefetch_range(snapshot, self.walk.rest(), budget, cost_max);
-        }
-    }
-
     /// Works until `budget` bytes are spent or the end is reached. Subtracts the used bytes from the budget.
-    pub(super) fn step<R: Read>(
+    pub(super) fn step(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
         sink: &mut impl Sink,
     ) -> Option<ScanEnd> {
@@ -206,9 +187,9 @@ impl Scan {
     }
 
     /// Walks, counts and sorts, until `budget` is spent or all of that is done.
-    fn walk_to_end<R: Read>(
+    fn walk_to_end(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
         sink: &mut impl Sink,
     ) -> Option<ScanEnd> {
@@ -235,14 +216,15 @@ impl Scan {
 
     /// Adds up the size of all key-values that [`Scan::step`] has still to yield, until `budget` is spent or the end is
     /// reached. `measure` keeps the progress. Call [`Scan::step`] only before the first or after the last of these calls.
-    pub(super) fn measure<R: Read>(
+    pub(super) fn measure(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
         measure: &mut Measure,
     ) -> Option<ScanEnd> {
         if matches!(self.order, Order::ByKey) {
             let ahead = measure.ahead.get_or_insert_with(|| Box::new(self.clone()));
+            ahead.walk.reads_values = false;
             let end = ahead.step(reader, budget, &mut measure.bytes)?;
             self.counter = Counter::known(end.count.cast_unsigned());
             return Some(end);
@@ -254,9 +236,9 @@ impl Scan {
         Some(end)
     }
 
-    fn walk_slice<R: Read>(
+    fn walk_slice(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
         sink: &mut impl Sink,
     ) -> Progress {

@@ -6,17 +6,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
+use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, Shape};
-use super::walk::{Live, Progress};
+use super::record::Live;
+use super::walk::{Progress, find};
 use super::work::spend;
-use crate::tree::{Cursor, Read};
 
 /// Memory of a key while it is sorted, besides its own bytes and those of its value.
-const SORTING_BYTES: usize = 144;
+const SORTING_BYTES: usize = 168;
 /// Memory of a key afterwards, besides its own bytes.
-const SORTED_BYTES: usize = 48;
+const SORTED_BYTES: usize = 64;
 /// Work of moving a key into the order or out of it, or of finding its record again.
 const KEY_WORK: usize = 128;
 
@@ -39,8 +41,8 @@ impl SortKey {
 
 #[derive(Clone, Debug)]
 struct SortedKey {
-    /// The key of its record in the tree.
     key: Box<[u8]>,
+    id: ChangeId,
     /// Size of its key-value.
     bytes: u64,
 }
@@ -84,16 +86,16 @@ impl Sorted {
             let Some(last) = self.sorting.last_entry().filter(|last| place < *last.key()) else {
                 return value_bytes;
             };
-            let ((sort_key, _), SortedKey { key, bytes }) = last.remove_entry();
+            let ((sort_key, _), SortedKey { key, bytes, .. }) = last.remove_entry();
             self.bytes -= bytes;
             self.held_bytes -= SORTING_BYTES + key.len() + sort_key.value_bytes();
         }
-        let key = live.key.to_boxed_slice();
+        let key = Box::<[u8]>::from(live.key);
         let bytes = KeyValueFields::of(live, shape).field_len() as u64;
         self.bytes += bytes;
         self.held_bytes += SORTING_BYTES + key.len() + value_bytes;
         let work = KEY_WORK + key.len() + value_bytes;
-        self.sorting.insert(place, SortedKey { key, bytes });
+        self.sorting.insert(place, SortedKey { key, id: live.id, bytes });
         work
     }
 
@@ -134,20 +136,16 @@ impl Sorted {
     }
 
     /// After [`Sorted::settle`]: visits the next keys in order, until the work that `visit` returns has spent `budget`.
-    pub(super) fn visit<R: Read>(
+    pub(super) fn visit(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
         mut visit: impl FnMut(&Live<'_>) -> usize,
     ) -> Progress {
-        let mut cursor = reader.cursor();
-        while let Some(SortedKey { key, bytes }) = self.sorted.pop_front() {
+        while let Some(SortedKey { key, id, bytes }) = self.sorted.pop_front() {
             self.bytes -= bytes;
             self.held_bytes -= SORTED_BYTES + key.len();
-            cursor.seek(&key);
-            assert!(cursor.valid() && cursor.key() == &*key, "a snapshot lost {key:?}");
-            let live = Live::read(cursor.key(), cursor.value());
-            let live = live.expect("invariant: only live keys are collected");
+            let live = find(reader, &key, id).expect("invariant: a snapshot keeps its versions");
             spend(budget, visit(&live).saturating_add(KEY_WORK));
             if *budget == 0 && !self.sorted.is_empty() {
                 return Progress::More;

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use urd_engine::{Disk, Done, Engine, Failure, Finished, Job, Kind, Reader, Statistics, Wanted};
 use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 
 use super::alarm::Raised;
 use super::apply::Application;
 use super::auth;
 use super::check::check;
-use super::compaction::{CompactionSlice, Removal};
+use super::command::Batch;
 use super::compressed;
 use super::encoding::header;
 use super::fault::Fault;
@@ -18,21 +19,20 @@ use super::members;
 use super::meta::Meta;
 use super::mirror;
 use super::mvcc::Scratch;
+use super::prefetch::request_leaves;
 use super::v2;
 use super::view::{Compaction, Parts, State, View};
 use crate::error::Rejected;
-use crate::ids::{Index, PageId, Revision, Term};
-use crate::tree::{Checkpoint, Counted, Read, Stamp, Statistics, Tree, Written};
+use crate::ids::{Index, Revision, Term};
 
 /// The replicated state, with its only writer.
 #[derive(Debug, Default)]
 pub struct Store {
-    pub(super) tree: Tree,
+    pub(super) engine: Engine,
     /// As of the last applied entry.
     pub(super) state: State,
     /// As of the last publication.
     published: State,
-    pub(super) removal: Option<Removal>,
     /// See [`View::started_compaction`].
     pub(super) started_compaction: Revision,
     /// See [`View::compacted_before`].
@@ -43,7 +43,7 @@ pub struct Store {
     pub(super) changes: u64,
     /// The last entry's changes of leases.
     pub(super) lease_changes: Vec<LeaseChange>,
-    /// As in the tree.
+    /// As in the tables.
     pub(super) alarms: Raised,
     /// The last entry's logins and changes that end tokens.
     pub(super) auth_changes: Vec<auth::Change>,
@@ -52,56 +52,43 @@ pub struct Store {
 impl Store {
     /// An empty store, at revision 1, before the first entry.
     pub fn new() -> Self {
-        Self::of(Tree::new())
+        Self::of(Engine::new())
     }
 
-    /// Opens the store that `tree` holds, for example from a checkpoint file. Fails if the tree is damaged, or was written by a
-    /// newer version.
-    pub fn open(tree: Tree) -> Result<Self, Fault> {
-        tree.verify_path(META_KEY).map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-        let meta = match tree.get(META_KEY) {
+    /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
+    pub fn open(engine: Engine) -> Result<Self, Fault> {
+        engine.verify_small_tables()?;
+        let mut meta = match engine.get(META_KEY) {
             Some(numbers) => Meta::decode(numbers)
-                .ok_or_else(|| Fault::new("the store's numbers in the tree are not readable"))?,
-            None if tree.statistics().records == 0 => return Ok(Self::of(tree)),
-            None => return Err(Fault::new("the tree has records, but not the store's numbers")),
+                .ok_or_else(|| Fault::new("the store's numbers are not readable"))?,
+            None if engine.statistics().records == 0 => return Ok(Self::of(engine)),
+            None => return Err(Fault::new("there are records, but not the store's numbers")),
         };
-        let alarms = Raised::read(&tree);
+        meta.finished_compaction = removed_until(&engine);
+        if meta.finished_compaction > meta.compacted {
+            return Err(Fault::new("changes are removed that are not compacted"));
+        }
+        let alarms = Raised::read(&engine);
         let state = State {
             meta,
-            members: Arc::new(members::open(&tree)?),
-            auth: Arc::new(auth::open(&tree)?),
-            v2: v2::Numbers::open(&tree)?,
-            mirror: mirror::open(&tree)?.map(Arc::new),
-            hold: mirror::Hold::open(&tree)?,
-            has_compressed: compressed::open(&tree)?,
+            members: Arc::new(members::open(&engine)?),
+            auth: Arc::new(auth::open(&engine)?),
+            v2: v2::Numbers::open(&engine)?,
+            mirror: mirror::open(&engine)?.map(Arc::new),
+            hold: mirror::Hold::open(&engine)?,
+            has_compressed: compressed::open(&engine),
             recent_counts: Arc::default(),
         };
-        Ok(Self {
-            tree,
-            published: state.clone(),
-            state,
-            // The progress of an earlier removal is not known.
-            started_compaction: meta.compacted,
-            alarms,
-            ..Self::default()
-        })
-    }
-
-    /// Like [`Store::open`], but the tree comes with a log position, which must be the store's own.
-    pub fn open_at(tree: Tree, stamp: Stamp) -> Result<Self, Fault> {
-        let store = Self::open(tree)?;
-        let found = store.state.stamp();
-        if found != stamp {
-            return Err(Fault::new(&format!(
-                "the tree contains {found:?}, but comes with {stamp:?}"
-            )));
-        }
+        // Another member, or an etcd, may have removed more than the engine has.
+        let started_compaction = meta.compacted;
+        let mut store = Self { engine, state, started_compaction, alarms, ..Self::default() };
+        store.publish_engine();
         Ok(store)
     }
 
-    fn of(tree: Tree) -> Self {
-        let mut store = Self { tree, ..Self::default() };
-        store.publish_tree();
+    fn of(engine: Engine) -> Self {
+        let mut store = Self { engine, ..Self::default() };
+        store.publish_engine();
         store
     }
 
@@ -110,11 +97,11 @@ impl Store {
         &self.lease_changes
     }
 
-    /// Notes that the tree may have compressed values.
+    /// Records that the store may have compressed values.
     pub(super) fn note_compressed(&mut self) {
         if !self.state.has_compressed {
             self.state.has_compressed = true;
-            self.tree.insert(COMPRESSED_KEY, &[], Counted::No);
+            self.engine.insert(COMPRESSED_KEY, &[]);
         }
     }
 
@@ -139,131 +126,119 @@ impl Store {
         self.changes
     }
 
-    /// A step of the background work after compactions, which takes as long as removing `changes` superseded changes. True when
-    /// nothing is left to do.
-    pub fn compact_slice(&mut self, changes: usize) -> bool {
-        assert!(!self.is_applying(), "invariant: no background work within an entry");
-        let Some(target) = self.pending_compaction() else { return true };
-        self.started_compaction = self.started_compaction.max(target);
-        let order = self.state.removal_order();
-        let removal = self.removal.get_or_insert_with(|| Removal::new(target, order));
-        let is_complete = removal.step(&mut self.tree, changes);
-        if let Some(removal) = self.removal.take_if(|_| is_complete) {
-            removal.finish(&mut self.state.meta);
-        }
-        self.state.meta.check();
-        self.pending_compaction().is_none()
-    }
-
     /// Sets the position of a store in a log that begins after it.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }
 
-    /// The revision of the compaction that [`Store::compact_slice`] would continue with.
+    /// The revision of the last compaction, unless its superseded changes are removed. A migration may still bring older
+    /// changes, and then none are removed.
     pub fn pending_compaction(&self) -> Option<Revision> {
         let Meta { compacted, finished_compaction, .. } = self.state.meta;
-        let target = self.removal.as_ref().map_or(compacted, |removal| removal.target);
-        (finished_compaction != compacted && !self.is_copying()).then_some(target)
+        let is_complete =
+            !self.is_copying() && self.mirror().is_none_or(|it| it.revision >= compacted.0);
+        (finished_compaction != compacted && is_complete).then_some(compacted)
     }
 
-    /// The work of the next [`Store::compact_slice`] with this argument.
-    pub fn next_compaction_slice(&self, changes: usize) -> Option<CompactionSlice> {
-        let new = Removal::new(self.pending_compaction()?, self.state.removal_order());
-        self.removal.as_ref().unwrap_or(&new).next_slice(changes).map(CompactionSlice)
+    /// The next background job of the engine. All applied entries must be published.
+    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+        self.assert_published();
+        self.engine.next_job(wanted)
     }
 
-    /// Removes superseded changes from the beginning again, as changes before the compacted revision have been added.
-    pub(super) fn restart_compaction(&mut self) {
-        self.removal = None;
-        self.state.meta.finished_compaction = Revision(-1);
+    /// Begins a checkpoint, whatever else is to do. All applied entries must be published.
+    pub fn begin_checkpoint(&mut self) -> Job {
+        self.assert_published();
+        self.engine.begin_checkpoint()
+    }
+
+    fn assert_published(&self) {
+        let is_published = !self.is_applying() && self.applied() == self.published.meta.applied;
+        assert!(is_published, "invariant: a checkpoint has whole entries, and their position");
+    }
+
+    /// See [`Engine::finish`].
+    pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+        let finished = self.engine.finish(done);
+        self.state.meta.finished_compaction = removed_until(&self.engine);
+        self.started_compaction = self.started_compaction.max(self.state.meta.finished_compaction);
+        self.state.meta.check();
+        finished
+    }
+
+    /// Removes some superseded changes on this thread, for a store without a directory. True when nothing is left to do.
+    pub fn sweep(&mut self) -> bool {
+        let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
+        if let Some(job) = self.engine.next_job(Wanted { compacted, ..Wanted::default() }) {
+            self.finish_job(job.sweep()).expect("invariant: the data were checked");
+        }
+        self.pending_compaction().is_none()
+    }
+
+    /// Publishes the store, writes a checkpoint, and does all other background work. For tools.
+    pub async fn settle<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
+        let mut checkpoint = true;
+        loop {
+            self.publish_engine();
+            let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
+            let Some(job) = self.next_job(Wanted { checkpoint, compacted, merges: true }) else {
+                return Ok(());
+            };
+            checkpoint &= job.kind() != Kind::Checkpoint;
+            self.finish_job(job.run(disk).await)?;
+        }
+    }
+
+    /// Publishes the store, and writes a checkpoint. No other checkpoint, and no sweep, may be under way.
+    pub async fn write_checkpoint<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
+        self.publish_engine();
+        let job = self.begin_checkpoint();
+        self.finish_job(job.run(disk).await).map(drop)
+    }
+
+    /// The engine, for the state of its jobs.
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// See [`Engine::set_defragmenting`].
+    pub fn set_defragmenting(&mut self, is_so: bool) {
+        self.engine.set_defragmenting(is_so);
+    }
+
+    /// Requests the leaves that the puts of `batch` read from the kernel, so that the disk reads them side by side.
+    pub(crate) fn request_leaves(&self, batch: &Batch) {
+        request_leaves(&self.engine, batch.commands());
     }
 
     /// Makes all applied changes visible to readers.
     pub fn publish(&mut self) -> View {
-        self.publish_tree();
+        self.publish_engine();
         self.view()
     }
 
-    fn publish_tree(&mut self) {
+    fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.is_copying() {
             // A copy changes older revisions.
             self.state.recent_counts = Arc::default();
         }
-        self.tree.insert(META_KEY, &self.state.meta.encode(), Counted::No);
+        self.engine.insert(META_KEY, &self.state.meta.encode());
         if self.state.v2 != self.published.v2 {
-            self.tree.insert(V2_NUMBERS_KEY, &self.state.v2.encode(), Counted::No);
+            self.engine.insert(V2_NUMBERS_KEY, &self.state.v2.encode());
         }
-        self.tree.publish();
+        self.engine.publish();
         self.published.clone_from(&self.state);
     }
 
     /// The state that was published last.
     pub fn view(&self) -> View {
         View::new(Parts {
-            snapshot: self.tree.snapshot(),
+            snapshot: self.engine.snapshot(),
             state: self.published.clone(),
             started_compaction: self.started_compaction,
             compaction: self.compaction,
         })
-    }
-
-    /// Begins a checkpoint of the published state; see [`Tree::begin_checkpoint`]. All applied entries must be published.
-    pub fn begin_checkpoint(&mut self) -> Checkpoint {
-        let state = &self.published;
-        assert_eq!(self.applied(), state.meta.applied, "a checkpoint follows a publication");
-        self.tree.begin_checkpoint(state.stamp(), state.format())
-    }
-
-    /// See [`Tree::end_checkpoint`].
-    pub fn end_checkpoint(&mut self, written: Written) {
-        self.tree.end_checkpoint(written);
-    }
-
-    /// See [`Tree::cancel_checkpoint`].
-    pub fn cancel_checkpoint(&mut self, checkpoint: &Checkpoint) {
-        self.tree.cancel_checkpoint(checkpoint);
-    }
-
-    /// See [`Tree::is_checkpointing`].
-    pub fn is_checkpointing(&self) -> bool {
-        self.tree.is_checkpointing()
-    }
-
-    /// See [`Tree::dense_end`].
-    pub(crate) fn dense_end(&self) -> PageId {
-        self.tree.dense_end()
-    }
-
-    /// See [`Tree::relocate`].
-    pub(crate) fn relocate(
-        &mut self,
-        from: &[u8],
-        limit: PageId,
-        leaves: usize,
-    ) -> Option<Vec<u8>> {
-        self.tree.relocate(from, limit, leaves)
-    }
-
-    /// See [`Tree::pack`].
-    pub(crate) fn pack(&mut self, from: &[u8], leaves: usize) -> Option<Vec<u8>> {
-        self.tree.pack(from, leaves)
-    }
-
-    /// See [`Tree::cut_end`].
-    pub(crate) fn cut_end(&mut self) {
-        self.tree.cut_end();
-    }
-
-    /// See [`Tree::free_pages`].
-    pub fn free_pages(&mut self, pages: usize) -> bool {
-        self.tree.free_pages(pages)
-    }
-
-    /// See [`Tree::wants_publication`].
-    pub(crate) fn wants_publication(&self) -> bool {
-        self.tree.wants_publication()
     }
 
     /// The newest revision, published or not.
@@ -280,27 +255,23 @@ impl Store {
         self.state.meta.term
     }
 
-    /// The faults of the newest view and of the tree's page accounting; none if all is well. The time is proportional to the
-    /// data.
+    /// The faults of the newest view; none if all is well. The time is proportional to the data.
     pub fn check(&self) -> Vec<Fault> {
-        match self.tree.check() {
-            Err(damage) => vec![Fault::from(damage)],
-            Ok(()) => check(&self.view()),
-        }
+        check(&self.view())
     }
 
     /// Inserts a record that no request would write.
     #[cfg(test)]
     pub(crate) fn insert_raw(&mut self, key: &[u8], value: &[u8]) {
-        self.tree.insert(key, value, Counted::No);
-    }
-
-    #[cfg(test)]
-    pub(super) fn pages_read(&self) -> usize {
-        self.tree.pages_read()
+        self.engine.insert(key, value);
     }
 
     pub fn statistics(&self) -> Statistics {
-        self.tree.statistics()
+        self.engine.statistics()
     }
+}
+
+/// The revision up to which the engine has removed superseded changes.
+fn removed_until(reader: &Reader) -> Revision {
+    Revision(reader.compacted().map_or(-1, u64::cast_signed))
 }

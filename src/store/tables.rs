@@ -3,7 +3,6 @@
 use super::keys;
 use super::view::View;
 use crate::ids::{LeaseId, MemberId};
-use crate::tree::{Cursor, Read};
 
 /// A table of the store, as a bucket of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,12 +13,12 @@ pub enum Table {
     Users,
     /// By name: `authpb.Role`.
     Roles,
-    /// All records of v2's tables, as in Urd's tree.
+    /// All records of v2's tables, as in the engine.
     V2,
 }
 
 impl Table {
-    /// The place in the tree at which to look for an entry.
+    /// The place in the engine's tables at which to look for an entry.
     fn place(self, key: &[u8]) -> Vec<u8> {
         match self {
             Self::Leases => keys::lease(lease_of(key)).to_vec(),
@@ -30,7 +29,7 @@ impl Table {
         }
     }
 
-    /// Writes the entry's key for a key in the tree; `None` if that belongs to another table.
+    /// Writes the entry's key for a key in the engine's tables; `None` if that belongs to another table.
     fn key(self, key: &[u8], buffer: &mut Vec<u8>) -> Option<()> {
         buffer.clear();
         match self {
@@ -62,7 +61,7 @@ impl View {
         loop {
             let found = cursor.valid().then(|| table.key(cursor.key(), &mut key)).flatten();
             if found.is_none() {
-                // The tree has negative ids before all others, etcd after them.
+                // The engine has negative ids before all others, etcd after them.
                 if !std::mem::take(&mut is_first_half) {
                     return;
                 }

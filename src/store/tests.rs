@@ -3,7 +3,6 @@
 mod auth;
 mod batches;
 mod checks;
-mod compaction;
 mod compressed;
 mod encodings;
 mod generator;
@@ -13,24 +12,26 @@ mod members;
 mod mirror;
 mod model;
 mod oracle;
-mod pages;
-mod prefetch;
 mod scripts;
 mod slices;
+mod trees;
 mod validation;
 mod versions;
 
 use std::task::Poll;
 
 use bytes::Bytes;
+use futures_lite::future::block_on;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use urd_wal::disk::memory::MemoryDisk;
 
 use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use super::{Outcome, Response, Store, View, check};
 use crate::ids::{Index, Term};
+use crate::storage;
 use crate::version::UNDERSTOOD;
 
 /// A store to which commands are applied one after the other, as from a raft log.
@@ -101,11 +102,31 @@ impl Feed {
         self.store.publish()
     }
 
+    /// Writes a checkpoint, and opens a copy of the disk.
+    fn reopen(&mut self, disk: &MemoryDisk) -> Store {
+        block_on(self.store.write_checkpoint(disk)).expect("a disk that works");
+        open(&disk.copy())
+    }
+
     /// Ends a test: checks the newest view.
     fn finish(mut self) {
         self.store.publish();
         assert_eq!(self.store.check(), []);
     }
+}
+
+fn open(disk: &MemoryDisk) -> Store {
+    Store::open(block_on(storage::open(disk, u64::MAX)).expect("sound files")).expect("a store")
+}
+
+/// Sends a snapshot to an empty directory.
+fn receive(mut stream: storage::Stream) -> Store {
+    let mut import = storage::Import::new(MemoryDisk::new(512));
+    while let Some(chunk) = stream.next_chunk().expect("sound files") {
+        import = block_on(import.write(&chunk)).expect("a sound chunk");
+    }
+    let incoming = block_on(import.finish()).expect("a whole stream");
+    Store::open(block_on(incoming.install()).expect("a disk that works")).expect("a store")
 }
 
 fn assert_sound(view: &View) {

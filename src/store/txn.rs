@@ -16,16 +16,17 @@ use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::etcdserverpb::{
     RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
+use super::change_id::ChangeId;
 use super::compare::Compares;
 use super::draft::{Draft, Drafting, OPERATION_BYTES};
 use super::encoding::header;
-use super::keys::ChangeId;
 use super::meta::Meta;
 use super::mvcc::{Writer, check_put};
 use super::validate;
@@ -33,7 +34,6 @@ use super::view::View;
 use super::work::{self, spend};
 use crate::error::Rejected;
 use crate::ids::Revision;
-use crate::tree::Read;
 
 /// Whether a transaction has only ranges, in both branches. A nested transaction is not a range.
 pub fn is_read_only(request: &TxnRequest) -> bool {
@@ -91,8 +91,8 @@ pub(super) struct Progress {
 }
 
 /// The state before a transaction.
-struct Before<'a, R> {
-    reader: &'a R,
+struct Before<'a> {
+    reader: &'a Reader,
     meta: &'a Meta,
     /// See [`Compares::all_hold`].
     limits_compares: bool,
@@ -107,13 +107,11 @@ impl Progress {
         request: &TxnRequest,
         work: &mut usize,
     ) -> Poll<Result<TxnResponse, Rejected>> {
-        let before = Before { reader: writer.tree(), meta, limits_compares };
+        let before = Before { reader: writer.engine(), meta, limits_compares };
         ready!(self.choose(&before, request, 0, work))?;
         let mut operation = |request: &Request, work: &mut usize| {
             Poll::Ready(match request {
-                Request::RequestRange(range) => {
-                    drafting.range(writer.tree(), range, writer.last_change(), work)
-                }
+                Request::RequestRange(range) => drafting.range(range, writer.last_change(), work),
                 Request::RequestPut(put) => Response::ResponsePut(drafting.put(writer, put, work)),
                 Request::RequestDeleteRange(delete) => {
                     Response::ResponseDeleteRange(ready!(drafting.delete(writer, delete, work)))
@@ -126,9 +124,9 @@ impl Progress {
     }
 
     /// Steps 1 and 2, for the transaction that is nested `depth` deep.
-    fn choose<R: Read>(
+    fn choose(
         &mut self,
-        before: &Before<'_, R>,
+        before: &Before<'_>,
         request: &TxnRequest,
         depth: usize,
         work: &mut usize,
@@ -164,16 +162,12 @@ impl Progress {
         Poll::Ready(Ok(()))
     }
 
-    fn check<R: Read>(
-        &mut self,
-        before: &Before<'_, R>,
-        operation: &Request,
-    ) -> Result<(), Rejected> {
+    fn check(&mut self, before: &Before<'_>, operation: &Request) -> Result<(), Rejected> {
         let is_deleted = |key: &Bytes| self.deleted_from.as_ref().is_some_and(|from| from <= key);
         match operation {
             Request::RequestRange(range) => check_range(before.meta, range)?,
             Request::RequestPut(put) => {
-                check_put(before.reader, put, before.meta.revision)?;
+                check_put(before.reader, put)?;
                 if (put.ignore_value || put.ignore_lease) && is_deleted(&put.key) {
                     return Err(Rejected::KeyNotFound);
                 }
@@ -260,7 +254,7 @@ impl TxnRead {
             let Request::RequestRange(range) = request else {
                 unreachable!("invariant: no writes")
             };
-            Poll::Ready(drafting.range(reader, range, ChangeId::last_of(newest), work))
+            Poll::Ready(drafting.range(range, ChangeId::last_of(newest), work))
         };
         let response = ready!(progress.run(request, 0, &mut work, &mut operation));
         let response = TxnResponse { header: header(newest), ..response };

@@ -1,12 +1,13 @@
 //! A user's value as records and entries have it: as it came, or compressed.
 //!
 //! The member that serves the client compresses long values before it proposes the request (`compressed`), so the log, the
-//! other members and the tree have fewer bytes. They are decompressed only when a client, a hash or a copy in etcd's format
+//! other members and the engine have fewer bytes. They are decompressed only when a client, a hash or a copy in etcd's format
 //! needs them.
 
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
+use urd_engine::{ChangeId, Reader};
 
 use super::compression;
 
@@ -32,12 +33,32 @@ impl Form {
     }
 }
 
-/// See the module's page. Two values are equal if they are stored alike.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A value that is at hand, or that is read from the history when its bytes are needed.
+#[derive(Clone, Copy, Debug)]
 pub struct Value<'a> {
     form: Form,
-    stored: &'a [u8],
+    source: Source<'a>,
 }
+
+#[derive(Clone, Copy, Debug)]
+enum Source<'a> {
+    Stored(&'a [u8]),
+    /// `len` is the length of the user's value.
+    History {
+        len: usize,
+        reader: &'a Reader,
+        id: ChangeId,
+    },
+}
+
+/// Two values are equal if they are stored alike.
+impl PartialEq for Value<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        (self.form, self.stored_bytes()) == (other.form, other.stored_bytes())
+    }
+}
+
+impl Eq for Value<'_> {}
 
 const SOUND: &str = "invariant: a compressed value was checked before it was stored";
 
@@ -46,34 +67,40 @@ impl<'a> Value<'a> {
 
     /// A value as its user gave it.
     pub const fn plain(bytes: &'a [u8]) -> Self {
-        Self { form: Form::Plain, stored: bytes }
+        Self::stored(Form::Plain, bytes)
     }
 
     /// The bytes must be [sound](Value::is_sound).
     pub(super) const fn stored(form: Form, bytes: &'a [u8]) -> Self {
-        Self { form, stored: bytes }
+        Self { form, source: Source::Stored(bytes) }
+    }
+
+    /// The value of a change that `reader` has.
+    pub(super) fn in_history(form: Form, len: usize, reader: &'a Reader, id: ChangeId) -> Self {
+        Self { form, source: Source::History { len, reader, id } }
     }
 
     /// Length of the user's value.
     pub fn len(self) -> usize {
-        match self.form {
-            Form::Plain => self.stored.len(),
-            Form::Zstd => compression::value_len(self.stored).expect(SOUND),
+        match (self.source, self.form) {
+            (Source::History { len, .. }, _) => len,
+            (Source::Stored(bytes), Form::Plain) => bytes.len(),
+            (Source::Stored(bytes), Form::Zstd) => compression::value_len(bytes).expect(SOUND),
         }
     }
 
     pub fn is_empty(self) -> bool {
-        self.stored.is_empty()
+        self.len() == 0
     }
 
     /// Calls `show` with the user's value.
     pub fn with<T>(self, show: impl FnOnce(&[u8]) -> T) -> T {
         if self.form == Form::Plain {
-            return show(self.stored);
+            return show(self.stored_bytes());
         }
         let mut buffer = BUFFER.take();
         buffer.resize(self.len(), 0);
-        compression::decompress(self.stored, &mut buffer).expect(SOUND);
+        compression::decompress(self.stored_bytes(), &mut buffer).expect(SOUND);
         let result = show(&buffer);
         if buffer.capacity() <= BUFFER_BYTES_MAX {
             BUFFER.set(buffer);
@@ -84,12 +111,12 @@ impl<'a> Value<'a> {
     /// Appends the user's value.
     pub(super) fn write(self, out: &mut BytesMut) {
         if self.form == Form::Plain {
-            return out.extend_from_slice(self.stored);
+            return out.extend_from_slice(self.stored_bytes());
         }
         let begin = out.len();
         out.resize(begin + self.len(), 0);
         let (_, room) = out.split_at_mut(begin);
-        compression::decompress(self.stored, room).expect(SOUND);
+        compression::decompress(self.stored_bytes(), room).expect(SOUND);
     }
 
     /// Whether a reader that needs the value in several parts should keep it decompressed. Others are decompressed anew for each
@@ -101,10 +128,10 @@ impl<'a> Value<'a> {
     /// A copy of the user's value.
     pub fn to_bytes(self) -> Bytes {
         if self.form == Form::Plain {
-            return Bytes::copy_from_slice(self.stored);
+            return Bytes::copy_from_slice(self.stored_bytes());
         }
         let mut value = vec![0; self.len()];
-        compression::decompress(self.stored, &mut value).expect(SOUND);
+        compression::decompress(self.stored_bytes(), &mut value).expect(SOUND);
         value.into()
     }
 
@@ -113,24 +140,25 @@ impl<'a> Value<'a> {
     }
 
     pub(super) fn stored_bytes(self) -> &'a [u8] {
-        self.stored
-    }
-
-    /// The length of the user's value if it is not that of the stored bytes.
-    pub(super) fn other_len(self) -> Option<usize> {
-        (self.form != Form::Plain).then(|| self.len())
+        match self.source {
+            Source::Stored(bytes) => bytes,
+            Source::History { len: 0, .. } => &[],
+            Source::History { reader, id, .. } => {
+                reader.change(id).expect("invariant: the history has what the index names").value
+            }
+        }
     }
 
     /// Whether the structure of a compressed value is valid.
     pub(super) fn is_sound(self) -> bool {
-        self.form == Form::Plain || compression::is_frame(self.stored)
+        self.form == Form::Plain || compression::is_frame(self.stored_bytes())
     }
 
     /// Whether a value can be read. This decompresses it.
     pub(super) fn is_readable(self) -> bool {
         self.form == Form::Plain
-            || compression::value_len(self.stored).is_some_and(|bytes| {
-                compression::decompress(self.stored, &mut vec![0; bytes]).is_ok()
+            || compression::value_len(self.stored_bytes()).is_some_and(|bytes| {
+                compression::decompress(self.stored_bytes(), &mut vec![0; bytes]).is_ok()
             })
     }
 }

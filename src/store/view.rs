@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use urd_engine::{Export, Snapshot};
+
 use super::auth::state::Auth;
-use super::compaction::Order;
 use super::count::RecentCounts;
 use super::members::Members;
 use super::meta::Meta;
 use super::mirror::{Hold, Mirror};
 use super::v2::meta::Numbers;
 use crate::ids::{Index, Revision, Term};
-use crate::tree::{Export, Format, Read, Resting, Snapshot, Stamp};
-use crate::version::Feature;
+use crate::tree::{Format, Stamp};
 
-/// A published state. Clones share it, and keep its pages.
+/// A published state. Clones share it, and keep its memory and its files.
 #[derive(Clone, Debug)]
 pub struct View(Arc<Parts>);
 
@@ -25,7 +25,7 @@ pub(super) struct Parts {
     pub(super) compaction: Option<Compaction>,
 }
 
-/// The tree's small tables, decoded.
+/// The small tables, decoded.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) meta: Meta,
@@ -40,29 +40,16 @@ pub(super) struct State {
 }
 
 impl State {
-    /// The format of a checkpoint. An older program must not ignore users and roles, or a migration, nor take compressed values
-    /// for plain ones. The first release does not check the cluster version, and must not continue a removal by table.
+    /// The format that a tree with these data has. An older program must not ignore users and roles, or a migration, nor take
+    /// compressed values for plain ones.
     pub(super) fn format(&self) -> Format {
         match self {
             _ if self.has_compressed => Format::V3,
             _ if self.auth.has_changed() || self.mirror.is_some() || self.hold.is_some() => {
                 Format::V2
             }
-            _ if self.may_lack_revisions() => Format::V2,
             _ => Format::V1,
         }
-    }
-
-    /// How a removal that begins now takes superseded changes out of the tables.
-    pub(super) fn removal_order(&self) -> Order {
-        let is_understood = self.members.version().has(Feature::RemovalByTable);
-        if is_understood && self.mirror.is_none() { Order::ByTable } else { Order::InPairs }
-    }
-
-    /// Whether superseded changes may be missing in `rev`, and still be in `kv`.
-    fn may_lack_revisions(&self) -> bool {
-        self.removal_order() == Order::ByTable
-            && self.meta.finished_compaction != self.meta.compacted
     }
 
     /// The last applied entry.
@@ -79,33 +66,9 @@ pub(super) struct Compaction {
     pub(super) to: Revision,
 }
 
-/// A view that is read in steps: see [`Resting`].
-#[derive(Clone, Debug)]
-pub struct RestingView {
-    snapshot: Resting,
-    state: State,
-    started_compaction: Revision,
-    compaction: Option<Compaction>,
-}
-
-impl RestingView {
-    /// The view, for one step.
-    pub fn wake(&self) -> View {
-        let Self { snapshot, state, started_compaction, compaction } = self.clone();
-        View::new(Parts { snapshot: snapshot.wake(), state, started_compaction, compaction })
-    }
-}
-
 impl View {
     pub(super) fn new(parts: Parts) -> Self {
         Self(Arc::new(parts))
-    }
-
-    /// Ends a step of reading.
-    pub fn rest(self) -> RestingView {
-        let Parts { ref snapshot, ref state, started_compaction, compaction } = *self.0;
-        let (snapshot, state) = (snapshot.clone().rest(), state.clone());
-        RestingView { snapshot, state, started_compaction, compaction }
     }
 
     pub(super) fn snapshot(&self) -> &Snapshot {
@@ -132,15 +95,6 @@ impl View {
         &self.0.state.auth
     }
 
-    /// See [`State::may_lack_revisions`].
-    pub(super) fn may_lack_revisions(&self) -> bool {
-        self.0.state.may_lack_revisions()
-    }
-
-    pub(super) fn has_compressed(&self) -> bool {
-        self.0.state.has_compressed
-    }
-
     /// Progress of a migration. `None`: this cluster follows no other one.
     pub fn mirror(&self) -> Option<&Mirror> {
         self.0.state.mirror.as_deref()
@@ -153,8 +107,17 @@ impl View {
 
     /// Exports the state for a follower that lags.
     pub fn export(&self) -> Export {
-        let Parts { snapshot, state, .. } = &*self.0;
-        Export::new(snapshot.clone(), state.stamp(), state.format())
+        Export::new(&self.0.snapshot)
+    }
+
+    /// The lowest format of a tree that can have these data.
+    pub fn tree_format(&self) -> Format {
+        self.0.state.format()
+    }
+
+    /// The last applied entry.
+    pub fn stamp(&self) -> Stamp {
+        self.0.state.stamp()
     }
 
     pub fn revision(&self) -> Revision {
@@ -186,7 +149,7 @@ impl View {
 
     /// Number of live keys at the newest revision.
     pub fn live_keys(&self) -> u64 {
-        self.0.snapshot.count(&[], None)
+        self.0.snapshot.live_keys()
     }
 
     /// The last applied entry.
@@ -198,7 +161,7 @@ impl View {
         self.0.state.meta.term
     }
 
-    /// Tells the kernel whether reads are scattered over the file, so that read-ahead does not help.
+    /// Tells the kernel whether reads are scattered over the files, so that read-ahead does not help.
     pub(crate) fn expect_scattered_reads(&self, scattered: bool) {
         self.0.snapshot.expect_scattered_reads(scattered);
     }

@@ -1,30 +1,30 @@
 //! Walks the keys of a range at a revision, and visits the visible version of each live key.
 //!
-//! Between slices a walk keeps only its position, so it can serve a range of any size in bounded slices on any shard. It skips
-//! a key's other versions step by step, and after [`STEPS_BEFORE_SEEK`] of them by a seek: so a key with a million versions
-//! costs about as much as one with ten.
-//!
+//! Between slices a walk keeps only its position, so it can serve a range of any size in bounded slices on any shard.
 //! [`scan`](super::scan) filters, sorts and limits.
 
 use std::ops::ControlFlow;
 use std::task::Poll;
 
-use super::keys::{self, ChangeId, KvKey, UserKey};
-use super::record::Record;
+pub(super) use urd_engine::Direction;
+use urd_engine::{Entry, Reader};
+
+use super::change_id::ChangeId;
+use super::record::Live;
+use super::work::spend;
 use crate::ids::Revision;
-use crate::tree::{Cursor, Read};
 
-/// Records of one key that are skipped before a seek is cheaper. A seek descends the tree; a step mostly stays in a page.
-const STEPS_BEFORE_SEEK: usize = 4;
-/// Cost of reading one record in a slice's budget, besides the bytes that it yields.
-const RECORD_COST_BYTES: usize = 32;
+/// Cost of reading one key in a slice's budget, besides the bytes that it yields.
+const KEY_COST_BYTES: usize = 32;
+/// The most keys whose values are prefetched together. Values are scattered over the history, so each is a cache miss.
+const BATCH_MAX: usize = 32;
 
-/// The records of table `kv` for a range of user keys, from `from` up to and without `to`.
+/// A range of user keys, from `from` up to and without `to`.
 #[derive(Clone, Debug)]
 pub(super) struct Bounds {
     pub(super) from: Vec<u8>,
-    /// Invariant: not before `from`.
-    pub(super) to: Vec<u8>,
+    /// `None`: all keys from `from` on, or only that one. Invariant: not before `from`.
+    pub(super) to: Option<Vec<u8>>,
     /// Whether the range was given as one key.
     pub(super) is_one_key: bool,
 }
@@ -32,60 +32,25 @@ pub(super) struct Bounds {
 impl Bounds {
     /// A range as in requests: without `range_end` only the key, with `\0` all keys from it on.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
-        let (mut from, mut to) = (Vec::new(), Vec::new());
-        keys::kv_prefix(&mut from, key);
-        match range_end {
-            [] => {
-                to.extend_from_slice(&from);
-                keys::kv_prefix_end(&mut to);
-            }
-            [0] => keys::kv_end(&mut to),
-            end => keys::kv_prefix(&mut to, end),
-        }
-        if to < from {
-            to.clone_from(&from);
-        }
-        Self { from, to, is_one_key: range_end.is_empty() }
+        let to = (!matches!(range_end, [] | [0])).then(|| range_end.max(key).to_vec());
+        Self { from: key.to_vec(), to, is_one_key: range_end.is_empty() }
     }
 
     pub(super) fn all() -> Self {
         Self::new(&[], &[0])
     }
-}
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Direction {
-    Ascending,
-    Descending,
+    /// The bounds of a range that is not one key.
+    pub(super) fn range(&self) -> (&[u8], Option<&[u8]>) {
+        debug_assert!(!self.is_one_key);
+        (&self.from, self.to.as_deref())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     More,
     Done,
-}
-
-/// The visible version of a live key.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Live<'a> {
-    pub(super) key: KvKey<'a>,
-    pub(super) record: Record<'a>,
-}
-
-impl<'a> Live<'a> {
-    /// `None` for a tombstone.
-    pub(super) fn read(key: &'a [u8], value: &'a [u8]) -> Option<Self> {
-        let key = KvKey::split(key);
-        Record::read(key.change, value).map(|record| Self { key, record })
-    }
-
-    pub(super) fn user_key(&self) -> UserKey<'a> {
-        self.key.user_key()
-    }
-
-    pub(super) fn mod_revision(&self) -> Revision {
-        self.key.change.main
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -95,10 +60,8 @@ pub(super) struct Walk {
     direction: Direction,
     /// The rest of the range; each slice moves one of the bounds.
     rest: Bounds,
-    /// The prefix of the current key (reused).
-    prefix: Vec<u8>,
-    /// Where to seek (reused).
-    target: Vec<u8>,
+    /// Whether the visitor reads the values. It only decides what is prefetched.
+    pub(super) reads_values: bool,
     done: bool,
 }
 
@@ -109,198 +72,125 @@ impl Walk {
 
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
     pub(super) fn until(bounds: Bounds, until: ChangeId, direction: Direction) -> Self {
-        let (prefix, target) = (Vec::new(), Vec::new());
-        Self { until, direction, rest: bounds, prefix, target, done: false }
-    }
-
-    /// The keys that are left.
-    pub(super) fn rest(&self) -> &Bounds {
-        &self.rest
+        Self { until, direction, rest: bounds, reads_values: false, done: false }
     }
 
     /// Visits keys until none is left, the visitor breaks, or `budget` is spent: the bytes that the visitor returns, and a
-    /// fixed cost for each record. Visits at least one key, if there is one.
-    pub(super) fn run<R: Read>(
+    /// fixed cost for each key. Reads at least one key, if there is one.
+    pub(super) fn run(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
-        visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
+        mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
     ) -> Progress {
-        if !self.done {
-            self.done = match self.direction {
-                Direction::Ascending => self.run_ascending(reader, budget, visit),
-                Direction::Descending => self.run_descending(reader, budget, visit),
-            };
+        if !self.done && self.rest.is_one_key {
+            let flow = find(reader, &self.rest.from, self.until).map(&mut visit);
+            spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
+            self.done = true;
         }
+        self.done = self.done || self.run_range(reader, budget, visit);
         if self.done { Progress::Done } else { Progress::More }
     }
 
     /// True at the end of the walk.
-    fn run_ascending<R: Read>(
+    fn run_range(
         &mut self,
-        reader: &R,
+        reader: &Reader,
         budget: &mut usize,
         mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
     ) -> bool {
-        let mut cursor = reader.cursor_at(&self.rest.from);
-        let mut first = true;
-        while cursor.valid() && cursor.key() < self.rest.to.as_slice() {
-            if *budget == 0 && !first {
-                self.rest.from.clear();
-                self.rest.from.extend_from_slice(cursor.key());
-                return false;
+        let ((from, to), until) = (self.rest.range(), self.until.into());
+        let is_ascending = self.direction == Direction::Ascending;
+        let keys = if is_ascending {
+            reader.keys_from(from, until)
+        } else {
+            reader.keys_before(to, until)
+        };
+        let is_within =
+            |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
+        let mut keys = keys.take_while(|(key, _)| is_within(key)).fuse();
+        let (mut batch, mut size, mut last) = (Vec::<(&[u8], Option<Entry<'_>>)>::new(), 2, None);
+        let (next, last) = 'walk: loop {
+            batch.clear();
+            batch.extend(keys.by_ref().take(size));
+            if batch.is_empty() {
+                return true;
             }
-            first = false;
-            self.prefix.clear();
-            self.prefix.extend_from_slice(KvKey::split(cursor.key()).prefix);
-            if self.find_visible(&mut cursor, budget)
-                && let Some(live) = Live::read(cursor.key(), cursor.value())
-            {
-                match visit(live) {
-                    ControlFlow::Continue(bytes) => *budget = budget.saturating_sub(bytes),
-                    ControlFlow::Break(()) => return true,
+            size = BATCH_MAX.min(2 * size);
+            if self.reads_values {
+                let live =
+                    batch.iter().filter_map(|(_, entry)| entry.filter(|entry| entry.is_live));
+                reader.prefetch_changes(live.map(|entry| entry.id));
+            }
+            for &(key, entry) in &batch {
+                if let (0, Some(last)) = (*budget, last.replace(key)) {
+                    break 'walk (key, last);
                 }
+                let flow = entry.and_then(|entry| Live::of_entry(reader, entry)).map(&mut visit);
+                let ControlFlow::Continue(bytes) = flow.unwrap_or(ControlFlow::Continue(0)) else {
+                    return true;
+                };
+                spend(budget, bytes.saturating_add(KEY_COST_BYTES));
             }
-            if self.rest.is_one_key {
-                return true;
-            }
-            self.skip_key(&mut cursor, budget);
+        };
+        match self.direction {
+            Direction::Ascending => next.clone_into(&mut self.rest.from),
+            Direction::Descending => last.clone_into(self.rest.to.get_or_insert_default()),
         }
-        true
-    }
-
-    /// Like [`Walk::run_ascending`] from the other end: the step back from a key's place leads to the oldest record of the key
-    /// before it.
-    fn run_descending<R: Read>(
-        &mut self,
-        reader: &R,
-        budget: &mut usize,
-        mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
-    ) -> bool {
-        let mut cursor = reader.cursor();
-        let mut first = true;
-        loop {
-            if *budget == 0 && !first {
-                return false;
-            }
-            first = false;
-            cursor.seek_before(&self.rest.to);
-            if !cursor.valid() || cursor.key() < self.rest.from.as_slice() {
-                return true;
-            }
-            *budget = budget.saturating_sub(RECORD_COST_BYTES);
-            self.prefix.clear();
-            self.prefix.extend_from_slice(KvKey::split(cursor.key()).prefix);
-            // The rest ends at this key's place.
-            self.rest.to.clear();
-            self.rest.to.extend_from_slice(&self.prefix);
-            self.seek_visible(&mut cursor);
-            if cursor.valid()
-                && cursor.key().starts_with(&self.prefix)
-                && let Some(live) = Live::read(cursor.key(), cursor.value())
-            {
-                match visit(live) {
-                    ControlFlow::Continue(bytes) => *budget = budget.saturating_sub(bytes),
-                    ControlFlow::Break(()) => return true,
-                }
-            }
-        }
-    }
-
-    /// Moves from a key's newest record to the visible one. False if there is none; then the cursor is after the key.
-    fn find_visible<C: Cursor>(&mut self, cursor: &mut C, budget: &mut usize) -> bool {
-        for _ in 0..STEPS_BEFORE_SEEK {
-            if KvKey::split(cursor.key()).change <= self.until {
-                return true;
-            }
-            *budget = budget.saturating_sub(RECORD_COST_BYTES);
-            cursor.next();
-            if !self.within_key(cursor) {
-                return false;
-            }
-        }
-        self.seek_visible(cursor);
-        self.within_key(cursor)
-    }
-
-    fn seek_visible<C: Cursor>(&mut self, cursor: &mut C) {
-        self.target.clear();
-        self.target.extend_from_slice(&self.prefix);
-        keys::kv_push_change(&mut self.target, self.until);
-        cursor.seek(&self.target);
-    }
-
-    /// Moves after all records of the key.
-    fn skip_key<C: Cursor>(&mut self, cursor: &mut C, budget: &mut usize) {
-        for _ in 0..STEPS_BEFORE_SEEK {
-            if !self.within_key(cursor) {
-                return;
-            }
-            *budget = budget.saturating_sub(RECORD_COST_BYTES);
-            cursor.next();
-        }
-        if self.within_key(cursor) {
-            self.target.clear();
-            self.target.extend_from_slice(&self.prefix);
-            keys::kv_prefix_end(&mut self.target);
-            cursor.seek(&self.target);
-        }
-    }
-
-    fn within_key<C: Cursor>(&self, cursor: &C) -> bool {
-        cursor.valid() && cursor.key().starts_with(&self.prefix)
+        false
     }
 }
 
 /// Visits the newest version of each live key in `rest`, until the visitor breaks or the work that it returns has spent `work`.
-/// If it pauses, `rest` has the keys that are left. Deleted keys and old versions cost nothing: the tree's counts skip them.
-pub(super) fn walk_newest<R: Read>(
-    reader: &R,
+/// If it pauses, `rest` has the keys that are left. Deleted keys and old versions cost no work: counts skip them.
+pub(super) fn walk_newest<'a>(
+    reader: &'a Reader,
     rest: &mut Bounds,
     work: &mut usize,
-    mut visit: impl FnMut(Live<'_>) -> ControlFlow<usize, usize>,
+    mut visit: impl FnMut(Live<'a>) -> ControlFlow<usize, usize>,
 ) -> Poll<()> {
-    let mut cursor = reader.cursor_at(&rest.from);
-    let mut is_first = true;
-    while cursor.valid() && cursor.key() < rest.to.as_slice() {
-        if !cursor.counted() {
-            if rest.is_one_key {
-                break;
-            }
-            cursor.skip_uncounted();
-            continue;
-        }
+    let mut visit = |live, work: &mut usize| {
+        let flow = visit(live);
+        let (ControlFlow::Continue(units) | ControlFlow::Break(units)) = flow;
+        spend(work, units);
+        flow.is_continue()
+    };
+    if rest.is_one_key {
+        newest(reader, &rest.from).map(|live| visit(live, work));
+        return Poll::Ready(());
+    }
+    let (mut keys, mut is_first) = (reader.keys_from(&rest.from, urd_engine::ChangeId::MAX), true);
+    while let Some(live) =
+        keys.next_live(rest.to.as_deref()).and_then(|it| Live::of_entry(reader, it))
+    {
         if !std::mem::take(&mut is_first) && *work == 0 {
-            rest.from.clear();
-            rest.from.extend_from_slice(cursor.key());
+            live.key.clone_into(&mut rest.from);
             return Poll::Pending;
         }
-        let live = Live::read(cursor.key(), cursor.value());
-        let flow = visit(live.expect("invariant: only live keys are counted"));
-        let (ControlFlow::Continue(units) | ControlFlow::Break(units)) = flow;
-        *work = work.saturating_sub(units);
-        if flow.is_break() || rest.is_one_key {
+        if !visit(live, work) {
             break;
         }
-        cursor.next();
     }
     Poll::Ready(())
 }
 
-/// The version of one key that is visible at `revision`. `buffer` is reused.
-pub(super) fn find<R: Read, T>(
-    reader: &R,
-    buffer: &mut Vec<u8>,
-    user_key: &[u8],
+/// The version of one key that is visible after the change `until`.
+#[inline]
+pub(super) fn find<'a>(reader: &'a Reader, key: &[u8], until: ChangeId) -> Option<Live<'a>> {
+    Live::of_entry(reader, reader.find(key, until.into())?)
+}
+
+/// The newest version of a key, unless it is deleted.
+#[inline]
+pub(super) fn newest<'a>(reader: &'a Reader, key: &[u8]) -> Option<Live<'a>> {
+    Live::of_entry(reader, reader.find(key, urd_engine::ChangeId::MAX)?)
+}
+
+/// Whether `change` is the newest of its key at `revision`, which must not be before the changes that are removed.
+pub(super) fn is_newest(
+    reader: &Reader,
+    change: &urd_engine::Change<'_>,
     revision: Revision,
-    use_it: impl FnOnce(Live<'_>) -> T,
-) -> Option<T> {
-    keys::kv_prefix(buffer, user_key);
-    let prefix_bytes = buffer.len();
-    keys::kv_push_revision(buffer, revision);
-    let cursor = reader.cursor_at(buffer);
-    if !cursor.valid() || !cursor.key().starts_with(&buffer[..prefix_bytes]) {
-        return None;
-    }
-    Live::read(cursor.key(), cursor.value()).map(use_it)
+) -> bool {
+    reader.find(change.key, ChangeId::last_of(revision).into()).is_some_and(|it| it.id == change.id)
 }

@@ -1,6 +1,6 @@
 //! The changes since a revision, for watchers. They are read from a view.
 //!
-//! The `rev` table has the changes in their order, so a slow watcher can continue where it stopped, unless that was compacted.
+//! The history has the changes in their order, so a slow watcher can continue where it stopped, unless that was compacted.
 //! One revision may have any number of changes, so a reader can also stop within one ([`walk_changes`]).
 
 use std::ops::{ControlFlow, Range};
@@ -10,12 +10,12 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
+use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, Shape, encode_tombstone, key_value};
-use super::keys::{self, ChangeId, ChangeKind};
+use super::record::Live;
 use super::view::View;
-use super::walk::{Live, find};
+use super::walk::find;
 use crate::ids::Revision;
-use crate::tree::{Cursor, Read, Snapshot};
 
 /// Cost of one change in the budget, besides the bytes that it yields.
 pub const CHANGE_COST_BYTES: usize = 256;
@@ -46,12 +46,12 @@ impl Position {
 pub struct Change<'a> {
     pub key: &'a [u8],
     id: ChangeId,
-    kind: ChangeKind,
+    stored: urd_engine::Change<'a>,
 }
 
 impl Change<'_> {
     pub fn is_delete(&self) -> bool {
-        self.kind == ChangeKind::Tombstone
+        !self.stored.is_live
     }
 
     pub fn revision(&self) -> Revision {
@@ -91,16 +91,13 @@ pub fn walk_changes(
     end: Revision,
     mut show: impl FnMut(Change<'_>) -> ControlFlow<()>,
 ) -> Option<Position> {
-    let mut cursor = view.snapshot().cursor_at(&keys::rev(from.0));
-    while cursor.valid()
-        && let Some(id) = keys::rev_key(cursor.key())
-        && id.main < end
-    {
-        let (kind, key) = keys::rev_value(cursor.value());
-        if show(Change { key, id, kind }).is_break() {
+    let mut changes = view.snapshot().changes(from.0.into());
+    while changes.peek().is_some_and(|next| ChangeId::from(next).main < end) {
+        let stored = changes.next()?;
+        let id = stored.id.into();
+        if show(Change { key: stored.key, id, stored }).is_break() {
             return Some(Position(id));
         }
-        cursor.next();
     }
     None
 }
@@ -121,19 +118,13 @@ impl EventField<'_> {
         prev_kv: bool,
         show: impl FnOnce(&EventField<'_>) -> T,
     ) -> T {
-        let mut buffer = Vec::new();
-        let cursor = (!change.is_delete()).then(|| put_cursor(view, change, &mut buffer));
-        let put = cursor.as_ref().and_then(|cursor| Live::read(cursor.key(), cursor.value()));
-        let mut show = Some(show);
-        let mut show_with = |previous: Option<&Live<'_>>| {
-            let kv = put.as_ref().map(|live| KeyValueFields::of(live, Shape::Whole));
-            let prev_kv = previous.map(|live| KeyValueFields::of(live, Shape::Whole));
-            show.take().map(|show| show(&EventField { change, kv, prev_kv }))
-        };
-        let shown = previous_revision(view, change, prev_kv).and_then(|revision| {
-            find(view.snapshot(), &mut buffer, change.key, revision, |live| show_with(Some(&live)))
-        });
-        shown.unwrap_or_else(|| show_with(None)).expect("invariant: it is called once")
+        let (put, previous) = (Live::of_change(&change.stored), previous(view, change, prev_kv));
+        let fields = |live| KeyValueFields::of(live, Shape::Whole);
+        show(&EventField {
+            change,
+            kv: put.as_ref().map(fields),
+            prev_kv: previous.as_ref().map(fields),
+        })
     }
 
     /// Bytes of the field, with its tag and length.
@@ -183,43 +174,24 @@ fn field_bytes(content: usize) -> usize {
     1 + encoded_len_varint(content as u64) + content
 }
 
-/// The revision at which to read the previous value, if that is wanted and not compacted.
-fn previous_revision(view: &View, change: Change<'_>, prev_kv: bool) -> Option<Revision> {
-    Some(Revision(change.id.main.0 - 1)).filter(|previous| prev_kv && *previous >= view.compacted())
+/// The version of the key in the revision before a change, if that is wanted and not compacted.
+fn previous<'a>(view: &'a View, change: Change<'_>, prev_kv: bool) -> Option<Live<'a>> {
+    let revision = Revision(change.id.main.0 - 1);
+    let is_readable = prev_kv && revision >= view.compacted() && change.stored.previous.is_some();
+    is_readable.then(|| find(view.snapshot(), change.key, ChangeId::last_of(revision)))?
 }
 
 /// The event that watchers get for a change.
 pub fn event(view: &View, change: Change<'_>, prev_kv: bool) -> Event {
-    let mut buffer = Vec::new();
-    let prev_kv = previous_revision(view, change, prev_kv).and_then(|previous| {
-        let show = |live: Live<'_>| key_value(&live, Shape::Whole);
-        find(view.snapshot(), &mut buffer, change.key, previous, show)
-    });
-    let (kind, kv) = match change.kind {
-        ChangeKind::Put => (EventType::Put, put(view, change, &mut buffer)),
-        ChangeKind::Tombstone => (EventType::Delete, KeyValue::default()),
-    };
-    let key = Bytes::copy_from_slice(change.key);
-    let kv = KeyValue { key, mod_revision: change.id.main.0, ..kv };
-    Event { r#type: kind.into(), kv: Some(kv), prev_kv }
-}
-
-/// The key-value that a put wrote.
-fn put(view: &View, change: Change<'_>, buffer: &mut Vec<u8>) -> KeyValue {
-    let cursor = put_cursor(view, change, buffer);
-    let live = Live::read(cursor.key(), cursor.value());
-    live.map(|live| key_value(&live, Shape::Whole)).unwrap_or_default()
-}
-
-/// A cursor at the record that a put wrote.
-fn put_cursor<'a>(
-    view: &'a View,
-    change: Change<'_>,
-    buffer: &mut Vec<u8>,
-) -> <Snapshot as Read>::Cursor<'a> {
-    keys::kv_prefix(buffer, change.key);
-    keys::kv_push_change(buffer, change.id);
-    let cursor = view.snapshot().cursor_at(buffer);
-    assert!(cursor.valid() && cursor.key() == buffer, "invariant: a change is in both tables");
-    cursor
+    let copy = |live: Live<'_>| key_value(&live, Shape::Whole);
+    let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
+    let kv = Live::of_change(&change.stored).map_or_else(
+        || KeyValue {
+            key: Bytes::copy_from_slice(change.key),
+            mod_revision: change.id.main.0,
+            ..KeyValue::default()
+        },
+        copy,
+    );
+    Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous(view, change, prev_kv).map(copy) }
 }

@@ -20,8 +20,7 @@ use std::fmt;
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
 use super::file::{META_PAGES, Meta, Stamp};
-use super::freelist::FIRST_PAGE;
-use super::layout::{PAGE_BYTES, PAGES_MAX, seal, u32_at, verify};
+use super::layout::{FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
 use super::read::DEPTH_MAX;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, Run, run_pages};
@@ -149,11 +148,6 @@ impl Assembly {
     /// Returns the pages to write next. Their ids rise by one, from `FIRST_PAGE`.
     pub(super) fn pages(&mut self) -> Vec<u8> {
         self.builder.as_mut().map(|builder| std::mem::take(&mut builder.out)).unwrap_or_default()
-    }
-
-    /// The stream's header, once received.
-    pub(super) fn header(&self) -> Option<&Header> {
-        self.builder.as_ref().map(|builder| &builder.header)
     }
 
     /// Ends the file with the set of free pages, which is empty, and the meta page. Returns the set's first page, its

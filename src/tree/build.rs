@@ -5,7 +5,7 @@
 //! order. So a table that is complete early need not wait for earlier tables. A part holds a leaf, the leaves of its last
 //! branch, and for each earlier branch a key and a page id.
 //!
-//! The caller writes the pages. A separator is the shortest key that separates, as in `split`.
+//! The caller writes the pages. A separator is the shortest key that separates.
 
 use super::assemble::full_set;
 use super::cell::{
@@ -13,13 +13,11 @@ use super::cell::{
     RUN_REF_BYTES, RunRef,
 };
 use super::file::{Format, Meta, Stamp};
-use super::freelist::FIRST_PAGE;
-use super::layout::PAGE_BYTES;
+use super::layout::{FIRST_PAGE, PAGE_BYTES};
 use super::page::{
     BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, USABLE_BYTES,
 };
 use super::run::Run;
-use super::writer::Counted;
 use crate::ids::PageId;
 
 /// The version of all pages.
@@ -116,7 +114,7 @@ impl Build {
         part: &mut Part,
         key: &[u8],
         value: &[u8],
-        counted: Counted,
+        counted: bool,
     ) -> Result<(), Unsorted> {
         // A leaf is ended only to make room for the next record.
         let is_first = part.leaf.count() == 0;
@@ -130,7 +128,7 @@ impl Build {
             false => CellValue::Inline(value),
         };
         let key_part = CellKey::new(key, key_run);
-        let cell = LeafCell { counted: counted == Counted::Yes, key: key_part, value };
+        let cell = LeafCell { counted, key: key_part, value };
         if is_first {
             part.first = key.to_vec();
         } else if !part.leaf.fits(cell.len()) {

@@ -193,18 +193,7 @@ pub(super) struct BranchCell<'a> {
     pub(super) counted: u64,
 }
 
-impl<'a> BranchCell<'a> {
-    /// Reads the cell that starts `bytes`.
-    #[inline]
-    pub(super) fn read(bytes: &'a [u8]) -> BranchCell<'a> {
-        let key_len = u16_at(bytes, KEY_LEN_AT);
-        BranchCell {
-            key: CellKey::read(bytes[0], &bytes[BRANCH_HEAD_BYTES..BRANCH_HEAD_BYTES + key_len]),
-            child: PageId(u64_at(bytes, CHILD_AT)),
-            counted: u64_at(bytes, COUNTED_AT),
-        }
-    }
-
+impl BranchCell<'_> {
     pub(super) fn len(&self) -> usize {
         BRANCH_HEAD_BYTES + self.key.len()
     }

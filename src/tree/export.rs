@@ -1,26 +1,18 @@
-//! Sends a snapshot as a sequence of chunks, to a follower that lags or to a backup.
+//! Makes the stream of a tree, in chunks.
 //!
-//! The pages beneath the root are sent as a file holds them, with their trailers. Pages from the file are copied as they
-//! are, so that the receiver detects damage by the sender's disk. A page comes before the pages it refers to, in key order
+//! The pages beneath the root are sent as the file holds them. A page comes before the pages it refers to, in key order
 //! (`stream`), so the receiver always knows which page comes next.
-//!
-//! The writer continues meanwhile; its changes do not show. The snapshot is held until the export is dropped, so pages
-//! that the tree has replaced are not free before.
-//!
-//! An interrupted transfer starts again with a newer snapshot. To resume it, the sender would have to keep the snapshot.
 
 use bytes::Bytes;
 
 use super::damage::Damage;
-use super::file::{Format, Stamp};
 use super::layout::PAGE_BYTES;
 use super::map::Shape;
-use super::read::Source;
-use super::snapshot::{Resting, Snapshot};
+use super::open::Tree;
 use super::stream::{self, CHUNK_BYTES, CHUNK_HEAD_BYTES, Header, Progress, Reference, references};
 
 pub struct Export {
-    snapshot: Resting,
+    tree: Tree,
     header: Header,
     /// The pages still to be sent, the next one last.
     stack: Vec<Reference>,
@@ -36,21 +28,12 @@ pub struct Export {
 }
 
 impl Export {
-    /// Exports `snapshot`, which contains the log up to `stamp`, and whose records need `format`.
-    pub fn new(snapshot: Snapshot, stamp: Stamp, format: Format) -> Export {
-        let sizes = snapshot.sizes();
-        let header = Header {
-            format,
-            version: snapshot.version(),
-            root: snapshot.root(),
-            depth: sizes.depth as u64,
-            records: sizes.records,
-            pages: sizes.pages,
-            stamp,
-        };
+    pub fn new(tree: Tree) -> Export {
+        let super::Meta { format, version, root, depth, records, end, stamp, .. } = tree.meta;
+        let header = Header { format, version, root, depth, records, pages: end.0, stamp };
         let stack = vec![Reference::node(header.root)];
         let mut export = Export {
-            snapshot: snapshot.rest(),
+            tree,
             header,
             stack,
             chunk: vec![0; CHUNK_HEAD_BYTES],
@@ -69,15 +52,6 @@ impl Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_HEAD_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
-    pub fn header(&self) -> &Header {
-        &self.header
-    }
-
-    /// About how many bytes there will be.
-    pub fn bytes(&self) -> u64 {
-        self.header.pages * PAGE_BYTES as u64
-    }
-
     pub fn progress(&self) -> Progress {
         Progress { pages: self.pages, of: self.header.pages.max(self.pages) }
     }
@@ -85,10 +59,9 @@ impl Export {
     /// The next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not call it on
     /// a shard. An error means that a page of this member's own file is damaged; the stream cannot be continued.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, Damage> {
-        let snapshot = self.snapshot.wake();
         while self.chunk.len() < self.chunk_bytes && !self.is_ended {
             match self.stack.pop() {
-                Some(next) => self.page(&snapshot, next)?,
+                Some(next) => self.page(next)?,
                 None => self.end(),
             }
         }
@@ -106,12 +79,13 @@ impl Export {
     }
 
     /// Sends a page, and puts the pages it refers to next.
-    fn page(&mut self, snapshot: &Snapshot, next: Reference) -> Result<(), Damage> {
+    fn page(&mut self, next: Reference) -> Result<(), Damage> {
         let begin = self.chunk.len();
-        self.pages += snapshot.directory().copy(next.shape, next.page, &mut self.chunk)?;
+        self.tree.map.copy(next.shape, next.page, &mut self.chunk)?;
+        self.pages += ((self.chunk.len() - begin) / PAGE_BYTES) as u64;
         self.checksum.update(&self.chunk[begin..]);
         if next.shape == Shape::Node {
-            self.stack.extend(references(snapshot.source().node(next.page)).rev());
+            self.stack.extend(references(self.tree.map.node(next.page)).rev());
         }
         Ok(())
     }

@@ -1,13 +1,11 @@
 //! Leaves and branches, as the bytes they have in memory and in a file.
 //!
-//! `FORMAT.md` specifies the layout; a test compares it with the constants here. A page is a header, an
-//! array of slots in key order that grows up, and a heap of cells that grows down from the end. A removed cell leaves a
-//! hole. Holes are counted, and closed when the room between slots and heap runs out.
+//! `FORMAT.md` specifies the layout. A page is a header, an array of slots in key order that grows up, and a heap of cells that
+//! grows down from the end. Pages of earlier releases may have holes in the heap.
 //!
 //! A slot holds its cell's offset and the *head* of its key: the four bytes after the prefix that all keys of the page
 //! share. A search compares heads, which are adjacent, and reads a cell only if heads are equal; otherwise each comparison
-//! would read another cache line. The prefix is computed when a page is split or merged. A new key may shorten it; a
-//! removal does not lengthen it.
+//! would read another cache line. A new key may shorten the prefix.
 //!
 //! The functions here keep one page sound, its sum of counted records included. They do not compare keys, because that may
 //! need a run (`read`), and trust the bytes: pages are made by this process, or verified when they are read from a file.
@@ -41,7 +39,6 @@ pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
 /// Length limit of the common prefix: a head must lie within the part that a cell keeps of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
-const CACHE_LINE: usize = 64;
 
 /// A [`Trend`] has twelve bits for a cell's number.
 const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_HEAD_BYTES) < 1 << 12);
@@ -69,8 +66,6 @@ pub(super) const KIND_BRANCH: u8 = 2;
 pub(super) const KIND_RUN: u8 = 3;
 
 /// A leaf or a branch.
-///
-/// `Copy` lets `Arc::make_mut` copy directly into the new allocation.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
 pub struct Node {
@@ -117,22 +112,6 @@ impl Node {
         u64_at(&self.bytes, SUM_AT)
     }
 
-    /// Reads what a search reads first: the header and the slots of a page with small records.
-    #[inline]
-    pub(super) fn touch(&self) -> u8 {
-        const LINES: usize = 5;
-        (0..LINES).fold(0, |sum, line| sum ^ self.bytes[line * CACHE_LINE])
-    }
-
-    /// Reads the beginning of each cell. The processor then waits for all of them at once, and not for one after the other.
-    #[inline]
-    pub(super) fn touch_cells(&self) -> u8 {
-        (0..self.count()).fold(0, |sum, index| {
-            let at = self.slot(index);
-            sum ^ self.bytes[at] ^ self.bytes[(at + CACHE_LINE).min(BODY_BYTES - 1)]
-        })
-    }
-
     /// The batch that wrote this page. Older snapshots do not see it.
     #[inline]
     pub(super) fn version(&self) -> u64 {
@@ -141,13 +120,6 @@ impl Node {
 
     pub(super) fn set_version(&mut self, version: u64) {
         self.bytes[VERSION_AT..VERSION_AT + 8].copy_from_slice(&version.to_le_bytes());
-    }
-
-    /// Makes this page a copy of `other`. The gap has no meaning, and keeps its bytes: it is a third of a typical page.
-    pub(super) fn copy_from(&mut self, other: &Node) {
-        let Range { start, end } = other.gap();
-        self.bytes[..start].copy_from_slice(&other.bytes[..start]);
-        self.bytes[end..].copy_from_slice(&other.bytes[end..]);
     }
 
     /// The bytes that a file holds before the trailer, except for the gap.
@@ -188,12 +160,6 @@ impl Node {
     #[inline]
     pub(super) fn key(&self, index: usize) -> CellKey<'_> {
         key_part(self.cell(index), self.head_bytes())
-    }
-
-    /// The key part of cell `index`, if the page's cell heads are known to be `HEAD` bytes long.
-    #[inline]
-    pub(super) fn key_with_head<const HEAD: usize>(&self, index: usize) -> CellKey<'_> {
-        key_part(self.cell(index), HEAD)
     }
 
     /// Length of a prefix that all keys of the page share, except the first of a branch. They may share more.
@@ -237,12 +203,6 @@ impl Node {
     }
 
     #[inline]
-    pub(super) fn branch(&self, index: usize) -> BranchCell<'_> {
-        debug_assert_eq!(self.kind(), Kind::Branch);
-        BranchCell::read(self.cell(index))
-    }
-
-    #[inline]
     pub(super) fn child(&self, index: usize) -> PageId {
         debug_assert_eq!(self.kind(), Kind::Branch);
         PageId(u64_at(self.cell(index), CHILD_AT))
@@ -258,7 +218,7 @@ impl Node {
     }
 
     pub(super) fn cell_len(&self, index: usize) -> usize {
-        self.cell_len_at(self.slot(index))
+        self.cell_len_in(&self.bytes, self.slot(index))
     }
 
     /// Inserts a record before cell `index`. There must be room.
@@ -279,28 +239,6 @@ impl Node {
             self.index_key(index, cell.key.part());
         }
         self.add_sum(cell.counted);
-    }
-
-    /// Overwrites record `index`. False, with nothing changed: the new record is longer.
-    #[must_use]
-    pub(super) fn overwrite_record(&mut self, index: usize, cell: &LeafCell<'_>) -> bool {
-        let (at, len_old) = (self.slot(index), self.cell_len(index));
-        if cell.len() > len_old {
-            return false;
-        }
-        self.sub_sum(self.weight(index));
-        cell.write(&mut self.bytes[at..at + cell.len()]);
-        self.add_sum(u64::from(cell.counted));
-        self.put_u16(HOLES_AT, u16_at(&self.bytes, HOLES_AT) + len_old - cell.len());
-        true
-    }
-
-    pub(super) fn set_counted(&mut self, index: usize, counted: bool) {
-        debug_assert_eq!(self.kind(), Kind::Leaf);
-        self.sub_sum(self.weight(index));
-        let flags = &mut self.cell_mut(index)[0];
-        *flags = if counted { *flags | FLAG_COUNTED } else { *flags & !FLAG_COUNTED };
-        self.add_sum(u64::from(counted));
     }
 
     pub(super) fn set_child(&mut self, index: usize, child: PageId) {
@@ -326,88 +264,6 @@ impl Node {
     fn set_run(&mut self, end: usize, run: PageId) {
         let at = end - RUN_REF_BYTES;
         self.bytes[at..at + 8].copy_from_slice(&run.0.to_le_bytes());
-    }
-
-    pub(super) fn set_weight(&mut self, index: usize, weight: u64) {
-        debug_assert_eq!(self.kind(), Kind::Branch);
-        self.sub_sum(self.weight(index));
-        self.cell_mut(index)[COUNTED_AT..COUNTED_AT + 8].copy_from_slice(&weight.to_le_bytes());
-        self.add_sum(weight);
-    }
-
-    /// Removes cell `index`. The caller frees its runs.
-    pub(super) fn remove(&mut self, index: usize) {
-        self.sub_sum(self.weight(index));
-        let len = self.cell_len(index);
-        let (from, end) = (slot_at(index + 1), slot_at(self.count()));
-        self.bytes.copy_within(from..end, slot_at(index));
-        self.put_u16(CELLS_AT, self.count() - 1);
-        self.put_u16(HOLES_AT, u16_at(&self.bytes, HOLES_AT) + len);
-    }
-
-    /// Empties the key of this branch's first cell. The caller keeps or frees the key's run.
-    pub(super) fn clear_first_key(&mut self) {
-        let first = self.branch(0);
-        let cell = BranchCell { key: CellKey::EMPTY, child: first.child, counted: first.counted };
-        self.remove(0);
-        self.insert_branch(0, &cell);
-        self.index_keys();
-    }
-
-    /// Moves the cells from `from` on to the end of `to`. There must be room.
-    pub(super) fn move_tail(&mut self, from: usize, to: &mut Node) {
-        let count = self.count();
-        let mut moved_bytes = 0;
-        let mut moved_sum = 0;
-        for index in from..count {
-            to.push_raw(self, index);
-            moved_bytes += self.cell_len(index);
-            moved_sum += self.weight(index);
-        }
-        to.add_sum(moved_sum);
-        self.sub_sum(moved_sum);
-        self.put_u16(CELLS_AT, from);
-        self.put_u16(HOLES_AT, u16_at(&self.bytes, HOLES_AT) + moved_bytes);
-        self.index_keys();
-        to.index_keys();
-    }
-
-    /// Moves the first `count` cells to the end of `to`. There must be room, and a cell must be left.
-    pub(super) fn move_front(&mut self, count: usize, to: &mut Node) {
-        for index in 0..count {
-            to.push_raw(self, index);
-            to.add_sum(self.weight(index));
-        }
-        for _ in 0..count {
-            self.remove(0);
-        }
-        self.index_keys();
-        to.index_keys();
-    }
-
-    /// Copies all cells of `other`, a page of the same kind, to the end of this one. There must be room.
-    pub(super) fn append_all(&mut self, other: &Node) {
-        for index in 0..other.count() {
-            self.push_raw(other, index);
-        }
-        self.add_sum(other.sum());
-        self.index_keys();
-    }
-
-    /// Appends a copy of cell `index` of `from`, without its weight.
-    fn push_raw(&mut self, from: &Node, index: usize) {
-        let at = from.slot(index);
-        let cell = &from.bytes[at..at + from.cell_len_at(at)];
-        self.insert_cell(self.count(), cell.len()).copy_from_slice(cell);
-    }
-
-    /// Computes the common prefix and the heads anew.
-    fn index_keys(&mut self) {
-        let (first, count) = (self.first_compared(), self.count());
-        if first < count {
-            let common = common_len(self.key(first).part(), self.key(count - 1).part());
-            self.set_common_len(common);
-        }
     }
 
     /// Sets the head of the new cell `index`, whose key begins with `key`, and shortens the common prefix if the key does
@@ -436,10 +292,10 @@ impl Node {
 
     /// Makes room for a cell of `len` bytes before cell `index` and returns it.
     fn insert_cell(&mut self, index: usize, len: usize) -> &mut [u8] {
-        assert!(self.fits(len), "invariant: the caller splits a page that has no room");
-        if self.gap_bytes() < len + SLOT_BYTES {
-            self.close_holes();
-        }
+        assert!(
+            self.gap_bytes() >= len + SLOT_BYTES,
+            "invariant: the caller begins another page when this one is full"
+        );
         let count = self.count();
         let at = u16_at(&self.bytes, HEAP_START_AT) - len;
         self.bytes.copy_within(slot_at(index)..slot_at(count), slot_at(index + 1));
@@ -447,21 +303,6 @@ impl Node {
         self.put_u16(CELLS_AT, count + 1);
         self.put_u16(HEAP_START_AT, at);
         &mut self.bytes[at..at + len]
-    }
-
-    /// Packs the cells at the end of the page, in key order.
-    fn close_holes(&mut self) {
-        let old = self.bytes;
-        let mut at = BODY_BYTES;
-        for index in (0..self.count()).rev() {
-            let from = self.slot(index);
-            let len = self.cell_len_in(&old, from);
-            at -= len;
-            self.bytes[at..at + len].copy_from_slice(&old[from..from + len]);
-            self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
-        }
-        self.put_u16(HEAP_START_AT, at);
-        self.put_u16(HOLES_AT, 0);
     }
 
     /// The room between the slots and the heap.
@@ -499,10 +340,6 @@ impl Node {
         &mut self.bytes[at..]
     }
 
-    fn cell_len_at(&self, at: usize) -> usize {
-        self.cell_len_in(&self.bytes, at)
-    }
-
     fn cell_len_in(&self, bytes: &[u8; BODY_BYTES], at: usize) -> usize {
         let key_len = u16_at(bytes, at + KEY_LEN_AT);
         match self.kind() {
@@ -513,11 +350,6 @@ impl Node {
 
     fn add_sum(&mut self, weight: u64) {
         let sum = self.sum() + weight;
-        self.bytes[SUM_AT..SUM_AT + 8].copy_from_slice(&sum.to_le_bytes());
-    }
-
-    fn sub_sum(&mut self, weight: u64) {
-        let sum = self.sum() - weight;
         self.bytes[SUM_AT..SUM_AT + 8].copy_from_slice(&sum.to_le_bytes());
     }
 
@@ -569,7 +401,6 @@ pub(super) struct Trend {
 }
 
 impl Trend {
-    const STEADY: usize = 2;
     const RUN_MAX: usize = 3;
 
     fn read(packed: usize) -> Trend {
@@ -591,19 +422,6 @@ impl Trend {
             rising: grown(self.rising, index == self.index + 1),
             falling: grown(self.falling, index == self.index),
         }
-    }
-
-    /// The trend for the page to which the last inserted cell moved, as cell `index`.
-    pub(super) fn moved_to(self, index: usize) -> Trend {
-        Trend { index, ..self }
-    }
-
-    pub(super) fn is_rising(self) -> bool {
-        self.rising >= Trend::STEADY
-    }
-
-    pub(super) fn is_falling(self) -> bool {
-        self.falling >= Trend::STEADY
     }
 }
 

@@ -35,20 +35,9 @@ impl Run {
         &self.bytes[RUN_HEADER_BYTES..]
     }
 
-    /// The batch that wrote this run. Older snapshots do not see it.
-    pub(super) fn version(&self) -> u64 {
-        Run::version_of(&self.bytes)
-    }
-
     /// The version of a run, given its bytes.
     pub(super) fn version_of(bytes: &[u8]) -> u64 {
         u64_at(bytes, RUN_VERSION_AT)
-    }
-
-    /// Header and data, as a file holds them before padding and trailer.
-    #[cfg(test)]
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes
     }
 
     /// Appends the run to `out`, as a file holds it from page `id` on.

@@ -10,12 +10,12 @@ use super::cell::{
     BRANCH_HEAD_BYTES, FLAG_COUNTED, FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, RUN_REF_BYTES, VALUE_LEN_AT,
 };
-use super::check::{check_heads, check_layout};
-use super::damage::{Damage, ensure};
+use super::damage::{Damage, ensure, show};
 use super::layout::u16_at;
 use super::page::{
-    BODY_BYTES, CELLS_AT, COMMON_AT, COMMON_BYTES_MAX, HEADER_BYTES, HEAP_START_AT, HOLES_AT,
-    KIND_AT, KIND_BRANCH, KIND_LEAF, Node, SLOT_BYTES, SLOT_OFFSET_AT, USABLE_BYTES,
+    BODY_BYTES, CELL_BYTES_MAX, CELLS_AT, COMMON_AT, COMMON_BYTES_MAX, HEADER_BYTES, HEAP_START_AT,
+    HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, Kind, Node, SLOT_BYTES, SLOT_OFFSET_AT,
+    USABLE_BYTES,
 };
 use crate::ids::PageId;
 
@@ -84,4 +84,36 @@ fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     let (is_run, len) = (cell[0] & FLAG_KEY_IN_RUN != 0, u16_at(cell, KEY_LEN_AT));
     ensure!(!is_run || len == IN_RUN, page, format!("a key part of {IN_RUN} bytes"), len);
     Ok(len)
+}
+
+/// Checks that the keys share the prefix in the page's header, and that each slot has its key's head.
+fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
+    let common = node.common_len();
+    let first = usize::from(node.kind() == Kind::Branch);
+    for index in first..node.count() {
+        let (key, other) = (node.key(index).part(), node.key(first).part());
+        let shares = key.len() >= common && key[..common] == other[..common];
+        ensure!(shares, id, format!("{common} first bytes as {}", show(other)), show(key));
+        let (expected, found) = (Head::new(key, common), node.head(index));
+        ensure!(found == expected, id, format!("{expected:?}"), format!("{found:?}"));
+    }
+    Ok(())
+}
+
+/// Checks that the cells of a page do not overlap, and that its header has their size.
+fn check_layout(id: PageId, node: &Node) -> Result<(), Damage> {
+    let mut cells: Vec<(usize, usize)> =
+        (0..node.count()).map(|at| (node.slot(at), node.cell_len(at))).collect();
+    let used: usize = cells.iter().map(|(_, len)| len + SLOT_BYTES).sum();
+    ensure!(used == node.used_bytes(), id, format!("{used} bytes in use"), node.used_bytes());
+    ensure!(used <= USABLE_BYTES, id, format!("up to {USABLE_BYTES} bytes in use"), used);
+    cells.sort_unstable();
+    let mut end = node.heap_start();
+    for (at, len) in cells {
+        ensure!(at >= end, id, format!("a cell at {end} or later"), at);
+        ensure!(len <= CELL_BYTES_MAX, id, format!("a cell up to {CELL_BYTES_MAX} bytes"), len);
+        end = at + len;
+    }
+    ensure!(end <= node.body().len(), id, "cells within the page", format!("one up to {end}"));
+    Ok(())
 }

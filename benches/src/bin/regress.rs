@@ -13,9 +13,8 @@
 use clap::Parser;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
-use std::time::Duration;
+use std::path::PathBuf;
+use std::process::ExitCode;
 use urd_benches::cargo;
 use urd_benches::cluster::{Program, Security};
 use urd_benches::judge::{Verdict, judge};
@@ -126,7 +125,7 @@ fn prepare(cli: &Cli) -> io::Result<Bench> {
     fs::create_dir_all(&trials_kept)?;
     let base = match (&cli.base, &cli.commit) {
         (Some(path), _) => path.clone(),
-        (None, Some(commit)) => build_commit(&cargo::repository(), &own, commit)?,
+        (None, Some(commit)) => cargo::build_commit(&cargo::repository(), &own, commit)?,
         (None, None) => return Err(io::Error::other("neither a commit nor --base is given")),
     };
     Ok(Bench {
@@ -136,40 +135,6 @@ fn prepare(cli: &Cli) -> io::Result<Bench> {
         data_root: cli.flags.data_root.clone().unwrap_or_else(|| own.join("data")),
         trials_kept,
     })
-}
-
-/// Builds `commit` in a separate worktree. The worktree stays, so that later builds are faster.
-fn build_commit(repository: &Path, own: &Path, commit: &str) -> io::Result<PathBuf> {
-    const GIT_TIMEOUT: Duration = Duration::from_secs(300);
-    let worktree = own.join("base");
-    let hash = resolve(repository, commit)?;
-    let mut git = Command::new("git");
-    if worktree.join(".git").exists() {
-        git.current_dir(&worktree).args(["checkout", "--quiet", "--force", "--detach", &hash]);
-    } else {
-        // Removes registrations of deleted worktrees.
-        cargo::run(
-            Command::new("git").current_dir(repository).args(["worktree", "prune"]),
-            GIT_TIMEOUT,
-        )?;
-        git.current_dir(repository).args(["worktree", "add", "--quiet", "--force", "--detach"]);
-        git.arg(&worktree).arg(&hash);
-    }
-    cargo::run(&mut git, GIT_TIMEOUT)?;
-    cargo::build(&worktree, &own.join("base-target"), "urd", "urd")
-}
-
-fn resolve(repository: &Path, commit: &str) -> io::Result<String> {
-    let output = Command::new("git")
-        .current_dir(repository)
-        .args(["rev-parse", "--verify", "--quiet", "--end-of-options"])
-        .arg(format!("{commit}^{{commit}}"))
-        .stdin(Stdio::null())
-        .output()?;
-    if !output.status.success() {
-        return Err(io::Error::other(format!("there is no commit {commit:?}")));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 impl Bench {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
 pub use self::segment::Change;
-use self::segment::{Pending, SLOT_BYTES, SPAN_MAX};
-pub(crate) use self::segment::{Records, Segment, cost};
+use self::segment::{Pending, SPAN_MAX};
+pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
 pub(crate) use self::sweep::{Sweep, Swept};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
@@ -192,7 +192,8 @@ impl History {
         let is_pending = !self.pending.data.is_empty() && self.pending.slots.first <= id;
         let number = begun(&self.sealed) + begun(&self.young) + usize::from(is_pending);
         let number = number.saturating_sub(1);
-        let index = self.get(number).map_or(Ok(0), |(records, _, last)| records.before(id, last))?;
+        let index =
+            self.get(number).map_or(Ok(0), |(records, _, last)| records.before(id, last))?;
         Ok((number, index))
     }
 

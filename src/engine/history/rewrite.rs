@@ -26,7 +26,8 @@ impl Rewrite {
         let mut bytes = 0;
         let fit = parts.iter().take_while(|part| {
             bytes += part.live_bytes();
-            bytes <= SEGMENT_BYTES && part.segment.last.revision - parts[0].first.revision <= SPAN_MAX
+            bytes <= SEGMENT_BYTES
+                && part.segment.last.revision - parts[0].first.revision <= SPAN_MAX
         });
         fit.count().max(1).min(parts.len())
     }

@@ -163,14 +163,16 @@ impl<'a> Records<'a> {
         let (mut low, mut high) = (0, self.len());
         let (mut guess, mut probes) = ((id.revision - self.base) as f64 * density, 0);
         while low < high {
-            let middle = if probes < 8 { (guess as usize).clamp(low, high - 1) } else { (low + high) / 2 };
+            let middle =
+                if probes < 8 { (guess as usize).clamp(low, high - 1) } else { (low + high) / 2 };
             let found = self.id(middle)?;
             if found == id {
                 return Ok(middle);
             }
             (low, high) = if found < id { (middle + 1, high) } else { (low, middle) };
             let revisions = id.revision.wrapping_sub(found.revision).cast_signed() as f64;
-            let subs = if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };
+            let subs =
+                if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };
             (guess, probes) = (middle as f64 + 0.5 + revisions * density + subs, probes + 1);
         }
         Ok(low)
@@ -187,7 +189,8 @@ pub(crate) struct Segment {
 impl Segment {
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         let numbers = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, base]| {
-            (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count) && base < 1 << 63
+            (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count)
+                && base < 1 << 63
         });
         let invalid = |blob: &Blob| blob.damage(blob.len(), "the segment's footer is invalid");
         let [count, base] = numbers.ok_or_else(|| invalid(&blob))?;

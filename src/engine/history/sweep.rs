@@ -41,7 +41,8 @@ impl Sweep {
         let target = self.end()?;
         let marks = vec![None; history.sealed.len()];
         let mut swept = Swept { marks, changes: 0, cost: 0, swept: target + 1 };
-        let (first, mut begin) = history.locate(ChangeId::first_of(history.swept.saturating_sub(1)))?;
+        let (first, mut begin) =
+            history.locate(ChangeId::first_of(history.swept.saturating_sub(1)))?;
         for (number, part) in history.sealed.iter().enumerate().skip(first) {
             let records = part.segment.records();
             for index in std::mem::take(&mut begin)..records.len() {
@@ -61,7 +62,10 @@ impl Sweep {
                     let place = history.locate(previous)?;
                     let found = history.sealed[place.0].segment.records();
                     let is_there = place.1 < found.len() && found.id(place.1)? == previous;
-                    assert!(is_there, "invariant: {previous:?} is kept until its successor is swept");
+                    assert!(
+                        is_there,
+                        "invariant: {previous:?} is kept until its successor is swept"
+                    );
                     swept.mark(history, place, change.key.len())?;
                 }
             }

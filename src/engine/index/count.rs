@@ -43,7 +43,8 @@ impl Index {
 
     /// The number of keys that are live now.
     pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
-        let count = self.count_some(&mut Count::default(), (from, to), ChangeId::MAX, &mut { usize::MAX });
+        let count =
+            self.count_some(&mut Count::default(), (from, to), ChangeId::MAX, &mut { usize::MAX });
         count.expect("invariant: the budget is unbounded")
     }
 

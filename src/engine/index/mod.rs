@@ -56,7 +56,8 @@ impl Index {
         let entry = entry.filter(|entry| entry.key == key).or_else(|| {
             let hash = Hash::of(key);
             let runs = self.runs.iter().rev();
-            let mut runs = runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
+            let mut runs =
+                runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
             runs.find_map(|run| run.find(key, until))
         });
         (entry, position)

@@ -110,7 +110,10 @@ impl Index {
         assert_eq!(run.footer.weight, weight, "invariant: a merge keeps the number of keys");
         let new = (!run.is_empty()).then(|| Arc::new(run));
         let old = self.runs.splice(first..first + inputs.len(), new);
-        assert!(old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)), "invariant: adjacent");
+        assert!(
+            old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)),
+            "invariant: adjacent"
+        );
     }
 }
 

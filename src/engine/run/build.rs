@@ -72,11 +72,15 @@ impl Builder {
                 first.key = &first.key[..common.map_or(0, |common| common + 1)];
                 first.id = ChangeId::MAX;
             }
-            own.node.entry(own.node.len() - 1).key.clone_into(self.last_key.get_or_insert_default());
+            own.node
+                .entry(own.node.len() - 1)
+                .key
+                .clone_into(self.last_key.get_or_insert_default());
         }
         let total = &mut parent.sums;
         total.through += sums.through;
-        (total.oldest, total.newest) = (total.oldest.min(sums.oldest), total.newest.max(sums.newest));
+        (total.oldest, total.newest) =
+            (total.oldest.min(sums.oldest), total.newest.max(sums.newest));
         let mut payload = Vec::with_capacity(32);
         let through = total.through.cast_unsigned();
         put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);

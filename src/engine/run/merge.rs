@@ -95,7 +95,8 @@ impl Merge {
 
     /// The body of a run with the entries of `runs` and of a newer leaf.
     pub(crate) fn at_once(runs: &[Arc<Run>], leaf: Node<'_>, folded: u64) -> Checked<Vec<u8>> {
-        let mut scans = runs.iter().map(|run| Scan::at(run, (0, 0))).collect::<Checked<Vec<_>>>()?;
+        let mut scans =
+            runs.iter().map(|run| Scan::at(run, (0, 0))).collect::<Checked<Vec<_>>>()?;
         let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, entry: None };
         scan.load()?;
         scans.push(scan);

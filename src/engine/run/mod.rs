@@ -104,7 +104,8 @@ impl Run {
                 && footer.entries <= footer.end
                 && footer.weight.unsigned_abs() <= footer.entries
         });
-        let footer = footer.ok_or_else(|| blob.damage(blob.len(), "the run's footer is invalid"))?;
+        let footer =
+            footer.ok_or_else(|| blob.damage(blob.len(), "the run's footer is invalid"))?;
         Ok(Self { blob, footer })
     }
 
@@ -177,7 +178,10 @@ impl Run {
     }
 
     /// The last entry that `count` accepts. It returns how many first cells of a node it accepts.
-    pub(crate) fn last_where(&self, mut count: impl FnMut(&Node<'_>) -> usize) -> Option<Entry<'_>> {
+    pub(crate) fn last_where(
+        &self,
+        mut count: impl FnMut(&Node<'_>) -> usize,
+    ) -> Option<Entry<'_>> {
         self.last_below(self.footer.root as usize, &mut count)
     }
 

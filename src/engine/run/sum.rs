@@ -50,7 +50,8 @@ impl Sum<'_> {
         }
         let first = from.map_or(0, |from| node.covering(from, ChangeId::MAX));
         let last = to.map_or(node.len() - 1, |to| node.covering(to, ChangeId::MAX));
-        let before = |index: usize| index.checked_sub(1).map_or(0, |it| Child::of(&node, it).through);
+        let before =
+            |index: usize| index.checked_sub(1).map_or(0, |it| Child::of(&node, it).through);
         let is_all_visible = ChangeId::last_of(run.footer.newest) <= self.until;
         let mut index = first;
         while index <= last {

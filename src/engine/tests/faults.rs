@@ -22,7 +22,9 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
         let mut wanted = Wanted { checkpoint: true, compacted: model.compacted, merges: true };
         while let Some(job) = engine.next_job(wanted) {
             let kind = job.kind();
-            let Some(done) = block_on(poll_once(job.run(disk))) else { return ([durable, model], kinds) };
+            let Some(done) = block_on(poll_once(job.run(disk))) else {
+                return ([durable, model], kinds);
+            };
             engine.finish(done).unwrap();
             kinds.push(kind);
             if kind == Kind::Checkpoint {
@@ -53,10 +55,15 @@ fn a_power_cut_at_any_step_leaves_a_checkpoint() {
         // A start after a kill deletes files, and the power is cut after that.
         let killed = disk.after_kill(step);
         block_on(crate::open(&killed)).unwrap();
-        for after in [disk.after_crash(survival, step), killed.after_crash(Survival::Pieces, step)] {
+        for after in [disk.after_crash(survival, step), killed.after_crash(Survival::Pieces, step)]
+        {
             let engine = block_on(crate::open(&after)).unwrap();
             assert!(has_either(&engine, &models), "step {step}");
-            assert!(after.names().len() as u64 <= engine.statistics().files + 1, "step {step}");
+            let sizes = engine.statistics();
+            assert!(
+                after.names().len() as u64 == sizes.files + 1 || sizes.checkpoint == 0,
+                "{step}"
+            );
         }
     }
 }
@@ -152,7 +159,8 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         let name = &names[random.usize(..names.len())];
         let bytes = disk.bytes(name);
         let trailer = &bytes[bytes.len() - 16..];
-        let mut body = bytes[..u64::from_le_bytes(trailer[..8].try_into().unwrap()) as usize].to_vec();
+        let mut body =
+            bytes[..u64::from_le_bytes(trailer[..8].try_into().unwrap()) as usize].to_vec();
         let near_end = body.len().saturating_sub(200) * random.usize(..2);
         let offset = random.usize(near_end..body.len());
         body[offset] = [0, 255, random.u8(..), body[offset] ^ 1][random.usize(..4)];
@@ -162,7 +170,8 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         let Ok(mut engine) = block_on(crate::open(&forged)) else { continue };
         if engine.check().is_ok() {
             engine.set_defragmenting(true);
-            let wanted = Wanted { checkpoint: false, compacted: Some(model.revision), merges: true };
+            let wanted =
+                Wanted { checkpoint: false, compacted: Some(model.revision), merges: true };
             block_on(engine.settle(&forged, wanted)).unwrap();
             transfer(&engine.publish(), &MemoryDisk::new(512));
         }

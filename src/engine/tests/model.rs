@@ -58,7 +58,10 @@ impl Model {
             let (place, newest) = engine.place(&key);
             let expected = versions.last().filter(|(_, value)| value.is_some());
             assert_eq!(newest.map(|entry| entry.id), expected.map(|(id, _)| *id));
-            if versions.last().is_some_and(|(last, value)| last.revision == id.revision && value.is_none()) {
+            if versions
+                .last()
+                .is_some_and(|(last, value)| last.revision == id.revision && value.is_none())
+            {
                 continue;
             }
             let value = (random.u8(..3) > 0).then(|| value(random));
@@ -132,7 +135,8 @@ impl Model {
             assert_eq!(before, select(&|key| to.is_none_or(|to| key < to)));
             let expected = select(&|key| key >= from && to.is_none_or(|to| key < to));
             let mut count = Count::default();
-            let steps = std::iter::repeat_with(|| reader.count_at(&mut count, (from, to), until, &mut 1));
+            let steps =
+                std::iter::repeat_with(|| reader.count_at(&mut count, (from, to), until, &mut 1));
             assert_eq!(steps.take(100_000).flatten().next(), Some(expected.len() as u64));
         }
     }
@@ -167,8 +171,12 @@ fn run(seed: u64) {
                 let (checkpoint, compacted) = (random.u8(..4) == 0, model.compacted);
                 jobs.extend(engine.next_job(Wanted { checkpoint, compacted, merges: true }));
             }
-            80..120 if !jobs.is_empty() => finish(&mut engine, jobs.swap_remove(random.usize(..jobs.len())), &disk),
-            120..126 => model.compacted = Some(random.u64(model.compacted.unwrap_or(0)..=model.revision)),
+            80..120 if !jobs.is_empty() => {
+                finish(&mut engine, jobs.swap_remove(random.usize(..jobs.len())), &disk)
+            }
+            120..126 => {
+                model.compacted = Some(random.u64(model.compacted.unwrap_or(0)..=model.revision))
+            }
             126..129 => model.compare(&engine, random, keys),
             129 => {
                 held.1.compare(&held.0, random, keys);

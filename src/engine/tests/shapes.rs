@@ -38,10 +38,12 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
         let mut walk = engine.keys_from(&[], ChangeId::MAX);
         let live = std::iter::from_fn(|| walk.next_live(None)).map(|entry| entry.key.to_vec());
         assert!(live.eq((0..keys).filter(is_kept).map(key)));
-        for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)] {
+        for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)]
+        {
             let (mut count, range) = (Count::default(), (&key(100)[..], Some(&key(11_900)[..])));
             let until = ChangeId::last_of(until);
-            let mut steps = std::iter::repeat_with(|| engine.count_at(&mut count, range, until, &mut 500));
+            let mut steps =
+                std::iter::repeat_with(|| engine.count_at(&mut count, range, until, &mut 500));
             assert_eq!(steps.find_map(|count| count), Some(expected));
         }
         defragment(&mut engine);
@@ -51,7 +53,8 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
 #[test]
 fn a_count_at_an_old_revision_does_not_read_updates() {
     let (mut engine, mut revision, keys) = (Engine::new(), 0, 4000);
-    (0..3 * keys).for_each(|number| write(&mut engine, &mut revision, &key(number % keys), Some(b"")));
+    (0..3 * keys)
+        .for_each(|number| write(&mut engine, &mut revision, &key(number % keys), Some(b"")));
     defragment(&mut engine);
     let until = ChangeId::last_of(2 * keys);
     let count = engine.count_at(&mut Count::default(), (&key(10), None), until, &mut 200);

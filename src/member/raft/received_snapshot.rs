@@ -1,46 +1,37 @@
 //! Checks a snapshot of another member before it replaces this member's store, which cannot be undone.
 //!
 //! A member cannot start with a store whose numbers or members are invalid, or whose log position differs from the announced
-//! one. It also ends when it reads a damaged record, so each is read here. The tree has verified the pages on receipt.
+//! one. It also ends when it reads a damaged record, so each is read here. The engine has checked the files on receipt.
 
 use raft::eraftpb::Message;
+use urd_engine::Incoming;
 use urd_wal::disk::Disk;
 
 use super::conf_state;
 use crate::ids::{Index, Term};
-use crate::limits::{RECEIVED_NUMBER_MAX, RECORD_BYTES_CHECKED_AT_ONCE};
+use crate::limits::RECEIVED_NUMBER_MAX;
 use crate::store::{self, Store};
 use crate::tree::Stamp;
-use crate::tree::import::Incoming;
 
-/// Checks a completely received snapshot, also against the message that announced it. `pause` is called between two pieces.
+/// Checks a completely received snapshot, also against the message that announced it.
 ///
 /// # Errors
 /// The reason why the snapshot must not be installed.
-pub async fn verify<D: Disk>(
-    incoming: &Incoming<D>,
-    announcement: &Message,
-    mut pause: impl AsyncFnMut(),
-) -> Result<(), String> {
+pub async fn verify<D: Disk>(incoming: &Incoming<D>, announcement: &Message) -> Result<(), String> {
     let metadata = announcement.get_snapshot().get_metadata();
     let announced = Stamp { index: Index(metadata.index), term: Term(metadata.term) };
-    if incoming.stamp() != announced {
-        return Err(format!("{announced:?} was announced, but {:?} received", incoming.stamp()));
-    }
-    let found = incoming.look().await.map_err(|error| error.to_string())?;
-    let store = Store::open_at(found.tree, announced).map_err(|fault| fault.to_string())?;
+    let engine = incoming.look().await.map_err(|error| error.to_string())?;
+    let store = Store::open(engine).map_err(|fault| fault.to_string())?;
     let view = store.view();
+    if view.stamp() != announced {
+        return Err(format!("{announced:?} was announced, but {:?} received", view.stamp()));
+    }
     if view.revision().0.cast_unsigned().max(view.v2_index()) > RECEIVED_NUMBER_MAX {
         return Err("revision out of range".to_owned());
     }
     if conf_state::of_members(store.members()) != *metadata.get_conf_state() {
         return Err("its members differ from the announced ones".to_owned());
     }
-    let mut next = Some(Vec::new());
-    while let Some(key) = next {
-        let checked = store::check_records(&view, &key, RECORD_BYTES_CHECKED_AT_ONCE);
-        next = checked.map_err(|fault| fault.to_string())?;
-        pause().await;
-    }
-    Ok(())
+    let checked = incoming.disk().compute(move || store::check_records(&view)).await;
+    checked.map_err(|fault| fault.to_string())
 }

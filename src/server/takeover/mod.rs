@@ -49,7 +49,7 @@ use raft::eraftpb::HardState;
 
 pub use self::error::Error;
 use self::files::Files;
-use super::data_dir::{DataDirError, StoredIdentity, log_owner, names};
+use super::data_dir::{DataDirError, StoredIdentity, free_bytes, log_owner, names};
 use super::error::RunError;
 use super::new_member::{NewMember, Target};
 use super::shard::unix_nanoseconds;
@@ -126,7 +126,7 @@ impl<'a> TakeOver<'a> {
     }
 
     fn build(&self, stop: &Stop) -> Result<(), Error> {
-        let mut room = self.room()?;
+        let room = self.room()?;
         let source = Source::open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
             let (file, offset) = (&torn.file, torn.offset);
@@ -140,10 +140,12 @@ impl<'a> TakeOver<'a> {
         let (data_dir, identity) =
             (self.files.building(), StoredIdentity::new(cluster, own, Vec::new()));
         let member = NewMember::begin(Target { data_dir, wal_dir: None, identity })?;
-        let mut store = member.build(|write| {
-            let built = restore::build(&source.database, 0, |pages| {
-                room = room.checked_sub(pages.len() as u64).ok_or(io::ErrorKind::StorageFull)?;
-                if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { write(pages) }
+        let mut store = member.build(|relieve| {
+            let built = restore::build(&source.database, 0, |engine| {
+                if engine.statistics().bytes > room {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { relieve(engine) }
             });
             built.map_err(|error| match error {
                 etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
@@ -208,10 +210,4 @@ impl<'a> TakeOver<'a> {
         // Many small keys take more space than in etcd.
         Error::NoRoom { path, free, needed: needed.max(free + self.reserve()) }
     }
-}
-
-/// Free space of a directory's file system. Unlimited if that does not report it.
-fn free_bytes(directory: &Path) -> u64 {
-    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
-    found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use base64::Engine;
+use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use prost::Message;
+use urd_engine::Engine;
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
@@ -23,7 +24,6 @@ use crate::store::encoding::header;
 use crate::store::keys;
 use crate::store::mirror::Users;
 use crate::store::store::Store;
-use crate::tree::{Counted, Tree};
 
 impl Store {
     /// The users and roles as of the last applied entry, published or not.
@@ -41,8 +41,8 @@ impl Store {
         &mut self,
         request: &Request,
     ) -> Result<Response, Rejected> {
-        let Self { tree, state, auth_changes: changes, .. } = self;
-        Editor { tree, auth: &mut state.auth, changes }.apply(request)?;
+        let Self { engine, state, auth_changes: changes, .. } = self;
+        Editor { engine, auth: &mut state.auth, changes }.apply(request)?;
         Ok(Response { header: header(self.revision()) })
     }
 
@@ -82,28 +82,28 @@ impl Store {
 
     /// Writes the records of all users and roles, and removes those that only `before` has.
     fn write_auth(&mut self, before: &Auth) {
-        let (tree, auth) = (&mut self.tree, &self.state.auth);
+        let (engine, auth) = (&mut self.engine, &self.state.auth);
         for user in before.users().filter(|old| auth.user(old.name()).is_none()) {
-            tree.remove(&keys::user(user.name().as_bytes()));
+            engine.remove(&keys::user(user.name().as_bytes()));
         }
         for role in before.roles().filter(|old| auth.role(old.name()).is_none()) {
-            tree.remove(&keys::role(role.name().as_bytes()));
+            engine.remove(&keys::role(role.name().as_bytes()));
         }
         for user in auth.users() {
             let key = keys::user(user.name().as_bytes());
-            tree.insert(&key, &user.to_record().encode_to_vec(), Counted::No);
+            engine.insert(&key, &user.to_record().encode_to_vec());
         }
         for role in auth.roles() {
             let key = keys::role(role.name().as_bytes());
-            tree.insert(&key, &role.to_record().encode_to_vec(), Counted::No);
+            engine.insert(&key, &role.to_record().encode_to_vec());
         }
-        tree.insert(keys::AUTH_KEY, &auth.numbers(), Counted::No);
+        engine.insert(keys::AUTH_KEY, &auth.numbers());
     }
 }
 
 /// Changes the records, and the users and roles in memory.
 struct Editor<'a> {
-    tree: &'a mut Tree,
+    engine: &'a mut Engine,
     auth: &'a mut Arc<Auth>,
     changes: &'a mut Vec<Change>,
 }
@@ -196,7 +196,7 @@ impl Editor<'_> {
         }
         let user = Arc::clone(self.user(name)?.name());
         self.auth_mut().remove_user(name);
-        self.tree.remove(&keys::user(name.as_bytes()));
+        self.engine.remove(&keys::user(name.as_bytes()));
         self.count_change();
         self.changes.push(Change::Logout { user });
         Ok(())
@@ -266,7 +266,7 @@ impl Editor<'_> {
         let records: Vec<authpb::User> = users.map(|user| without_role(user, name)).collect();
         records.iter().for_each(|record| self.write_user(record));
         self.auth_mut().remove_role(name);
-        self.tree.remove(&keys::role(name.as_bytes()));
+        self.engine.remove(&keys::role(name.as_bytes()));
         self.count_change();
         Ok(())
     }
@@ -320,7 +320,7 @@ impl Editor<'_> {
 
     fn write_user(&mut self, record: &authpb::User) {
         let bytes = Bytes::from(record.encode_to_vec());
-        self.tree.insert(&keys::user(&record.name), &bytes, Counted::No);
+        self.engine.insert(&keys::user(&record.name), &bytes);
         // Decoded from the new record, so that it does not keep the entry's memory alive.
         let user = User::decode(&record.name, bytes);
         self.auth_mut().set_user(user.expect("invariant: a request's names are UTF-8"));
@@ -328,7 +328,7 @@ impl Editor<'_> {
 
     fn write_role(&mut self, record: &authpb::Role) {
         let bytes = Bytes::from(record.encode_to_vec());
-        self.tree.insert(&keys::role(&record.name), &bytes, Counted::No);
+        self.engine.insert(&keys::role(&record.name), &bytes);
         let role = Role::decode(&record.name, bytes);
         self.auth_mut().set_role(role.expect("invariant: a request's names are UTF-8"));
     }
@@ -339,7 +339,7 @@ impl Editor<'_> {
     }
 
     fn write_numbers(&mut self) {
-        self.tree.insert(keys::AUTH_KEY, &self.auth.numbers(), Counted::No);
+        self.engine.insert(keys::AUTH_KEY, &self.auth.numbers());
     }
 }
 

@@ -14,6 +14,7 @@
 //! A caller without a name or with an old revision is rejected at the first key that a request names. A request without keys
 //! passes, as in etcd.
 
+use urd_engine::Reader;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -26,12 +27,11 @@ use crate::ids::LeaseId;
 use crate::store::command::Command;
 use crate::store::lease::{Lease, walk_attached};
 use crate::store::view::View;
-use crate::tree::Read;
 
 /// Checks a request against the state of `reader`, while authentication is enabled.
-pub(in crate::store) fn permit<R: Read>(
+pub(in crate::store) fn permit(
     auth: &Auth,
-    reader: &R,
+    reader: &Reader,
     caller: Option<&Caller>,
     command: &Command,
 ) -> Result<(), Rejected> {
@@ -74,15 +74,15 @@ pub(in crate::store) fn permit<R: Read>(
     }
 }
 
-struct Permit<'a, R> {
+struct Permit<'a> {
     auth: &'a Auth,
-    reader: &'a R,
+    reader: &'a Reader,
     caller: Option<&'a Caller>,
     access: Result<Access<'a>, Rejected>,
 }
 
-impl<'a, R: Read> Permit<'a, R> {
-    fn new(auth: &'a Auth, reader: &'a R, caller: Option<&'a Caller>) -> Self {
+impl<'a> Permit<'a> {
+    fn new(auth: &'a Auth, reader: &'a Reader, caller: Option<&'a Caller>) -> Self {
         Self { auth, reader, caller, access: auth.access(caller) }
     }
 

@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
+use urd_engine::Reader;
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
 use super::ranges::{Grants, OPEN_END, Operation, Ranges};
 use crate::error::Rejected;
 use crate::store::fault::Fault;
 use crate::store::keys;
-use crate::tree::{Cursor, Read, Tree};
 
 /// The user with all permissions, and the role that gives them.
 pub const ROOT: &str = "root";
@@ -402,7 +402,7 @@ impl Auth {
     }
 
     /// `None` if a record is invalid.
-    pub(in crate::store) fn read<R: Read>(reader: &R) -> Option<Self> {
+    pub(in crate::store) fn read(reader: &Reader) -> Option<Self> {
         let mut auth = Self::default();
         if let Some(numbers) = reader.get(keys::AUTH_KEY) {
             let (&is_enabled, revision) = numbers.split_first()?;
@@ -460,9 +460,6 @@ pub(in crate::store) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Reads the users and roles of a tree that may be damaged.
-pub(in crate::store) fn open(tree: &Tree) -> Result<Auth, Fault> {
-    let verified = tree.verify_range(keys::AUTH_KEY, keys::ROLES_END);
-    verified.map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-    Auth::read(tree)
-        .ok_or_else(|| Fault::new("the record of a user or a role in the tree is not readable"))
+pub(in crate::store) fn open(reader: &Reader) -> Result<Auth, Fault> {
+    Auth::read(reader).ok_or_else(|| Fault::new("the record of a user or a role is not readable"))
 }

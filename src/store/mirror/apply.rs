@@ -17,7 +17,8 @@ use super::{
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId, Revision};
 use crate::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use crate::store::keys::{self, ChangeId, MIRROR_KEY};
+use crate::store::change_id::ChangeId;
+use crate::store::keys::{self, MIRROR_KEY};
 use crate::store::lease::{self, Lease, LeaseChange};
 use crate::store::meta::Meta;
 use crate::store::mvcc::Writer;
@@ -26,7 +27,6 @@ use crate::store::record::Record;
 use crate::store::store::Store;
 use crate::store::value::Form;
 use crate::store::work::{self, spend};
-use crate::tree::{Counted, Cursor, Read};
 
 /// TTL of a lease that only a key has named so far. It must not expire before etcd has reported the real one.
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
@@ -92,7 +92,7 @@ impl Store {
             Step::Settled(_) => return Err(Rejected::MirrorMismatch),
             Step::Finish(request) => {
                 check_finish(&mirror, *request)?;
-                self.tree.remove(MIRROR_KEY);
+                self.engine.remove(MIRROR_KEY);
                 self.state.mirror = None;
                 if request.holds_leases {
                     self.begin_hold(index, mirror.cluster_id);
@@ -113,7 +113,7 @@ impl Store {
 
     fn write_mirror(&mut self, mirror: Mirror) {
         if self.mirror() != Some(&mirror) {
-            self.tree.insert(MIRROR_KEY, &mirror.encode_to_vec(), Counted::No);
+            self.engine.insert(MIRROR_KEY, &mirror.encode_to_vec());
             self.state.mirror = Some(Arc::new(mirror));
         }
     }
@@ -125,7 +125,7 @@ impl Store {
             return if is_same { Ok(*mirror) } else { Err(Rejected::NotEmpty) };
         }
         let has_leases = {
-            let cursor = self.tree.cursor_at(&keys::lease(LeaseId(i64::MIN)));
+            let cursor = self.engine.cursor_at(&keys::lease(LeaseId(i64::MIN)));
             cursor.valid() && keys::lease_key(cursor.key()).is_some()
         };
         if self.revision() != Meta::default().revision
@@ -134,6 +134,8 @@ impl Store {
         {
             return Err(Rejected::NotEmpty);
         }
+        // The empty store may have been compacted.
+        self.remove_changes();
         self.lease_changes.push(LeaseChange::Replaced);
         let Begin { cluster_id } = request;
         Ok(Mirror { cluster_id, snapshot_compacted: -1, ..Mirror::default() })
@@ -174,7 +176,7 @@ impl Store {
         }
         if request.has_more {
             let key = keys::mirror_part(mirror.staged);
-            self.tree.insert(&key, &request.encode_to_vec(), Counted::No);
+            self.engine.insert(&key, &request.encode_to_vec());
             mirror.staged += 1;
             return Ok(Vec::new());
         }
@@ -195,7 +197,7 @@ impl Store {
     fn join_staged(&self, mirror: &Mirror, last: &Changes) -> Result<Vec<Change>, Rejected> {
         let (mut changes, mut pieces) = (Vec::new(), Vec::new());
         for part in 0..mirror.staged {
-            let record = self.tree.get(&keys::mirror_part(part)).map(Bytes::copy_from_slice);
+            let record = self.engine.get(&keys::mirror_part(part)).map(Bytes::copy_from_slice);
             let record = record.expect("invariant: each staged part has its record");
             let part = Changes::decode(record).expect("invariant: it was written here");
             changes.extend(part.changes);
@@ -214,7 +216,7 @@ impl Store {
 
     fn drop_staged(&mut self, mirror: &mut Mirror) {
         for part in 0..std::mem::take(&mut mirror.staged) {
-            self.tree.remove(&keys::mirror_part(part));
+            self.engine.remove(&keys::mirror_part(part));
         }
     }
 
@@ -225,27 +227,27 @@ impl Store {
         work: &mut usize,
     ) -> Poll<()> {
         let mut has_compressed = false;
-        let mut writer = Writer::new(&mut self.tree, &mut self.scratch, self.state.meta.revision);
+        let mut writer = Writer::new(&mut self.engine, &mut self.scratch, self.state.meta.revision);
         while *work > 0
             && let Some(change) = changes.next()
         {
             spend(work, work::DELETED_KEY + change.key.len() + change.value.len());
             let at = ChangeId { main: Revision(change.revision), sub: change.sub };
             if change.version == 0 {
-                writer.copy_tombstone(at, &change.key);
+                writer.copy(at, &change.key, None);
                 continue;
             }
             let id = LeaseId(change.lease);
-            if id != Lease::NONE && lease::find(writer.tree(), id).is_none() {
+            if id != Lease::NONE && lease::find(writer.engine(), id).is_none() {
                 let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: index };
-                lease::insert(writer.tree_mut(), id, &lease);
+                lease::insert(writer.engine_mut(), id, &lease);
             }
             let Change { create_revision, version, lease, .. } = &change;
             let create_revision = Revision(*create_revision);
             let value = change.stored_value().expect("invariant: an entry's values were checked");
             has_compressed |= value.form() != Form::Plain;
             let record = Record { create_revision, version: *version, lease: *lease, value };
-            writer.copy_version(at, &change.key, &record);
+            writer.copy(at, &change.key, Some(&record));
         }
         self.changes += u64::from(writer.changes());
         if has_compressed {
@@ -264,9 +266,7 @@ impl Store {
         mirror.revision = mirror.snapshot_revision;
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);
-        self.compact_source(mirror.snapshot_compacted)?;
-        self.restart_compaction();
-        Ok(())
+        self.compact_source(mirror.snapshot_compacted)
     }
 
     /// Compacts up to the revision before which the snapshot lacks changes.
@@ -300,32 +300,32 @@ impl Store {
         }
         for &super::Lease { id, ttl, remaining } in &request.set {
             let id = LeaseId(id);
-            let granted = lease::find(&self.tree, id).map_or(index, |lease| lease.granted);
-            lease::insert(&mut self.tree, id, &Lease { ttl, remaining, granted });
+            let granted = lease::find(&self.engine, id).map_or(index, |lease| lease.granted);
+            lease::insert(&mut self.engine, id, &Lease { ttl, remaining, granted });
         }
         for &id in &request.gone {
             let (id, mut has_keys) = (LeaseId(id), false);
-            lease::walk_attached(&self.tree, id, &[], |_| {
+            lease::walk_attached(&self.engine, id, &[], |_| {
                 has_keys = true;
                 false
             });
             if !has_keys {
-                lease::remove(&mut self.tree, id);
+                lease::remove(&mut self.engine, id);
             }
         }
         Ok(())
     }
 
-    /// Removes copied data, the oldest changes first, so that the rest is always consistent.
+    /// Removes copied data. Nobody reads them until the last step, so the first one removes all changes.
     fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), Rejected> {
         if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MirrorMismatch);
         }
-        let up_to =
-            if request.is_last { Some(Revision(i64::MAX)) } else { revision(request.up_to) };
-        let up_to = up_to.ok_or(Rejected::MirrorMismatch)?;
+        if !request.is_last && revision(request.up_to).is_none() {
+            return Err(Rejected::MirrorMismatch);
+        }
         self.drop_staged(mirror);
-        self.remove_changes(up_to);
+        self.remove_changes();
         if request.is_last {
             self.remove_leases();
         }
@@ -334,36 +334,26 @@ impl Store {
         Ok(())
     }
 
-    fn remove_changes(&mut self, up_to: Revision) {
-        let place = keys::rev(ChangeId::first_of(Revision(0)));
-        let mut key = Vec::new();
-        loop {
-            let (change, user_key) = {
-                let cursor = self.tree.cursor_at(&place);
-                let change = if cursor.valid() { keys::rev_key(cursor.key()) } else { None };
-                let Some(change) = change.filter(|change| change.main <= up_to) else { return };
-                (change, keys::rev_value(cursor.value()).1.to_vec())
-            };
-            keys::kv(&mut key, &user_key, change);
-            let lease = {
-                let cursor = self.tree.cursor_at(&key);
-                let is_live = cursor.valid() && cursor.counted();
-                let record = is_live.then(|| Record::read(change, cursor.value())).flatten();
-                record.map_or(Lease::NONE, |record| LeaseId(record.lease))
-            };
-            self.tree.remove(&key);
-            if lease != Lease::NONE {
-                keys::attached(&mut key, lease, &user_key);
-                self.tree.remove(&key);
-            }
-            self.tree.remove(&keys::rev(change));
+    fn remove_changes(&mut self) {
+        self.engine.clear_keys();
+        self.state.meta.finished_compaction = Revision(-1);
+        let mut first = Vec::new();
+        keys::attached(&mut first, LeaseId(i64::MIN), &[]);
+        let mut cursor = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)));
+        let mut attached = Vec::new();
+        while cursor.valid() {
+            attached.push(cursor.key().to_vec());
+            cursor.next();
+        }
+        for key in attached {
+            self.engine.remove(&key);
         }
     }
 
     fn remove_leases(&mut self) {
         let mut ids = Vec::new();
         {
-            let mut cursor = self.tree.cursor_at(&keys::lease(LeaseId(i64::MIN)));
+            let mut cursor = self.engine.cursor_at(&keys::lease(LeaseId(i64::MIN)));
             while cursor.valid()
                 && let Some(id) = keys::lease_key(cursor.key())
             {
@@ -372,7 +362,7 @@ impl Store {
             }
         }
         for id in ids {
-            lease::remove(&mut self.tree, id);
+            lease::remove(&mut self.engine, id);
         }
     }
 }

@@ -6,6 +6,7 @@
 //! A lease is held if it was granted before the migration ended. A release counts as a new grant, so a lease needs no mark.
 
 use prost::Message;
+use urd_engine::Reader;
 
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId};
@@ -14,7 +15,6 @@ use crate::store::keys::HOLD_KEY;
 use crate::store::lease::{self, Lease, LeaseChange};
 use crate::store::store::Store;
 use crate::store::view::View;
-use crate::tree::{Counted, Read, Tree};
 
 /// The record of a hold.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -43,10 +43,9 @@ impl Hold {
     }
 
     /// Reads the record of a tree that may be damaged.
-    pub(in crate::store) fn open(tree: &Tree) -> Result<Option<Self>, Fault> {
-        tree.verify_path(HOLD_KEY).map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-        tree.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
-            Fault::new(&format!("the record of held leases in the tree is not readable: {error}"))
+    pub(in crate::store) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
+        reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
+            Fault::new(&format!("the record of held leases is not readable: {error}"))
         })
     }
 }
@@ -59,20 +58,20 @@ impl Store {
 
     pub(super) fn begin_hold(&mut self, index: Index, cluster_id: u64) {
         let hold = Hold { cluster_id, index: index.0 };
-        self.tree.insert(HOLD_KEY, &hold.encode_to_vec(), Counted::No);
+        self.engine.insert(HOLD_KEY, &hold.encode_to_vec());
         self.state.hold = Some(hold);
     }
 
     pub(super) fn release(&mut self, index: Index, request: &Release) -> Result<(), Rejected> {
         let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
         for id in request.leases.iter().copied().map(LeaseId) {
-            if let Some(lease) = lease::find(&self.tree, id).filter(|lease| hold.covers(lease)) {
-                lease::insert(&mut self.tree, id, &Lease { granted: index, ..lease });
+            if let Some(lease) = lease::find(&self.engine, id).filter(|lease| hold.covers(lease)) {
+                lease::insert(&mut self.engine, id, &Lease { granted: index, ..lease });
                 self.lease_changes.push(LeaseChange::Released { id });
             }
         }
         if request.ends_hold {
-            self.tree.remove(HOLD_KEY);
+            self.engine.remove(HOLD_KEY);
             self.state.hold = None;
             self.lease_changes.push(LeaseChange::HoldEnded);
         }

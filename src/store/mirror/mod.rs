@@ -22,6 +22,7 @@ mod apply;
 mod hold;
 
 use prost::Message;
+use urd_engine::Reader;
 use urd_proto::authpb;
 
 pub(super) use self::apply::Unwritten;
@@ -31,7 +32,6 @@ use super::fault::Fault;
 use super::keys::MIRROR_KEY;
 use super::value::{Form, Value};
 use crate::ids::Revision;
-use crate::tree::{Read, Tree};
 
 /// Progress of a migration.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -335,14 +335,13 @@ pub struct Finish {
 }
 
 /// Reads the record of a tree that may be damaged.
-pub(super) fn open(tree: &Tree) -> Result<Option<Mirror>, Fault> {
-    tree.verify_path(MIRROR_KEY).map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-    read(tree).map_err(|error| {
-        Fault::new(&format!("the record of the migration in the tree is not readable: {error}"))
+pub(super) fn open(reader: &Reader) -> Result<Option<Mirror>, Fault> {
+    read(reader).map_err(|error| {
+        Fault::new(&format!("the record of the migration is not readable: {error}"))
     })
 }
 
-pub(super) fn read<R: Read>(reader: &R) -> Result<Option<Mirror>, prost::DecodeError> {
+pub(super) fn read(reader: &Reader) -> Result<Option<Mirror>, prost::DecodeError> {
     reader.get(MIRROR_KEY).map(Mirror::decode).transpose()
 }
 

@@ -1,7 +1,6 @@
 //! Compressed values in entries and checkpoints.
 
 use bytes::Bytes;
-use futures_lite::future::block_on;
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_wal::disk::memory::MemoryDisk;
@@ -12,9 +11,8 @@ use crate::ids::{Index, Term};
 use crate::store::Store;
 use crate::store::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::store::dictionary::DICTIONARY;
-use crate::tree::{Format, checkpoint};
 
-const NAME: &str = "checkpoint";
+use crate::tree::Format;
 
 fn long_put(key: &str, value: Bytes) -> PutRequest {
     PutRequest { value, ..put(key, "") }
@@ -99,24 +97,20 @@ fn damaged_values_are_found() {
 #[test]
 fn a_checkpoint_with_compressed_values_has_another_format() {
     let disk = MemoryDisk::new(512);
-    let opened = block_on(checkpoint::open(disk.clone(), NAME)).unwrap();
-    let mut feed = Feed { store: Store::open(opened.tree).unwrap(), ..Feed::default() };
+    let mut feed = Feed::new();
     let mut formats = Vec::new();
     for (key, is_compressed) in [("a", false), ("b", true), ("c", false)] {
         let command = Command::Put(long_put(key, text(20_000)));
         let command = if is_compressed { compressed(&command) } else { command };
         ok(feed.apply(&command));
         let view = feed.view();
-        let written = block_on(feed.store.begin_checkpoint().write(&opened.file)).unwrap();
-        feed.store.end_checkpoint(written);
-        let reopened = block_on(checkpoint::open(disk.copy(), NAME)).unwrap();
-        formats.push(reopened.checkpoint.unwrap().format);
-        let mut store = Store::open(reopened.tree).unwrap();
+        let mut store = feed.reopen(&disk);
+        formats.push(view.tree_format());
         assert_eq!(store.check(), []);
         let restored = store.publish();
         assert_eq!(restored.range(&range("a", "z")), view.range(&range("a", "z")));
         assert_eq!(restored.hash_kv(0), view.hash_kv(0));
-        assert_eq!(store.begin_checkpoint().format(), *formats.last().unwrap());
+        assert_eq!(restored.tree_format(), view.tree_format());
     }
     assert_eq!(formats, [Format::V1, Format::V3, Format::V3]);
 }

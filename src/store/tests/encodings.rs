@@ -2,61 +2,12 @@
 
 use crate::ids::{LeaseId, Revision};
 use crate::store::Value;
-use crate::store::keys::{self, ChangeId, ChangeKind, KvKey};
-use crate::store::record::{Record, TOMBSTONE_RECORD, is_tombstone};
+use crate::store::change_id::ChangeId;
+use crate::store::keys;
+use crate::store::record::Record;
 
 fn change(main: i64, sub: u32) -> ChangeId {
     ChangeId { main: Revision(main), sub }
-}
-
-fn kv(user_key: &[u8], at: ChangeId) -> Vec<u8> {
-    let mut key = Vec::new();
-    keys::kv(&mut key, user_key, at);
-    key
-}
-
-#[test]
-fn kv_keys_are_in_the_order_of_user_keys_then_newest_first() {
-    let user_keys: [&[u8]; 11] = [
-        b"", b"\0", b"\0\0", b"\0\x01", b"\0\xff", b"a", b"a\0", b"a\0\0b", b"a\x01", b"a\xff",
-        b"b",
-    ];
-    let changes = [change(i64::MAX, 1), change(300, 2), change(300, 0), change(2, 7), change(0, 0)];
-    let mut encoded = Vec::new();
-    for user_key in user_keys {
-        for at in changes {
-            let key = kv(user_key, at);
-            let split = KvKey::split(&key);
-            assert_eq!(split.change, at);
-            assert_eq!(split.user_key().to_vec(), user_key);
-            assert_eq!(split.user_key().len(), user_key.len());
-            encoded.push(key);
-        }
-        let mut end = Vec::new();
-        keys::kv_prefix(&mut end, user_key);
-        keys::kv_prefix_end(&mut end);
-        encoded.push(end);
-    }
-    keys::kv_end(encoded.last_mut().expect("not empty"));
-    assert!(encoded.is_sorted_by(|a, b| a < b));
-}
-
-#[test]
-fn rev_keys_are_in_the_order_of_changes() {
-    let changes = [change(0, 0), change(1, 0), change(1, 1), change(1, 256), change(256, 0)];
-    let encode = |at: ChangeId| {
-        let key = keys::rev(at);
-        assert_eq!(keys::rev_key(&key), Some(at));
-        key
-    };
-    assert!(changes.map(encode).is_sorted());
-    assert_eq!(keys::rev_key(&kv(b"", change(1, 0))), None);
-    assert_eq!(keys::rev_key(keys::META_KEY), None);
-
-    let mut value = Vec::new();
-    keys::rev_mark(&mut value, ChangeKind::Tombstone);
-    value.extend_from_slice(b"a\0");
-    assert_eq!(keys::rev_value(&value), (ChangeKind::Tombstone, &b"a\0"[..]));
 }
 
 #[test]
@@ -78,7 +29,6 @@ fn keys_of_leases_are_in_the_order_of_ids_then_of_user_keys() {
         assert_eq!(keys::lease_key(&key), None);
         encoded.push(key);
     }
-    encoded.push(keys::rev(change(0, 0)).to_vec());
     assert!(encoded.is_sorted_by(|a, b| a < b));
 }
 
@@ -91,20 +41,17 @@ fn records_are_read_back() {
         let (at, value) = (change(i64::MAX, 0), Value::plain(b"\x80value"));
         let record = Record { create_revision: Revision(created), version, lease, value };
         let mut bytes = Vec::new();
-        record.write(at, &mut bytes);
-        assert!(!is_tombstone(&bytes));
-        assert_eq!(Record::read(at, &bytes), Some(record));
+        record.write_numbers(at, &mut bytes);
+        bytes.extend(b"\x80value");
+        assert_eq!(Record::read(at, &bytes, Value::stored), Some(record));
     }
-    assert!(is_tombstone(TOMBSTONE_RECORD));
-    assert_eq!(Record::read(change(3, 0), TOMBSTONE_RECORD), None);
 }
 
-/// As the documentation of `record` says.
 #[test]
-fn a_new_key_takes_three_bytes_besides_its_value() {
+fn the_head_of_a_new_key_takes_four_bytes() {
     let mut bytes = Vec::new();
     let value = Value::plain(b"value");
     let record = Record { create_revision: Revision(9), version: 1, lease: 0, value };
-    record.write(change(9, 0), &mut bytes);
-    assert_eq!(bytes.len(), 3 + record.value.len());
+    record.write_head(change(9, 0), &mut bytes);
+    assert_eq!(bytes, [0, 0, 1, 5]);
 }

@@ -2,26 +2,19 @@
 
 use std::ops::ControlFlow;
 
-use futures_lite::future::block_on;
-use urd_wal::disk::memory::MemoryDisk;
+use urd_engine::Engine;
 
 use super::generator::Generator;
 use super::{Feed, put};
 use crate::ids::{LeaseId, Revision};
 use crate::store::command::Command;
-use crate::store::keys::KvKey;
-use crate::store::load::{Change, Contents, Position, Refused, Source};
-use crate::store::record::is_tombstone;
+use crate::store::load::{Change, Contents, Position, Refused};
 use crate::store::{Record, Store, Value, View, for_each_version, keys};
-use crate::tree::build::Build;
-use crate::tree::{Cursor, Read, checkpoint};
 
-const NAME: &str = "checkpoint";
+#[derive(Debug, PartialEq)]
+pub(super) struct Changes(Vec<Owned>);
 
-/// A list of changes; places are indexes.
-struct Changes(Vec<Owned>);
-
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq)]
 struct Owned {
     revision: (i64, i64),
     key: Vec<u8>,
@@ -29,7 +22,7 @@ struct Owned {
 }
 
 impl Changes {
-    fn of(view: &View) -> Self {
+    pub(super) fn of(view: &View) -> Self {
         let mut changes = Vec::new();
         let all = for_each_version(view, &[], |version| {
             let put = version.value.map(|value| {
@@ -43,24 +36,17 @@ impl Changes {
         changes.sort_by_key(|change| change.revision);
         Self(changes)
     }
-}
 
-impl Source for Changes {
-    type Error = String;
-
-    fn changes(&self) -> impl Iterator<Item = Result<(u64, Change<'_>), String>> {
-        (0..self.0.len() as u64).filter_map(|place| Some(Ok((place, self.at(place)?))))
-    }
-
-    fn at(&self, place: u64) -> Option<Change<'_>> {
-        let Owned { revision, key, put } = self.0.get(usize::try_from(place).ok()?)?;
-        let put = put.as_ref().map(|(create_revision, version, lease, value)| Record {
-            create_revision: Revision(*create_revision),
-            version: *version,
-            lease: *lease,
-            value: Value::plain(value),
-        });
-        Some(Change { revision: *revision, key, put })
+    fn iter(&self) -> impl Iterator<Item = Result<Change<'_>, String>> {
+        self.0.iter().map(|Owned { revision, key, put }| {
+            let put = put.as_ref().map(|(create_revision, version, lease, value)| Record {
+                create_revision: Revision(*create_revision),
+                version: *version,
+                lease: *lease,
+                value: Value::plain(value),
+            });
+            Ok(Change { revision: *revision, key, put })
+        })
     }
 }
 
@@ -72,7 +58,6 @@ fn position(view: &View) -> Position {
         term: meta.term,
         revision: meta.revision,
         compacted: compaction(meta.compacted),
-        finished_compaction: compaction(meta.finished_compaction),
     }
 }
 
@@ -81,18 +66,7 @@ fn build(
     position: &Position,
     changes: &Changes,
 ) -> Result<Store, Refused<String>> {
-    let mut file = vec![0; usize::try_from(Build::BEGIN).expect("small")];
-    let built = contents.build(position, changes, |pages| {
-        file.extend(pages);
-        Ok(())
-    })?;
-    let offset = usize::try_from(built.offset).expect("small");
-    file[offset..][..built.meta.len()].copy_from_slice(&built.meta);
-    let disk = MemoryDisk::new(512);
-    disk.put(NAME, file);
-    let tree = block_on(checkpoint::read(&disk, NAME)).expect("a checkpoint").tree;
-    assert_eq!(tree.verify_pages(), []);
-    Ok(Store::open(tree).expect("a store"))
+    contents.build(position, || changes.iter(), Engine::new(), |_| Ok(()))
 }
 
 fn contents(view: &View) -> Contents {
@@ -104,35 +78,14 @@ fn contents(view: &View) -> Contents {
     contents
 }
 
-/// All records, without the entries that granted leases. Values are decompressed, because a store that is built compresses long
-/// ones.
-fn records(view: &View) -> Vec<(Vec<u8>, Vec<u8>, bool)> {
-    let mut records = Vec::new();
-    let mut cursor = view.snapshot().cursor();
-    cursor.seek(&[]);
+/// The keys of all records in the tables, but not the mark of compression: a store that is built compresses long values.
+fn table_keys(view: &View) -> Vec<Vec<u8>> {
+    let (mut found, mut cursor) = (Vec::new(), view.snapshot().cursor_at(&[]));
     while cursor.valid() {
-        let (key, value) = (cursor.key(), cursor.value());
-        let value = match key[0] {
-            _ if keys::lease_key(key).is_some() => Vec::new(),
-            keys::KV if !is_tombstone(value) => {
-                let at = KvKey::split(key).change;
-                let record = Record::read(at, value).expect("a version");
-                let (value, mut plain) = (record.value.to_bytes(), Vec::new());
-                Record { value: Value::plain(&value), ..record }.write(at, &mut plain);
-                plain
-            }
-            _ if keys::rev_key(key).is_some() => {
-                let (kind, user_key) = keys::rev_value(value);
-                [format!("{kind:?} ").as_bytes(), user_key].concat()
-            }
-            _ => value.to_vec(),
-        };
-        if key != keys::COMPRESSED_KEY {
-            records.push((key.to_vec(), value, cursor.counted()));
-        }
+        found.extend((cursor.key() != keys::COMPRESSED_KEY).then(|| cursor.key().to_vec()));
         cursor.next();
     }
-    records
+    found
 }
 
 #[test]
@@ -144,18 +97,16 @@ fn a_store_built_from_random_changes_has_the_same_records() {
             // The store has rejected it.
             drop(feed.apply(&command));
             if generator.rng().u8(..9) == 0 {
-                feed.store.compact_slice(7);
+                feed.store.sweep();
             }
         }
         let view = feed.view();
         let (position, changes) = (position(&view), Changes::of(&view));
         let built = build(contents(&view), &position, &changes).expect("sound changes");
-        let in_memory = contents(&view).into_store(&position, &changes).expect("sound changes");
-        for store in [built, in_memory] {
-            assert_eq!(store.check(), [], "seed {seed}");
-            assert_eq!(records(&store.view()), records(&view), "seed {seed}");
-            assert_eq!(store.view().hash_kv(0), view.hash_kv(0));
-        }
+        assert_eq!(built.check(), [], "seed {seed}");
+        assert_eq!(Changes::of(&built.view()), changes, "seed {seed}");
+        assert_eq!(table_keys(&built.view()), table_keys(&view), "seed {seed}");
+        assert_eq!(built.view().hash_kv(0), view.hash_kv(0));
     }
 }
 

@@ -12,7 +12,6 @@ use crate::store::command::{ClusterVersion, Command, Downgrade, MemberAdd};
 use crate::store::keys::VERSION_KEY;
 use crate::store::members::is_started;
 use crate::store::{Response, Store, TreeHash};
-use crate::tree::{Counted, Read};
 use crate::version::{ETCD_CLUSTER_VERSION, FIRST, UNDERSTOOD, Version};
 
 fn first(id: u64, name: &str) -> Member {
@@ -113,9 +112,9 @@ fn the_cluster_version_is_raised_by_an_entry_and_never_falls() {
     let raise = |version| Command::ClusterVersion(ClusterVersion::new(Version(version)));
     let version = |feed: &mut Feed| feed.view().members().version();
     assert_eq!(version(&mut feed), FIRST);
-    assert!(feed.store.tree.get(VERSION_KEY).is_none());
+    assert!(feed.store.engine.get(VERSION_KEY).is_none());
     ok(feed.apply(&raise(2)));
-    assert!(feed.store.tree.get(VERSION_KEY).is_none());
+    assert!(feed.store.engine.get(VERSION_KEY).is_none());
     ok(feed.apply(&raise(3)));
     ok(feed.apply(&raise(2)));
     assert_eq!(version(&mut feed), Version(3));
@@ -155,9 +154,9 @@ fn a_downgrade_lasts_until_it_is_canceled() {
 #[test]
 fn a_store_of_a_newer_cluster_version_is_refused() {
     let mut store = three();
-    store.tree.insert(VERSION_KEY, &[UNDERSTOOD.highest.0 + 1], Counted::No);
+    store.engine.insert(VERSION_KEY, &[UNDERSTOOD.highest.0 + 1]);
     store.publish();
-    let fault = Store::open(std::mem::take(&mut store.tree)).unwrap_err();
+    let fault = Store::open(std::mem::take(&mut store.engine)).unwrap_err();
     assert!(fault.is_newer(), "{fault}");
     assert!(fault.to_string().ends_with("start that one; delete nothing"), "{fault}");
 }

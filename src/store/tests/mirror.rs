@@ -17,7 +17,7 @@ use crate::store::mirror::{
     SetPhase, Settled, Snapshot, Step, Users,
 };
 use crate::store::{Outcome, Response, View, auth, for_each_version, validate};
-use crate::tree::{Cursor, Format, Read};
+use crate::tree::Format;
 
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
 
@@ -65,15 +65,14 @@ fn ttls(view: &View) -> BTreeMap<i64, i64> {
     ttls
 }
 
-/// The tables of keys, revisions and attached keys, with the flags that count live keys.
-fn records(view: &View) -> Vec<(Vec<u8>, Vec<u8>, bool)> {
-    let mut records = Vec::new();
-    let mut cursor = view.snapshot().cursor();
-    cursor.seek(&[]);
+/// All changes as they are stored, and the attached keys.
+fn records(view: &View) -> Vec<String> {
+    let changes = view.snapshot().changes(Default::default());
+    let mut records: Vec<_> =
+        changes.map(|it| format!("{:?}", (it.id, it.key, it.head, it.value))).collect();
+    let mut cursor = view.snapshot().cursor_in(&[0x01], vec![0x02]);
     while cursor.valid() {
-        if matches!(cursor.key().first(), Some(0x01 | 0x02 | 0xF0)) {
-            records.push((cursor.key().to_vec(), cursor.value().to_vec(), cursor.counted()));
-        }
+        records.push(cursor.key().escape_ascii().to_string());
         cursor.next();
     }
     records
@@ -81,7 +80,7 @@ fn records(view: &View) -> Vec<(Vec<u8>, Vec<u8>, bool)> {
 
 fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     for feed in [&mut *source, &mut *copy] {
-        while !feed.store.compact_slice(100) {}
+        while !feed.store.sweep() {}
     }
     let (source, copy) = (source.view(), copy.view());
     assert_eq!(copy.revision(), source.revision(), "{at}");
@@ -186,7 +185,7 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
                     source.apply(&command).ok();
                 }
                 if generator.rng().bool() {
-                    source.store.compact_slice(generator.rng().usize(1..50));
+                    source.store.sweep();
                 }
             }
             let view = source.view();
@@ -238,7 +237,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
             let after = copy.store.mirror().expect("it copies").revision;
             ok(copy.apply(&step(Step::Changes(changes(after, vec![change])))));
             if may_compact {
-                copy.store.compact_slice(slice);
+                copy.store.sweep();
             }
         };
         for key in 0..KEYS {
@@ -250,7 +249,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
         }
         apply(version(100, 0, "last"), true);
         ok(copy.apply(&step(Step::Copied(Copied {}))));
-        while !copy.store.compact_slice(100) {}
+        while !copy.store.sweep() {}
         let view = copy.view();
         assert_eq!((view.live_keys(), view.snapshot().count(&[], None)), (1, 1), "{slice}");
         let all = view.range(&range("\0", "\0")).expect("a range");
@@ -272,7 +271,7 @@ fn copied_values_can_be_compressed() {
     ok(copy.apply(&step(Step::Changes(changes(1, vec![change])))));
     let read = copy.view().range(&range("a", "")).expect("it is there");
     assert_eq!(read.kvs[0].value, value);
-    assert_eq!(copy.store.begin_checkpoint().format(), Format::V3);
+    assert_eq!(copy.store.publish().tree_format(), Format::V3);
     let mut entry = BatchBuilder::default();
     entry.append_command(&step(Step::Changes(changes(2, vec![damaged]))));
     assert_eq!(Batch::decode(entry.finish()), Err(DecodeError::Value));
@@ -452,9 +451,9 @@ fn users_and_roles_are_replaced_as_a_whole() {
 fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     let mut copy = Feed::new();
     copy.view();
-    assert_eq!(copy.store.begin_checkpoint().format(), Format::V1);
+    assert_eq!(copy.store.publish().tree_format(), Format::V1);
     let mut copy = follower();
     copy.view();
-    assert_eq!(copy.store.begin_checkpoint().format(), Format::V2);
+    assert_eq!(copy.store.publish().tree_format(), Format::V2);
     assert_eq!(ok(copy.apply(&begin())), Response::Mirror);
 }

@@ -185,8 +185,7 @@ fn run(seed: u64, compresses: bool) {
         }
         // Background work must not change any result.
         if generator.rng().bool() {
-            let revisions = generator.rng().usize(1..8);
-            feed.store.compact_slice(revisions);
+            feed.store.sweep();
         }
         let view = feed.view();
         assert_eq!(view.revision().0, oracle.revision(), "{at}");
@@ -239,7 +238,7 @@ fn the_same_log_gives_the_same_state() {
                 continue;
             }
             assert_eq!(eager.apply(&command), lazy.apply(&command), "seed {seed}, step {step}");
-            while !eager.store.compact_slice(3) {}
+            while !eager.store.sweep() {}
             eager.store.publish();
         }
         let (eager_view, lazy_view) = (eager.view(), lazy.view());

@@ -4,6 +4,8 @@
 
 use std::task::{Poll, ready};
 
+use urd_engine::Engine;
+
 use super::error::{Error, ErrorCode};
 use super::event::{Action as EventAction, Event, Node, Outcome};
 use super::get::find;
@@ -14,7 +16,6 @@ use super::path::Path;
 use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, Request};
 use crate::store::work::{self, spend};
-use crate::tree::{Cursor, Read, Tree};
 
 /// Earlier expirations, before the year 2000, never expire, as in etcd.
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
@@ -39,13 +40,13 @@ pub(in crate::store) struct Progress {
 impl Progress {
     pub(in crate::store) fn apply(
         &mut self,
-        (tree, numbers): (&mut Tree, &mut Numbers),
+        (engine, numbers): (&mut Engine, &mut Numbers),
         request: &Request,
         work: &mut usize,
     ) -> Poll<Box<Outcome>> {
         if self.outcome.is_none() {
             let (now, bound) = (request.now, request.history);
-            let mut change = Change { tree, numbers, now, bound, content: &mut self.content };
+            let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
             let outcome = change.request(request);
             numbers.counts.of(request.action()).count(outcome.is_ok());
             if request.auth && outcome.is_ok() && Path::new(&request.path).as_str() == AUTH_ENABLED
@@ -55,24 +56,24 @@ impl Progress {
             spend(work, work::OPERATION + request.value.len());
             self.outcome = Some(Box::new(outcome));
         }
-        ready!(self.remove_content(tree, work));
+        ready!(self.remove_content(engine, work));
         Poll::Ready(self.outcome.take().expect("invariant: it was set above"))
     }
 
     /// Removes expired nodes. Returns the number of events.
     pub(in crate::store) fn expire(
         &mut self,
-        (tree, numbers): (&mut Tree, &mut Numbers),
+        (engine, numbers): (&mut Engine, &mut Numbers),
         request: &Expiry,
         work: &mut usize,
     ) -> Poll<u64> {
         loop {
-            ready!(self.remove_content(tree, work));
+            ready!(self.remove_content(engine, work));
             if *work == 0 {
                 return Poll::Pending;
             }
             let (now, bound) = (request.cutoff, request.history);
-            let mut change = Change { tree, numbers, now, bound, content: &mut self.content };
+            let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
             let next = (self.removed < request.nodes_max).then(|| change.first_expired());
             let Some(path) = next.flatten() else { return Poll::Ready(self.events) };
             change.expire(&path);
@@ -82,21 +83,17 @@ impl Progress {
         }
     }
 
-    fn remove_content(&mut self, tree: &mut Tree, work: &mut usize) -> Poll<()> {
+    fn remove_content(&mut self, engine: &mut Engine, work: &mut usize) -> Poll<()> {
         while let Some(begin) = &self.content {
             if *work == 0 {
                 return Poll::Pending;
             }
             let mut round = Vec::new();
-            let mut cursor = tree.cursor_at(begin);
-            while cursor.valid()
-                && cursor.key().starts_with(begin)
-                && round.len() < REMOVED_PER_ROUND
-                && *work > 0
-            {
+            let mut cursor = engine.cursor_in(begin, keys::after_all(begin));
+            while cursor.valid() && round.len() < REMOVED_PER_ROUND && *work > 0 {
                 let record = Record::read(cursor.value());
                 let record = record.expect("invariant: a node's record was written here");
-                spend(work, work::DELETED_KEY + cursor.key().len() + cursor.value_len());
+                spend(work, work::DELETED_KEY + cursor.key().len() + cursor.value().len());
                 round.push((cursor.key().to_vec(), record.expiration, record.created));
                 cursor.next();
             }
@@ -106,9 +103,9 @@ impl Progress {
             self.removed += round.len() as u64;
             for (key, expiration, created) in round {
                 if let Some(expiration) = expiration {
-                    tree.remove(&keys::expiring(expiration, created, &key));
+                    engine.remove(&keys::expiring(expiration, created, &key));
                 }
-                tree.remove(&key);
+                engine.remove(&key);
             }
         }
         Poll::Ready(())
@@ -139,7 +136,7 @@ struct Written<'a> {
 
 /// Applies a request.
 struct Change<'a> {
-    tree: &'a mut Tree,
+    engine: &'a mut Engine,
     numbers: &'a mut Numbers,
     now: i64,
     bound: u64,
@@ -176,7 +173,7 @@ impl Change<'_> {
     }
 
     fn find(&self, path: &Path) -> Result<Record, Error> {
-        find(self.tree, path, self.numbers.index)
+        find(self.engine, path, self.numbers.index)
     }
 
     fn set(&mut self, path: &Path, request: &Request) -> Outcome {
@@ -209,7 +206,7 @@ impl Change<'_> {
         if path.is_root() {
             return Err(self.root_is_read_only());
         }
-        if self.tree.get(&keys::node(path.as_str())).is_some() {
+        if self.engine.get(&keys::node(path.as_str())).is_some() {
             return Err(self.error(ErrorCode::NodeExist, path.as_str()));
         }
         self.make_directories(path)?;
@@ -320,7 +317,7 @@ impl Change<'_> {
         // If a directory exists, so do those above it.
         let mut missing = above.len();
         while let Some(nearest) = missing.checked_sub(1).and_then(|at| above.get(at)) {
-            match self.tree.get(&keys::node(nearest)) {
+            match self.engine.get(&keys::node(nearest)) {
                 None => missing -= 1,
                 Some(record) if is_dir(record) => break,
                 Some(_) => return Err(self.error(ErrorCode::NotDir, *nearest)),
@@ -328,7 +325,7 @@ impl Change<'_> {
         }
         let index = self.next_index();
         for directory in above.into_iter().skip(missing) {
-            Record::on_the_way(index).insert(self.tree, directory);
+            Record::on_the_way(index).insert(self.engine, directory);
         }
         Ok(())
     }
@@ -336,7 +333,7 @@ impl Change<'_> {
     /// Writes a node, and adds its event.
     fn write(&mut self, written: Written<'_>) -> Event {
         let Written { action, path, record, prev_node, refresh } = written;
-        record.insert(self.tree, path.as_str());
+        record.insert(self.engine, path.as_str());
         let modified_index = self.next_index();
         let node = Node { modified_index, ..record.node(path.as_str(), self.now) };
         self.add_event(action, node, prev_node, refresh)
@@ -351,7 +348,7 @@ impl Change<'_> {
     ) -> Event {
         self.numbers.index += 1;
         let event = Event { action, node, prev_node, index: self.numbers.index };
-        history::add(self.tree, self.numbers, &event, refresh, self.bound);
+        history::add(self.engine, self.numbers, &event, refresh, self.bound);
         event
     }
 
@@ -369,8 +366,8 @@ impl Change<'_> {
 
     fn is_empty(&self, path: &Path) -> bool {
         let begin = keys::content(&keys::node(path.as_str()));
-        let cursor = self.tree.cursor_at(&begin);
-        !cursor.valid() || !cursor.key().starts_with(&begin)
+        let cursor = self.engine.cursor_in(&begin, keys::after_all(&begin));
+        !cursor.valid()
     }
 
     /// Removes a node, and leaves its contents to [`Progress::remove_content`].
@@ -378,20 +375,20 @@ impl Change<'_> {
         let node = keys::node(path.as_str());
         *self.content = found.dir.then(|| keys::content(&node));
         self.forget_expiration(path, found);
-        let was_there = self.tree.remove(&node);
+        let was_there = self.engine.remove(&node);
         assert!(was_there, "invariant: {path} was found");
     }
 
     fn forget_expiration(&mut self, path: &Path, found: &Record) {
         if let Some(expiration) = found.expiration {
             let node = keys::node(path.as_str());
-            let was_there = self.tree.remove(&keys::expiring(expiration, found.created, &node));
+            let was_there = self.engine.remove(&keys::expiring(expiration, found.created, &node));
             assert!(was_there, "invariant: what expires is in both tables");
         }
     }
 
     fn first_expired(&self) -> Option<Path> {
-        let cursor = self.tree.cursor_at(keys::EXPIRING);
+        let cursor = self.engine.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING));
         if !cursor.valid() {
             return None;
         }

@@ -11,7 +11,6 @@ use super::path;
 use super::record::{Record, is_dir};
 use crate::store::keys::V2_NUMBERS_KEY;
 use crate::store::view::View;
-use crate::tree::{Cursor, Read};
 
 /// Whether a record of v2's tables can be read.
 pub(in crate::store) fn is_sound(key: &[u8], value: &[u8]) -> bool {
@@ -45,7 +44,7 @@ impl View {
 pub(in crate::store) fn check(view: &View, mut fault: impl FnMut(String)) {
     let stored = view.snapshot().get(V2_NUMBERS_KEY).and_then(Numbers::decode);
     if stored.unwrap_or_default() != *view.v2() {
-        fault(format!("the view has {:?} for v2, its tree {stored:?}", view.v2()));
+        fault(format!("the view has {:?} for v2, its tables {stored:?}", view.v2()));
     }
     let expiring = nodes(view, &mut fault);
     expirations(view, expiring, &mut fault);

@@ -1,5 +1,7 @@
 //! Reads nodes. A directory's contents are sorted by name, without hidden nodes, and read in slices.
 
+use urd_engine::Reader;
+
 use super::error::{Error, ErrorCode};
 use super::event::{Action, Event, Node};
 use super::keys;
@@ -8,10 +10,9 @@ use super::path::Path;
 use super::record::{Record, is_dir};
 use crate::limits::RANGE_SLICE_BYTES;
 use crate::store::view::View;
-use crate::tree::{Cursor, Read};
 
 /// The node at a path. The error names the first part of the path that is missing, or a file above it.
-pub(super) fn find<R: Read>(reader: &R, path: &Path, index: u64) -> Result<Record, Error> {
+pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, Error> {
     if path.is_root() {
         return Ok(Record::ROOT);
     }
@@ -75,9 +76,9 @@ impl Listing {
     /// Reads up to `nodes_max` further nodes, or fewer if their values are long. Returns the result at the end.
     pub fn step(&mut self, nodes_max: usize) -> Option<Event> {
         let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
-        let mut cursor = view.snapshot().cursor_at(next);
+        let mut cursor = view.snapshot().cursor_in(next, end.clone());
         let (mut seen, bytes_max) = (0, *bytes + RANGE_SLICE_BYTES);
-        while cursor.valid() && cursor.key() < end.as_slice() {
+        while cursor.valid() {
             if seen == nodes_max || *bytes >= bytes_max {
                 next.clear();
                 next.extend_from_slice(cursor.key());
@@ -151,7 +152,7 @@ impl View {
 
     /// The earliest expiration of any node, in nanoseconds of Unix time.
     pub(crate) fn v2_first_expiration(&self) -> Option<i64> {
-        let cursor = self.snapshot().cursor_at(keys::EXPIRING);
+        let cursor = self.snapshot().cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING));
         if !cursor.valid() {
             return None;
         }

@@ -5,6 +5,7 @@
 //! each request removes only a few more events, so that none takes long.
 
 use prost::Message;
+use urd_engine::Engine;
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action, Event, Node};
@@ -13,7 +14,6 @@ use super::meta::Numbers;
 use super::path::{Path, is_hidden_below};
 use crate::limits;
 use crate::store::view::View;
-use crate::tree::{Counted, Cursor, Read, Tree};
 
 /// The most events that one new event removes because of their number.
 const DROPPED_PER_EVENT: u64 = 16;
@@ -43,7 +43,7 @@ struct Body {
 
 /// Stores an event, and removes old ones beyond `bound`. `refresh`: watchers are not notified.
 pub(super) fn add(
-    tree: &mut Tree,
+    engine: &mut Engine,
     numbers: &mut Numbers,
     event: &Event,
     refresh: bool,
@@ -63,12 +63,12 @@ pub(super) fn add(
     head.encode(&mut record).expect("invariant: a Vec grows as needed");
     body.encode(&mut record).expect("invariant: a Vec grows as needed");
     let key = keys::history(event.index);
-    tree.insert(&key, &record, Counted::No);
+    engine.insert(&key, &record);
     numbers.bytes = numbers.bytes.saturating_add((key.len() + record.len()) as u64);
-    trim(tree, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX));
+    trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX));
 }
 
-fn trim(tree: &mut Tree, numbers: &mut Numbers, bound: u64) {
+fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) {
     let mut dropped = 0;
     // The newest event is kept, whatever its size.
     while numbers.first < numbers.index {
@@ -77,9 +77,9 @@ fn trim(tree: &mut Tree, numbers: &mut Numbers, bound: u64) {
             return;
         }
         let key = keys::history(numbers.first);
-        if let Some(record) = tree.get(&key) {
+        if let Some(record) = engine.get(&key) {
             numbers.bytes = numbers.bytes.saturating_sub((key.len() + record.len()) as u64);
-            tree.remove(&key);
+            engine.remove(&key);
         }
         numbers.first += 1;
         dropped += 1;

@@ -14,7 +14,6 @@ use crate::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
 use crate::store::store::Store;
 use crate::store::view::View;
 use crate::store::work::at_once;
-use crate::tree::{Cursor, Read};
 
 impl Store {
     /// Removes v2's nodes and events, and sets the index. The next event has the index after it. False: `index` is out of
@@ -24,13 +23,13 @@ impl Store {
             return false;
         }
         let mut records = Vec::new();
-        let mut cursor = self.tree.cursor_at(keys::EXPIRING);
+        let mut cursor = self.engine.cursor_at(keys::EXPIRING);
         while cursor.valid() && keys::is_sound(cursor.key()) {
             records.push(cursor.key().to_vec());
             cursor.next();
         }
         for key in &records {
-            self.tree.remove(key);
+            self.engine.remove(key);
         }
         self.state.v2 = Numbers { index, first: index + 1, counts, ..Numbers::default() };
         true
@@ -49,19 +48,19 @@ impl Store {
         };
         let refresh = refresh || event.is_none();
         let event = Event { index, ..event.unwrap_or_else(nothing) };
-        let (tree, v2) = (&mut self.tree, &mut self.state.v2);
-        history::add(tree, v2, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
+        let (engine, v2) = (&mut self.engine, &mut self.state.v2);
+        history::add(engine, v2, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
     }
 
     /// Applies a request from another server's log, regardless of v3's alarms.
     pub(crate) fn change_v2(&mut self, request: &Request) -> Outcome {
-        let data = (&mut self.tree, &mut self.state.v2);
+        let data = (&mut self.engine, &mut self.state.v2);
         *at_once(|work| Progress::default().apply(data, request, work))
     }
 
     /// Removes the nodes that the other server found expired.
     pub(crate) fn expire_v2(&mut self, request: &Expiry) {
-        let data = (&mut self.tree, &mut self.state.v2);
+        let data = (&mut self.engine, &mut self.state.v2);
         at_once(|work| Progress::default().expire(data, request, work));
     }
 
@@ -80,9 +79,9 @@ impl Store {
         }
         let Node { dir, expiration, .. } = *node;
         let record = Record { dir, modified, created, expiration, value };
-        let is_new = self.tree.get(&keys::node(path.as_str())).is_none();
+        let is_new = self.engine.get(&keys::node(path.as_str())).is_none();
         if is_new {
-            record.insert(&mut self.tree, path.as_str());
+            record.insert(&mut self.engine, path.as_str());
         }
         is_new
     }

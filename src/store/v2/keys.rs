@@ -117,3 +117,10 @@ pub(super) fn history_key(key: &[u8]) -> Option<u64> {
 pub(in crate::store) fn is_sound(key: &[u8]) -> bool {
     path(key).is_some() || history_key(key).is_some() || expiring_key(key).is_some()
 }
+
+/// The first key after all that begin with `prefix`, whose last byte must not be `FF`.
+pub(super) fn after_all(prefix: &[u8]) -> Vec<u8> {
+    let mut end = prefix.to_vec();
+    *end.last_mut().expect("invariant: a key has its table") += 1;
+    end
+}

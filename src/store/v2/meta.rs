@@ -10,10 +10,11 @@
 //!
 //! All big-endian. Without a record, nothing has been written yet.
 
+use urd_engine::Reader;
+
 use crate::limits::NUMBER_MAX;
 use crate::store::fault::Fault;
 use crate::store::keys::V2_NUMBERS_KEY;
-use crate::tree::{Read, Tree};
 
 const COUNTS: usize = 13;
 const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
@@ -89,12 +90,12 @@ impl Numbers {
     }
 
     /// Reads the numbers of a tree that may be damaged.
-    pub(in crate::store) fn open(tree: &Tree) -> Result<Self, Fault> {
-        tree.verify_path(V2_NUMBERS_KEY).map_err(|damage| Fault::new(&tree.describe(&damage)))?;
-        match tree.get(V2_NUMBERS_KEY) {
+    pub(in crate::store) fn open(reader: &Reader) -> Result<Self, Fault> {
+        match reader.get(V2_NUMBERS_KEY) {
             None => Ok(Self::default()),
-            Some(numbers) => Self::decode(numbers)
-                .ok_or_else(|| Fault::new("v2's numbers in the tree are not readable")),
+            Some(numbers) => {
+                Self::decode(numbers).ok_or_else(|| Fault::new("v2's numbers are not readable"))
+            }
         }
     }
 

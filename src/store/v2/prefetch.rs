@@ -6,7 +6,6 @@ use super::keys;
 use super::record::Record;
 use super::request::{Action, Expiry, Request};
 use crate::store::view::View;
-use crate::tree::{Cursor, Neighbours, Read};
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
@@ -43,9 +42,6 @@ impl Prefetch<'_> {
         let key = keys::node(path.as_str());
         let removes = matches!(request.action(), Action::Delete | Action::CompareAndDelete);
         let created = self.nodes(&key, removes && request.recursive).unwrap_or(next);
-        if removes {
-            self.neighbours(&key, Neighbours::OfSparse);
-        }
         if let Some(expiration) = request.expiration {
             let keeps = matches!(request.action(), Action::Update | Action::CompareAndSwap);
             let created = if keeps { created } else { next };
@@ -65,11 +61,9 @@ impl Prefetch<'_> {
         {
             let key = keys::node(&path);
             self.nodes(&key, true);
-            self.neighbours(&key, Neighbours::OfSparse);
             nodes += 1;
             cursor.next();
         }
-        self.neighbours(keys::EXPIRING, Neighbours::Always);
     }
 
     /// Reads the node at a key, or its place, and with `content` the directory's contents. Returns the created index.
@@ -92,10 +86,6 @@ impl Prefetch<'_> {
             }
             cursor.next();
         }
-        if content {
-            self.neighbours(key, Neighbours::Always);
-            self.neighbours(&keys::after(key), Neighbours::Always);
-        }
         created
     }
 
@@ -103,27 +93,19 @@ impl Prefetch<'_> {
     fn expiration(&mut self, record: &Record, node: &[u8]) {
         if let Some(expiration) = record.expiration {
             let key = keys::expiring(expiration, record.created, node);
-            self.neighbours(&key, Neighbours::OfSparse);
+            self.look_up(&key);
         }
     }
 
     /// Reads the places of the next event, and of the oldest one, which will be removed.
     fn history(&mut self) {
-        self.neighbours(&keys::history(self.view.v2().first), Neighbours::OfSparse);
+        self.look_up(&keys::history(self.view.v2().first));
         self.look_up(&keys::history(self.view.v2_index() + 1));
-    }
-
-    fn neighbours(&mut self, key: &[u8], of: Neighbours) {
-        self.spent += LOOKUP_COST_BYTES;
-        self.view.snapshot().prefetch_neighbours(key, of);
     }
 
     /// Reads the record at `key`, or its place.
     fn look_up(&mut self, key: &[u8]) {
         self.spent += LOOKUP_COST_BYTES;
-        let cursor = self.view.snapshot().cursor_at(key);
-        if cursor.valid() {
-            black_box(cursor.key().last().copied());
-        }
+        black_box(self.view.snapshot().get(key));
     }
 }

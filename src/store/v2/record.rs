@@ -10,10 +10,10 @@
 
 use bytes::{BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
+use urd_engine::Engine;
 
 use super::event::{Node, ttl};
 use super::keys;
-use crate::tree::{Counted, Tree};
 
 const DIR: u8 = 1 << 0;
 const EXPIRES: u8 = 1 << 1;
@@ -59,12 +59,12 @@ impl Record {
     }
 
     /// Inserts the node at `path`, and its place in the table of expirations.
-    pub(super) fn insert(&self, tree: &mut Tree, path: &str) {
+    pub(super) fn insert(&self, engine: &mut Engine, path: &str) {
         let (key, mut value) = (keys::node(path), Vec::new());
         self.write(&mut value);
-        tree.insert(&key, &value, Counted::No);
+        engine.insert(&key, &value);
         if let Some(expiration) = self.expiration {
-            tree.insert(&keys::expiring(expiration, self.created, &key), &[], Counted::No);
+            engine.insert(&keys::expiring(expiration, self.created, &key), &[]);
         }
     }
 

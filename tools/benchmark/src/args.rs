@@ -165,6 +165,9 @@ pub(crate) struct PutArgs {
     /// Use the keys in order instead of random ones
     #[arg(long)]
     pub(crate) sequential_keys: bool,
+    /// Attach the keys to this lease, in hexadecimal as etcdctl prints it
+    #[arg(long, value_name = "ID", value_parser = |text: &str| i64::from_str_radix(text, 16))]
+    pub(crate) lease: Option<i64>,
     /// Interval of compactions (e.g. 30s, 5m); 0 for none
     #[arg(long, default_value = "0", value_parser = duration)]
     pub(crate) compact_interval: Duration,

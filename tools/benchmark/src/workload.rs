@@ -45,6 +45,7 @@ impl Workload {
         let request = PutRequest {
             key: Bytes::from(vec![0; key_bytes]),
             value: pairs.value(seed),
+            lease: args.lease.unwrap_or(0),
             ..PutRequest::default()
         };
         let order = match args.sequential_keys {
@@ -210,6 +211,11 @@ mod tests {
             assert_eq!(key(number, 9), put(&mut workload, number).key);
         }
         assert_eq!(value(1, 8), put(&mut workload, 0).value);
+    }
+
+    #[test]
+    fn puts_name_the_lease() {
+        assert_eq!(put(&mut workload("put --lease=1f", 1).unwrap(), 0).lease, 31);
     }
 
     #[test]

@@ -15,9 +15,8 @@ use urd::archive::catalogue::{self, Span};
 use urd::archive::restore::{RestoreError, catalogue, check_files, plan, restore};
 use urd::archive::{Error, Time};
 use urd::ids::Revision;
-use urd::server::CHECKPOINT_FILE;
 use urd::server::new_member::NewMember;
-use urd::tree::import;
+use urd::storage;
 use urd_wal::disk::plain::PlainDisk;
 
 #[derive(Debug, clap::Subcommand)]
@@ -124,10 +123,9 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
     let tree_dir = member.tree_dir();
     let disk = PlainDisk::open(&tree_dir)
         .map_err(|error| Failure::Unusable(format!("open {}: {error}", tree_dir.display())))?;
-    let restored = block_on(restore(&args.archive, moment, disk, CHECKPOINT_FILE))?;
+    let restored = block_on(restore(&args.archive, moment, disk))?;
     let (revision, time) = (restored.moment.revision, restored.moment.time);
     let keys = restored.store.view().live_keys();
-    drop(restored.file);
     member.finish(restored.store)?;
     Ok(writeln!(out, "restored revision {revision} of {time} with {keys} keys to {place}")?)
 }
@@ -157,9 +155,9 @@ impl From<RestoreError> for Failure {
         match error {
             RestoreError::File(Error::Damaged { .. })
             | RestoreError::NotArchived(catalogue::NotArchived::Incomplete { .. })
-            | RestoreError::Import(import::Failure::Refused(_)) => Failure::damaged(error),
+            | RestoreError::Storage(storage::Failure::Refused(_)) => Failure::damaged(error),
             RestoreError::Store(fault) => fault.into(),
-            RestoreError::Open(error) => error.into(),
+            RestoreError::Storage(error) => error.into(),
             other => Failure::Unusable(other.to_string()),
         }
     }

@@ -1,18 +1,20 @@
 //! Opens a backup: a file of `etcdctl snapshot save`, or `member/snap/db` of a stopped member.
 //!
 //! In a member of Urd, `member/snap/db` is a link to the checkpoint. The checkpoint and the log are converted to
-//! a snapshot in memory. A copy of that file alone lacks the log.
+//! a snapshot in memory. A copy of that file alone is only a list of other files. In earlier releases it had the data, but
+//! not the log.
 
 use crate::complain;
 use crate::failure::Failure;
-use crate::member::{Member, Place, check_store, check_tree};
+use crate::member::{Member, Place, check_store};
 use futures_lite::future::block_on;
 use std::path::Path;
 use urd::config::state_dir;
 use urd::etcd::bolt::read::Database;
 use urd::etcd::{self, export};
 use urd::store::Store;
-use urd::tree::{Tree, checkpoint};
+use urd::{storage, tree};
+use urd_engine::Engine;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 /// `accepts_loss`: also opens a checkpoint without its log, with a warning.
@@ -32,18 +34,20 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
         Some(member) => member.replayed()?,
         None => {
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let found = block_on(checkpoint::read(&ReadOnlyDisk::new(directory), name)).ok();
-            let found = found.filter(|found| found.checkpoint.is_some());
-            without_log(file, found.ok_or_else(|| failure(file, error))?.tree, accepts_loss)?
+            let disk = ReadOnlyDisk::new(directory);
+            match block_on(tree::open(&disk, name, &mut Vec::new())) {
+                Ok(Some(tree)) => without_log(file, storage::in_memory(tree)?, accepts_loss)?,
+                Err(storage::Failure::Newer { .. }) => return Err(only_a_list(file)),
+                _ => return Err(failure(file, error)),
+            }
         }
     };
     check_store(&store)?;
     Database::from_bytes(export::to_bytes(store.publish())).map_err(|error| failure(file, error))
 }
 
-fn without_log(file: &Path, tree: Tree, accepts_loss: bool) -> Result<Store, Failure> {
-    check_tree(&tree)?;
-    let store = Store::open(tree)?;
+fn without_log(file: &Path, engine: Engine, accepts_loss: bool) -> Result<Store, Failure> {
+    let store = Store::open(engine)?;
     let (file, revision) = (file.display(), store.view().revision());
     let text = format!(
         "{file} is a checkpoint of Urd at revision {revision}, and lacks the later writes, which are in the member's log"
@@ -56,6 +60,14 @@ fn without_log(file: &Path, tree: Tree, accepts_loss: bool) -> Result<Store, Fai
     }
     complain(&format!("warning: {text}"));
     Ok(store)
+}
+
+fn only_a_list(file: &Path) -> Failure {
+    Failure::Unusable(format!(
+        "{} is a checkpoint of Urd, which only lists other files. For a backup, use `etcdctl snapshot save`, or copy the whole \
+         directory `member` of a stopped member",
+        file.display()
+    ))
 }
 
 pub(crate) fn failure(file: &Path, error: etcd::Error) -> Failure {

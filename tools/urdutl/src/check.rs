@@ -4,16 +4,16 @@
 //! log is applied to the checkpoint in memory. All pages are verified before any code reads them.
 
 use crate::failure::Failure;
-use crate::member::{Log, Member, Place, check_store, check_tree, replay};
+use crate::member::{Log, Member, Place, check_store, replay, verified};
 use std::io::Write;
 use urd::member::raft::replay::{decode_batch, for_each_entry};
 use urd::store::Store;
 use urd::tree::Stamp;
-use urd::tree::checkpoint::Found;
+use urd_engine::Engine;
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///
-/// Verifies every page of the newest checkpoint, the structure of its tree, its tables, every write of the log, and
+/// Verifies every page of the newest checkpoint, the structure of its files, its tables, every write of the log, and
 /// that the log continues from the checkpoint and reaches its recorded end. Then applies the log in memory and checks
 /// the result. The time depends on the size of the data.
 #[derive(Debug, clap::Args)]
@@ -32,14 +32,11 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     }
     let checkpoint = faults.note(member.checkpoint())?;
     let log = faults.note(member.log())?;
-    let stamp = checkpoint.as_ref().and_then(|found| found.checkpoint).map(|meta| meta.stamp);
     let store = match checkpoint {
-        Some(found) => {
-            describe_checkpoint(&found, out)?;
-            faults.note(check_checkpoint(found))?
-        }
+        Some(engine) => faults.note(check_checkpoint(engine, out))?,
         None => None,
     };
+    let stamp = store.as_ref().map(|store| store.view().stamp());
     if let Some(log) = &log {
         describe_log(log, out)?;
         let checked = check_entries(log, stamp.unwrap_or_default(), &mut faults);
@@ -84,16 +81,6 @@ impl Faults {
     }
 }
 
-fn describe_checkpoint(found: &Found, out: &mut impl Write) -> Result<(), Failure> {
-    let Some(meta) = found.checkpoint else {
-        return Ok(writeln!(out, "checkpoint: none")?);
-    };
-    let sizes = found.tree.statistics();
-    let (number, pages) = (meta.number, sizes.pages - sizes.pages_free);
-    let (index, records) = (meta.stamp.index, meta.records);
-    Ok(writeln!(out, "checkpoint: {number} of entry {index}, {records} records, {pages} pages")?)
-}
-
 fn describe_log(log: &Log, out: &mut impl Write) -> Result<(), Failure> {
     let it = log.checked();
     let (first, last) = (it.first, it.last);
@@ -104,19 +91,19 @@ fn describe_log(log: &Log, out: &mut impl Write) -> Result<(), Failure> {
     )?)
 }
 
-/// Checks every page of a checkpoint, its tree and tables, and the numbers in its meta page.
-fn check_checkpoint(found: Found) -> Result<Store, Failure> {
-    let Found { tree, checkpoint, .. } = found;
-    check_tree(&tree)?;
-    let store = Store::open(tree)?;
-    check_store(&store)?;
-    let stamp = checkpoint.map(|meta| meta.stamp).unwrap_or_default();
-    let applied = Stamp { index: store.applied(), term: store.term() };
-    if applied != stamp {
-        let damage = format!("the checkpoint's meta page has {stamp:?}, its store {applied:?}");
-        return Err(Failure::damaged(damage));
+/// Checks every page of a checkpoint, the structure of its files, and its tables.
+fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failure> {
+    let sizes = engine.statistics();
+    let store = verified(engine)?;
+    let (number, index, pages) = (sizes.checkpoint, store.applied(), sizes.bytes.div_ceil(4096));
+    match sizes.records {
+        0 => writeln!(out, "checkpoint: none")?,
+        records => writeln!(
+            out,
+            "checkpoint: {number} of entry {index}, {records} records, {pages} pages"
+        )?,
     }
-    Ok(store)
+    check_store(&store).map(|()| store)
 }
 
 /// Reads and decodes every entry. Checks that terms never fall, and that the last entry of the checkpoint has its term.

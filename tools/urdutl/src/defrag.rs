@@ -1,24 +1,18 @@
-//! `urdutl defrag`: replaces the checkpoint by a copy without free pages, as a member does when it installs a snapshot.
+//! `urdutl defrag`: lets the engine of a stopped member merge all its files.
 
 use crate::complain;
 use crate::failure::Failure;
 use crate::member::Member;
-use futures_lite::future::block_on;
-use std::error::Error;
-use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use urd::config::MEMBER;
 use urd::etcd::bolt::read::Database;
-use urd::server::CHECKPOINT_FILE;
 use urd::server::data_dir::DataDir;
-use urd::tree::export::Export;
-use urd::tree::import::Import;
-use urd_wal::disk::plain::PlainDisk;
+use urd::storage;
+use urd::store::Store;
 
-/// Give the free pages of a stopped member's checkpoint back to the file system
+/// Give the space of a stopped member's compacted data back to the file system
 ///
-/// Needs space for a copy of the data. An interruption leaves the checkpoint as it was.
+/// Needs space for a copy of the data. An interruption loses nothing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The data directory, as the server's --data-dir
@@ -37,22 +31,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         ));
         return Ok(());
     }
-    if member.checkpoint()?.checkpoint.is_none() {
+    if member.store()?.applied().0 == 0 {
         return Ok(());
     }
-    let export = member.store()?.view().export();
-    block_on(replace(&member.tree_dir, export))
-        .map_err(|error| Failure::Unusable(format!("defragment {place}: {error}")))
-}
-
-async fn replace(directory: &Path, mut export: Export) -> Result<(), Box<dyn Error>> {
-    let path = directory.join(CHECKPOINT_FILE);
-    let old = fs::metadata(&path)?;
-    let mut import = Import::begin(PlainDisk::open(directory)?, CHECKPOINT_FILE).await?;
-    while let Some(chunk) = export.next_chunk()? {
-        import = import.write(&chunk).await?;
-    }
-    import.finish().await?.install().await?;
-    // The server's user may be another one than this program's.
-    Ok(chown(&path, Some(old.uid()), Some(old.gid()))?)
+    member.change_store(async |disk| {
+        let mut store = Store::open(storage::open(disk, u64::MAX).await?)?;
+        store.set_defragmenting(true);
+        Ok(store.settle(disk).await?)
+    })
 }

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use urd::error::Rejected;
 use urd::member::raft::Fatal;
 use urd::server::data_dir::DataDirError;
+use urd::storage;
 use urd::store::Fault;
-use urd::tree::checkpoint;
 use urd_wal::ReadError;
 
 #[derive(Debug)]
@@ -70,13 +70,11 @@ impl From<DataDirError> for Failure {
     }
 }
 
-impl From<checkpoint::OpenError> for Failure {
-    fn from(error: checkpoint::OpenError) -> Failure {
+impl From<storage::Failure> for Failure {
+    fn from(error: storage::Failure) -> Failure {
         match error {
-            checkpoint::OpenError::Io { .. } | checkpoint::OpenError::Newer { .. } => {
-                Failure::Unusable(error.to_string())
-            }
-            checkpoint::OpenError::Damaged(_) => Failure::damaged(error),
+            storage::Failure::Damaged(_) => Failure::damaged(error),
+            _ => Failure::Unusable(error.to_string()),
         }
     }
 }

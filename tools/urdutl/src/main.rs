@@ -13,6 +13,7 @@ mod archive;
 mod backup;
 mod check;
 mod defrag;
+mod downgrade;
 mod export;
 mod failure;
 mod hashkv;
@@ -46,8 +47,9 @@ const LOCK_RETRY: Duration = Duration::from_millis(50);
 
 /// Reads a data directory of Urd that no server uses, and restores backups.
 ///
-/// Only defrag and revert change existing data. Exit codes: 0, success; 1, data is damaged; 2, the command line is wrong, or
-/// the directory cannot be read (it is missing, or a server uses it). Under the name etcdutl they are those of etcdutl.
+/// Only defrag, downgrade and revert change existing data. Exit codes: 0, success; 1, data is damaged; 2, the command line is
+/// wrong, or the directory cannot be read (it is missing, or a server uses it). Under the name etcdutl they are those of
+/// etcdutl.
 #[derive(Debug, Parser)]
 #[command(name = "urdutl", version, infer_subcommands = true)]
 struct Cli {
@@ -66,6 +68,7 @@ enum Command {
     Status(status::Args),
     Check(check::Args),
     Defrag(defrag::Args),
+    Downgrade(downgrade::Args),
     Export(export::Args),
     Hashkv(hashkv::Args),
     Import(import::Args),
@@ -183,6 +186,7 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
         Command::Status(args) => status::run(args, format.of_document()?, out),
         Command::Check(args) => check::run(args, out),
         Command::Defrag(args) => defrag::run(args),
+        Command::Downgrade(args) => downgrade::run(args, out),
         Command::Export(args) => export::run(args, out),
         Command::Hashkv(args) => hashkv::run(args, format, out),
         Command::Import(args) => import::run(args, out),

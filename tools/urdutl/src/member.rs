@@ -4,16 +4,19 @@ use crate::complain;
 use crate::failure::Failure;
 use clap::Args;
 use futures_lite::future::block_on;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use urd::config;
 use urd::ids::MemberId;
 use urd::member::raft::replay;
+use urd::server::bootstrap;
 use urd::server::data_dir::{DataDir, StoredIdentity, log_end};
-use urd::server::{CHECKPOINT_FILE, bootstrap};
+use urd::storage;
 use urd::store::Store;
-use urd::tree::Tree;
-use urd::tree::checkpoint::{self, Found};
+use urd_engine::Engine;
 use urd_wal::Offline;
+use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 // The member to read. A doc comment would become the help text of every command.
@@ -26,6 +29,9 @@ pub(crate) struct Place {
     #[arg(long, value_name = "DIR")]
     pub(crate) wal_dir: Option<PathBuf>,
 }
+
+/// Damaged pages that are reported.
+const DAMAGES_MAX: usize = 1000;
 
 pub(crate) type Log = Offline<ReadOnlyDisk>;
 
@@ -54,12 +60,34 @@ impl Member {
         Ok(self.data_dir.stored_identity()?)
     }
 
-    /// The newest checkpoint. Only its meta pages have been verified.
-    pub(crate) fn checkpoint(&self) -> Result<Found, Failure> {
-        let disk = ReadOnlyDisk::new(&self.tree_dir);
-        let found = block_on(checkpoint::read(&disk, CHECKPOINT_FILE))?;
-        found.warnings.iter().for_each(|warning| warn(warning));
-        Ok(found)
+    /// The newest checkpoint, whose files have not been verified. That of an earlier release is converted in memory.
+    pub(crate) fn checkpoint(&self) -> Result<Engine, Failure> {
+        let mut warnings = Vec::new();
+        let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.tree_dir), &mut warnings));
+        warnings.iter().for_each(|warning| warn(warning));
+        Ok(engine?)
+    }
+
+    /// Changes the files of the store, and gives the new ones to the owner of its directory. The server's user may be another
+    /// one than this program's.
+    pub(crate) fn change_store(
+        &self,
+        change: impl AsyncFnOnce(&PlainDisk) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let directory = &self.tree_dir;
+        let failed = |error| Failure::Unusable(format!("{}: {error}", directory.display()));
+        let changed = block_on(change(&PlainDisk::open(directory).map_err(failed)?));
+        let give = || {
+            let owner = fs::metadata(directory)?;
+            for file in fs::read_dir(directory)? {
+                let file = file?;
+                if file.metadata()?.uid() != owner.uid() {
+                    lchown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
+                }
+            }
+            Ok(())
+        };
+        changed.and(give().map_err(failed))
     }
 
     pub(crate) fn log(&self) -> Result<Log, Failure> {
@@ -71,11 +99,9 @@ impl Member {
         Ok(log)
     }
 
-    /// The data of the newest checkpoint, after its tree was verified.
+    /// The data of the newest checkpoint, after its files were verified.
     pub(crate) fn store(&self) -> Result<Store, Failure> {
-        let tree = self.checkpoint()?.tree;
-        check_tree(&tree)?;
-        Ok(Store::open(tree)?)
+        verified(self.checkpoint()?)
     }
 
     /// The same after the log was applied: the data of a server after its start.
@@ -86,19 +112,19 @@ impl Member {
     }
 }
 
-/// Verifies all pages and their references: reading a damaged page would end the process.
-pub(crate) fn check_tree(tree: &Tree) -> Result<(), Failure> {
-    let mut damages = tree.verify_pages();
+/// Verifies all files before the store is opened: reading a damaged page would end the process.
+pub(crate) fn verified(engine: Engine) -> Result<Store, Failure> {
+    let mut damages = engine.damaged_pages(DAMAGES_MAX);
     if damages.is_empty() {
-        damages.extend(tree.check().err());
+        damages.extend(engine.check().err().map(|damage| *damage));
     }
     if damages.is_empty() {
-        return Ok(());
+        return Ok(Store::open(engine)?);
     }
-    Err(Failure::Damaged(damages.iter().map(|damage| tree.describe(damage)).collect()))
+    Err(Failure::Damaged(damages.iter().map(ToString::to_string).collect()))
 }
 
-/// Checks the tables in a verified tree.
+/// Checks the tables of a verified store.
 pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
     let faults = store.check();
     if faults.is_empty() {

@@ -10,8 +10,7 @@ use urd::member::raft::entry::decode_hard_state;
 use urd::member::raft::replay::for_each_entry;
 use urd::server::data_dir::StoredIdentity;
 use urd::store::command::raised_version;
-use urd::store::{Store, View};
-use urd::tree::checkpoint::Found;
+use urd::store::{Statistics, Store, View};
 use urd::version::Version;
 
 /// Print the numbers that checkpoint and log record, without verifying all pages
@@ -24,12 +23,10 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let member = Member::open(&args.place)?;
     let identity = member.identity()?.as_ref().map(Identity::of);
-    let found = member.checkpoint()?;
-    let checkpoint = Checkpoint::of(&found);
-    // Counting live keys reads the first one.
-    let first = found.tree.verify_path(&[]);
-    first.map_err(|damage| Failure::damaged(found.tree.describe(&damage)))?;
-    let view = Store::open(found.tree)?.view();
+    let engine = member.checkpoint()?;
+    let sizes = engine.statistics();
+    let view = Store::open(engine)?.view();
+    let checkpoint = Checkpoint::of(&view, &sizes);
     let log = member.log()?;
     let status = Status {
         identity,
@@ -90,39 +87,40 @@ impl Identity {
 
 #[derive(Debug, Serialize)]
 struct Checkpoint {
+    /// 0 in a directory of an earlier release, whose sizes are those after a conversion.
     number: u64,
-    /// The number of the durable publication of the tree.
-    publication: u64,
     applied_index: u64,
     applied_term: u64,
-    /// The root page, at this number times 4096 in the file.
-    root: u64,
-    depth: u64,
+    files: u64,
     records: u64,
-    /// Pages in the file, and the free ones.
-    pages: u64,
-    pages_free: u64,
-    /// Length of the file, which grows ahead of the data.
+    /// Length of the files.
     bytes: u64,
     bytes_in_use: u64,
+    /// The two sizes above as pages of 4096 bytes: all, and those that are not in use.
+    pages: u64,
+    pages_free: u64,
+    /// Always 0. They described the tree of earlier releases, and scripts may still read them.
+    publication: u64,
+    root: u64,
+    depth: u64,
 }
 
 impl Checkpoint {
-    fn of(found: &Found) -> Option<Checkpoint> {
-        let meta = found.checkpoint?;
-        let sizes = found.tree.statistics();
-        Some(Checkpoint {
-            number: meta.number,
-            publication: meta.version,
-            applied_index: meta.stamp.index.0,
-            applied_term: meta.stamp.term.0,
-            root: meta.root.0,
-            depth: meta.depth,
-            records: meta.records,
-            pages: sizes.pages,
-            pages_free: sizes.pages_free,
-            bytes: found.bytes,
-            bytes_in_use: sizes.bytes_in_use,
+    fn of(view: &View, sizes: &Statistics) -> Option<Checkpoint> {
+        let Statistics { checkpoint, files, records, bytes, bytes_in_use, .. } = *sizes;
+        (records > 0).then_some(Checkpoint {
+            number: checkpoint,
+            applied_index: view.applied().0,
+            applied_term: view.term().0,
+            files,
+            records,
+            bytes,
+            bytes_in_use,
+            pages: bytes.div_ceil(4096),
+            pages_free: (bytes - bytes_in_use) / 4096,
+            publication: 0,
+            root: 0,
+            depth: 0,
         })
     }
 }

@@ -3,7 +3,7 @@
 //! | rule | reason |
 //! |---|---|
 //! | modules import in one direction ([`DIRECTIONS`]) | a part can be understood, tested and simulated without those above it |
-//! | `store` and `tree` name no clock, socket, randomness or hash map ([`FORBIDDEN_IN_THE_STATE_MACHINE`]) | all members must have the same data |
+//! | `engine`, `store` and `tree` name no clock, socket, randomness or hash map ([`FORBIDDEN_IN_THE_STATE_MACHINE`]) | all members must have the same data |
 //! | glommio only in `runtime` and the log's disk ([`GLOMMIO_FILES`]) | everything else also runs on epoll |
 //! | `unsafe` only in [`UNSAFE_FILES`] | these files can be reviewed again |
 //! | every file begins with `//!` | a reader learns its purpose first |
@@ -73,11 +73,13 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "peer",
             "random",
             "runtime",
+            "storage",
             "store",
             "tcp",
             "tls",
             "traces",
             "tree",
+            "urd_engine",
             "urd_proto",
             "urd_wal",
             "url",
@@ -136,8 +138,10 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "limits",
             "published",
             "random",
+            "storage",
             "store",
             "tree",
+            "urd_engine",
             "urd_proto",
             "urd_wal",
             "version",
@@ -147,11 +151,26 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         "src/peer/",
         &["durations", "ids", "limits", "lookup", "random", "runtime", "tcp", "tls", "version"],
     ),
-    ("src/store/", &["error", "ids", "limits", "tree", "urd_proto", "version"]),
+    ("src/store/", &["error", "ids", "limits", "tree", "urd_engine", "urd_proto", "version"]),
+    ("src/storage/", &["store", "tree", "urd_engine", "urd_wal"]),
+    ("src/engine/", &["urd_wal"]),
     ("src/tls/", &["ownership"]),
     ("src/traces/", &["api", "client", "store", "urd_proto"]),
-    ("src/tree/", &["ids", "limits", "urd_wal"]),
-    ("src/archive/", &["ids", "limits", "ownership", "store", "tree", "urd_wal", "version"]),
+    ("src/tree/", &["ids", "limits", "urd_engine", "urd_wal"]),
+    (
+        "src/archive/",
+        &[
+            "ids",
+            "limits",
+            "ownership",
+            "storage",
+            "store",
+            "tree",
+            "urd_engine",
+            "urd_wal",
+            "version",
+        ],
+    ),
     ("src/audit/", &["api", "logging", "ownership", "store", "urd_proto"]),
     ("src/auth/", &[]),
     (
@@ -199,7 +218,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("src/fair/", &["random"]),
-    ("src/etcd/", &["ids", "limits", "rfc3339", "store", "tree", "urd_proto", "urd_wal"]),
+    ("src/etcd/", &["ids", "limits", "rfc3339", "store", "urd_engine", "urd_proto", "urd_wal"]),
     ("src/dns", &[]),
     ("src/durations.rs", &[]),
     ("src/error.rs", &[]),
@@ -228,7 +247,8 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates of the workspace, as code names them.
-const CRATES: &[&str] = &["urd", "urd_proto", "urd_wal", "urd_tools", "urd_verify", "urd_benches"];
+const CRATES: &[&str] =
+    &["urd", "urd_engine", "urd_proto", "urd_wal", "urd_tools", "urd_verify", "urd_benches"];
 
 /// Words whose use could make the data of two members differ, or bind the state machine to an operating system.
 const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
@@ -266,8 +286,8 @@ const PROGRAMS_WITHOUT_TESTS: [&str; 3] =
 /// Files that may have `unsafe` code, and why.
 const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
-    "src/tree/map.rs",                   // the mapped checkpoint
-    "src/tree/directory.rs",             // pages of the tree, which snapshots protect
+    "src/engine/map.rs",                 // the mapped files of the store
+    "src/tree/map.rs",                   // the mapped checkpoint of an earlier release
     "src/runtime/polled.rs",             // descriptors registered with tokio
     "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
     "src/runtime/socket.rs",             // sockets handed to glommio as descriptors
@@ -559,7 +579,8 @@ fn imports_point_down(source: &Source) -> Vec<String> {
         .filter_map(|(prefix, _)| prefix.strip_prefix("src/"))
         .map(module_of)
         .collect();
-    let is_server_crate = source.path.starts_with("src/");
+    let is_server_crate =
+        source.path.starts_with("src/") && !source.path.starts_with("src/engine/");
     let code = Source { code: source.product_code().to_owned(), ..Source::parse(&source.path, "") };
     let named = modules_named(&code)
         .into_iter()
@@ -592,11 +613,18 @@ fn api_versions_do_not_meet(source: &Source) -> Vec<String> {
 }
 
 fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
-    let is_inside =
-        ["src/store/", "src/tree/"].iter().any(|prefix| source.path.starts_with(prefix));
+    let is_inside = ["src/engine/", "src/store/", "src/tree/"]
+        .iter()
+        .any(|prefix| source.path.starts_with(prefix));
     // Checkpoints are written through the disk's seam, and mapped.
-    let does_io = ["src/tree/checkpoint.rs", "src/tree/import.rs", "src/tree/map.rs"]
-        .contains(&&source.path[..]);
+    let does_io = [
+        "src/engine/directory.rs",
+        "src/engine/map.rs",
+        "src/engine/transfer.rs",
+        "src/tree/import.rs",
+        "src/tree/map.rs",
+    ]
+    .contains(&&source.path[..]);
     if !is_inside || source.is_test() || does_io {
         return Vec::new();
     }

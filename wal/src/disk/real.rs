@@ -177,7 +177,7 @@ impl<T: Threads> File for RealFile<T> {
         at_once: usize,
     ) -> Result<(), (u64, io::Error)> {
         let file = Arc::clone(&self.file);
-        self.threads().run_in_order(move || pieces::write(&file, pieces, at_once)).await
+        self.threads().run(move || pieces::write(&file, pieces, at_once)).await
     }
 
     async fn sync(&self) -> io::Result<()> {
@@ -190,10 +190,9 @@ impl<T: Threads> File for RealFile<T> {
         self.threads().run(move || plain::allocate(&file, bytes)).await
     }
 
-    /// In order, because the pieces of a dropped future may still be written.
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
         let file = Arc::clone(&self.file);
-        self.threads().run_in_order(move || file.set_len(bytes)).await
+        self.threads().run(move || file.set_len(bytes)).await
     }
 
     async fn close(self) -> io::Result<()> {

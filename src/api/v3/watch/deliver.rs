@@ -15,8 +15,8 @@ use super::groups::{Groups, Member};
 use super::hub::{Hub, Sizes};
 use super::stream::Progress;
 use crate::ids::Revision;
+use crate::store::View;
 use crate::store::watch::{CHANGE_COST_BYTES, Change, Position, walk_changes};
-use crate::store::{RestingView, View};
 
 /// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides.
 pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;
@@ -31,7 +31,7 @@ pub(super) struct Delivery {
     /// The first revision that was read.
     begin: Revision,
     /// The last revision is not read to its end yet: where to go on, and in which view.
-    unread: Option<(Reading, Position, RestingView)>,
+    unread: Option<(Reading, Position, View)>,
     /// Groups with events, and the events unless they are too large.
     groups: VecDeque<(u32, Option<EncodedEvents>)>,
     /// The last watcher of the first group that has them.
@@ -133,7 +133,7 @@ impl Hub {
         if let Some(position) = stop.filter(|stop| stop.revision() == last) {
             self.next = last.next();
             // A compaction may remove the revision from later views.
-            delivery.unread = Some((reading, position, view.clone().rest()));
+            delivery.unread = Some((reading, position, view.clone()));
         } else {
             self.next = stop.map_or(end, Position::revision);
             delivery.groups = self.take_events(reading);
@@ -145,7 +145,7 @@ impl Hub {
     /// Reads on within the last revision of a delivery.
     fn read_rest(&mut self, delivery: &mut Delivery) {
         let Some((mut reading, position, resting)) = delivery.unread.take() else { return };
-        let (view, mut work) = (resting.wake(), 0);
+        let (view, mut work) = (resting.clone(), 0);
         let stop = walk_changes(&view, position, self.next, |change| {
             if work >= STEP_BYTES {
                 return ControlFlow::Break(());

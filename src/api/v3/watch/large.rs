@@ -24,8 +24,8 @@ use crate::error::Unavailable;
 use crate::fair::{Credit, Level, Memory, Share, counted};
 use crate::ids::Revision;
 use crate::limits;
+use crate::store::View;
 use crate::store::watch::{CHANGE_COST_BYTES, Change, EventField, Position, walk_changes};
-use crate::store::{RestingView, View};
 
 /// The least size of a part: while memory is short, an event is encoded anew for each of its parts.
 const PART_BYTES_MIN: usize = 64 * 1024;
@@ -33,7 +33,7 @@ const PART_BYTES_MIN: usize = 64 * 1024;
 /// The events of one revision for one watcher.
 #[derive(Debug)]
 pub struct Large {
-    view: RestingView,
+    view: View,
     revision: Revision,
     range: Range,
     options: Options,
@@ -63,7 +63,7 @@ impl Large {
     ) -> Self {
         let first = Position::first_of(revision);
         Self {
-            view: view.clone().rest(),
+            view: view.clone(),
             revision,
             range,
             options,
@@ -88,7 +88,7 @@ impl Large {
     /// Measures a slice of the next response. True once all of it is measured.
     fn measure(&mut self) -> bool {
         let Some(from) = self.unmeasured else { return true };
-        let (view, mut work, mut is_full) = (self.view.wake(), 0, false);
+        let (view, mut work, mut is_full) = (self.view.clone(), 0, false);
         self.unmeasured = walk_changes(&view, from, self.revision.next(), |change| {
             if work >= STEP_BYTES {
                 return ControlFlow::Break(());
@@ -133,7 +133,7 @@ impl Large {
     }
 
     fn encode(&mut self, bytes_max: usize, memory: &Arc<Memory>) -> Bytes {
-        let (view, (from, mut sent)) = (self.view.wake(), self.next);
+        let (view, (from, mut sent)) = (self.view.clone(), self.next);
         let (mut part, mut work) = (BytesMut::with_capacity(bytes_max), 0);
         let stop = walk_changes(&view, from, self.revision.next(), |change| {
             if part.len() == bytes_max || work >= STEP_BYTES {

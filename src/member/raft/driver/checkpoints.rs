@@ -1,11 +1,12 @@
 //! Checkpoints, and the part of the log that they replace.
 
+use urd_engine::{Done, Failure, Finished, Job, Kind, Wanted};
 use urd_wal::disk::Disk;
 
 use super::super::output::Write;
 use super::Driver;
+use crate::ids::Index;
 use crate::limits;
-use crate::tree::{Checkpoint, Written};
 
 /// Size of a part of the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,13 +30,13 @@ pub(super) struct LogSinceCheckpoint {
     first: u64,
     /// Its size, without the part that a checkpoint in progress covers.
     pub(super) size: LogSize,
-    /// Size of the part that a checkpoint in progress covers.
-    covered: LogSize,
+    /// Size and last entry of the part that a checkpoint in progress covers.
+    covered: (LogSize, Index),
 }
 
 impl LogSinceCheckpoint {
     pub(super) fn new(first: u64, size: LogSize) -> Self {
-        Self { first, size, covered: LogSize::default() }
+        Self { first, size, covered: Default::default() }
     }
 }
 
@@ -64,33 +65,54 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.since_checkpoint.size
     }
 
-    /// Whether a checkpoint is in progress, or its pages are still in memory. Then another one cannot begin.
     pub(crate) fn is_checkpointing(&self) -> bool {
-        self.state.store().is_checkpointing()
+        self.engine().runs(Kind::Checkpoint)
     }
 
-    /// Begins a checkpoint of the newest published view.
-    pub fn begin_checkpoint(&mut self) -> Checkpoint {
-        self.since_checkpoint.covered = std::mem::take(&mut self.since_checkpoint.size);
-        self.state.begin_checkpoint()
+    /// The next job of the engine. All applied entries must be published.
+    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+        let job = self.state.for_jobs().next_job(wanted)?;
+        if job.kind() == Kind::Checkpoint {
+            let since = &mut self.since_checkpoint;
+            since.covered = (std::mem::take(&mut since.size), self.state.store().applied());
+        }
+        Some(job)
     }
 
-    /// A checkpoint is durable: removes the log before it, except for entries that the archive needs.
-    pub fn end_checkpoint(&mut self, written: Written) {
-        let index = written.stamp().index;
-        self.state.end_checkpoint(written);
+    /// Takes the result of a job. After a checkpoint that found no space, a later one may succeed.
+    ///
+    /// # Errors
+    /// See [`Engine::finish`](urd_engine::Engine::finish).
+    pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+        let is_checkpoint = done.kind() == Kind::Checkpoint;
+        let (finished, (size, index)) =
+            (self.state.finish_job(done), self.since_checkpoint.covered);
+        match &finished {
+            Ok(_) if is_checkpoint => self.trim_log(index),
+            Err(_) if is_checkpoint => self.since_checkpoint.size.add(size.entries, size.bytes),
+            _ => {}
+        }
+        finished
+    }
+
+    /// Publishes the store, and writes a checkpoint to its directory. No other job may be under way.
+    ///
+    /// # Errors
+    /// See [`Engine::finish`](urd_engine::Engine::finish).
+    pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), Failure> {
+        self.publish();
+        let job = self.next_job(Wanted { checkpoint: true, ..Wanted::default() });
+        let done = job.expect("invariant: no job is under way").run(disk).await;
+        self.finish_job(done).map(drop)
+    }
+
+    /// A checkpoint up to `index` is durable: removes the log before it, except for entries that the archive needs.
+    fn trim_log(&mut self, index: Index) {
         // The last applied entries may be missing in this member's log, if a quorum of others has them.
         let end = index.0.min(self.log.last_index()) + 1;
         let former = std::mem::replace(&mut self.since_checkpoint.first, end);
         // An archive that makes no progress keeps the log for one more checkpoint only.
         let needed = self.state.needed_by_observer();
         self.log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
-    }
-
-    /// A checkpoint found no room on the disk. A later one may succeed.
-    pub(crate) fn cancel_checkpoint(&mut self, checkpoint: &Checkpoint) {
-        let LogSize { entries, bytes } = self.since_checkpoint.covered;
-        self.since_checkpoint.size.add(entries, bytes);
-        self.state.cancel_checkpoint(checkpoint);
     }
 }

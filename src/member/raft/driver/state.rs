@@ -3,16 +3,15 @@
 use std::task::{Poll, ready};
 
 use raft::eraftpb::Entry;
+use urd_engine::{Done, Engine, Failure, Finished};
 use urd_wal::disk::Disk;
 
 use super::super::replay::{self, ApplyObserver};
 use super::Driver;
-use crate::ids::{Index, PageId, Revision, Term};
-use crate::limits;
+use crate::ids::{Index, Revision, Term};
 use crate::store::command::Batch;
 use crate::store::members::Member;
-use crate::store::{CompactionSlice, Outcome, Store, View};
-use crate::tree::{Checkpoint, Statistics, Written};
+use crate::store::{Outcome, Statistics, Store, View};
 
 /// The store with what depends on its changes.
 pub(super) struct AppliedState {
@@ -21,17 +20,12 @@ pub(super) struct AppliedState {
     observer: Option<Box<dyn ApplyObserver>>,
     /// Whether the store has changed since the last publication.
     has_changed: bool,
-    /// Whether a compaction may have revisions left to remove.
-    may_compact: bool,
-    /// Whether a checkpoint or a publication may have left pages to free.
-    may_free_pages: bool,
 }
 
 impl AppliedState {
     pub(super) fn new(store: Store, observer: Option<Box<dyn ApplyObserver>>) -> Self {
         let published = store.view();
-        let (has_changed, may_compact, may_free_pages) = (true, true, true);
-        Self { store, published, observer, has_changed, may_compact, may_free_pages }
+        Self { store, published, observer, has_changed: true }
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -53,7 +47,7 @@ impl AppliedState {
     ) -> Poll<Vec<Outcome>> {
         let (index, term) = (Index(entry.index), Term(entry.term));
         let outcomes = ready!(self.store.apply_slice(index, term, batch, work));
-        (self.has_changed, self.may_compact) = (true, true);
+        self.has_changed = true;
         replay::observe(&self.store, entry, &mut self.observer);
         Poll::Ready(outcomes)
     }
@@ -61,14 +55,13 @@ impl AppliedState {
     /// Replaces the store by an installed snapshot.
     pub(super) fn replace(&mut self, store: Store) {
         self.store = store;
-        (self.has_changed, self.may_compact, self.may_free_pages) = (true, true, true);
+        self.has_changed = true;
     }
 
     /// Returns whether there was a change to publish. A part of an entry is never published.
     pub(super) fn publish(&mut self) -> bool {
         let has_changed = !self.store.is_applying() && std::mem::take(&mut self.has_changed);
         if has_changed {
-            self.may_free_pages = true;
             self.published = self.store.publish();
         }
         has_changed
@@ -78,18 +71,14 @@ impl AppliedState {
         &self.published
     }
 
-    pub(super) fn begin_checkpoint(&mut self) -> Checkpoint {
-        self.store.begin_checkpoint()
+    /// The store, for beginning a job. That changes nothing for readers.
+    pub(super) fn for_jobs(&mut self) -> &mut Store {
+        &mut self.store
     }
 
-    pub(super) fn end_checkpoint(&mut self, written: Written) {
-        self.store.end_checkpoint(written);
-        self.may_free_pages = true;
-    }
-
-    pub(super) fn cancel_checkpoint(&mut self, checkpoint: &Checkpoint) {
-        self.store.cancel_checkpoint(checkpoint);
-        self.may_free_pages = true;
+    pub(super) fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+        self.has_changed = true;
+        self.store.finish_job(done)
     }
 
     /// The first entry that the observer needs in the log.
@@ -99,81 +88,23 @@ impl AppliedState {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Sizes of the tree.
+    /// Sizes of the store.
     pub fn statistics(&self) -> Statistics {
         self.state.store.statistics()
     }
 
-    /// Number of changes to keys that were applied since the start.
-    pub(crate) fn key_changes(&self) -> u64 {
-        self.state.store.changes()
-    }
-
-    /// The revision of the compaction that [`Driver::compact_slice`] continues.
+    /// See [`Store::pending_compaction`].
     pub(crate) fn pending_compaction(&self) -> Option<Revision> {
-        self.state.may_compact.then(|| self.state.store.pending_compaction()).flatten()
+        self.state.store.pending_compaction()
     }
 
-    /// See [`Store::next_compaction_slice`].
-    pub(crate) fn next_compaction_slice(&self, changes: usize) -> Option<CompactionSlice> {
-        self.state.store.next_compaction_slice(changes)
+    /// The engine, for the state of its jobs.
+    pub(crate) fn engine(&self) -> &Engine {
+        self.state.store.engine()
     }
 
-    /// Continues a compaction with the work for `changes` changes. Returns whether it is complete.
-    pub(crate) fn compact_slice(&mut self, changes: usize) -> bool {
-        let state = &mut self.state;
-        if state.may_compact {
-            state.has_changed = true;
-            state.may_compact = !state.store.compact_slice(changes);
-        }
-        !state.may_compact
-    }
-
-    /// Frees a limited number of pages that are not used any more. Returns whether all are free.
-    pub fn free_pages(&mut self) -> bool {
-        let state = &mut self.state;
-        if state.may_free_pages {
-            state.may_free_pages = !state.store.free_pages(limits::EVICT_PAGES_PER_SLICE);
-            state.has_changed |= state.store.wants_publication();
-        }
-        !state.may_free_pages
-    }
-
-    /// Whether [`Driver::free_pages`] has work left.
-    pub(crate) fn is_freeing_pages(&self) -> bool {
-        self.state.may_free_pages
-    }
-
-    /// Whether the next [`Driver::publish`] has something to publish.
-    pub(crate) fn has_unpublished(&self) -> bool {
-        self.state.has_changed
-    }
-
-    /// See [`Tree::dense_end`](crate::tree::Tree::dense_end).
-    pub(crate) fn dense_end(&self) -> PageId {
-        self.state.store.dense_end()
-    }
-
-    /// Moves pages of some leaves from `limit` on to the front of the file; see
-    /// [`Tree::relocate`](crate::tree::Tree::relocate).
-    pub(crate) fn relocate(
-        &mut self,
-        from: &[u8],
-        limit: PageId,
-        leaves: usize,
-    ) -> Option<Vec<u8>> {
-        self.state.has_changed = true;
-        self.state.store.relocate(from, limit, leaves)
-    }
-
-    /// Fills some leaves; see [`Tree::pack`](crate::tree::Tree::pack).
-    pub(crate) fn pack(&mut self, from: &[u8], leaves: usize) -> Option<Vec<u8>> {
-        self.state.has_changed = true;
-        self.state.store.pack(from, leaves)
-    }
-
-    /// Removes free pages at the end of the file.
-    pub(crate) fn cut_end(&mut self) {
-        self.state.store.cut_end();
+    /// See [`Engine::set_defragmenting`].
+    pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
+        self.state.store.set_defragmenting(is_so);
     }
 }

@@ -20,13 +20,10 @@ use crate::peer::{self, probe};
 use crate::store::command::{BatchBuilder, Command, MemberAdd};
 use crate::store::watch::{event, for_each_change};
 use crate::store::{Outcome, Response, Store, View};
-use crate::tree::checkpoint::{self, CheckpointFile};
-use crate::tree::import::Import;
 use crate::version::UNDERSTOOD;
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 1 << 20;
-const CHECKPOINT: &str = "checkpoint";
 /// Minimum number of ticks without a leader before an election.
 const ELECTION_TICKS: usize = 10;
 
@@ -43,7 +40,6 @@ pub(super) struct Node {
 
 struct Running {
     driver: GroupDriver,
-    file: CheckpointFile<MemoryDisk>,
     writes: VecDeque<Write>,
 }
 
@@ -144,10 +140,11 @@ impl Group {
         node.starts += 1;
         let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: node.starts };
         let (log, recovered) = block_on(Log::open(node.disk.clone(), options)).expect("a log");
-        let opened = block_on(checkpoint::open(node.disk.clone(), CHECKPOINT)).expect("a file");
+        let opened = block_on(urd_engine::open(&node.disk)).expect("sound files");
+        let is_new = opened.statistics().checkpoint == 0;
         let is_first = first.iter().any(|member| member.id == id);
-        let mut store = Store::open(opened.tree).expect("a store");
-        if opened.checkpoint.is_none() && is_first {
+        let mut store = Store::open(opened).expect("a store");
+        if is_new && is_first {
             store.bootstrap(&first);
         }
         let options = Options {
@@ -161,7 +158,7 @@ impl Group {
             flow: Flow::default(),
         };
         let driver = GroupDriver::open(&options, log, &recovered, store).expect("a driver");
-        node.running = Some(Running { driver, file: opened.file, writes: VecDeque::new() });
+        node.running = Some(Running { driver, writes: VecDeque::new() });
         if alone {
             let own = Member { id, ..Member::default() };
             self.driver(id).force_new_cluster(&own).expect("a new cluster");
@@ -441,17 +438,16 @@ impl Group {
         while self.finish_write(to) {}
         let disk = self.node(to).disk.clone();
         let opened = block_on(async {
-            let mut import = Import::begin(disk, CHECKPOINT).await.expect("a disk that works");
+            let mut import = urd_engine::Import::begin(disk).await.expect("a disk that works");
             let mut export = view.export();
-            while let Some(chunk) = export.next_chunk().expect("a valid tree") {
+            while let Some(chunk) = export.next_chunk().expect("sound files") {
                 import = import.write(&chunk).await.expect("a disk that works");
             }
             let incoming = import.finish().await.expect("a complete snapshot");
             incoming.install().await.expect("a disk that works")
         });
-        let store = Store::open(opened.tree).expect("a store");
+        let store = Store::open(opened).expect("a store");
         let running = self.running(to);
-        running.file = opened.file;
         running.driver.install_snapshot(message, store).expect("a wanted snapshot");
         self.note(format_args!("{to}: installed a snapshot at {index}"));
         self.work(to);
@@ -460,12 +456,8 @@ impl Group {
 
     /// Writes a checkpoint and removes the log before it.
     pub(super) fn checkpoint(&mut self, id: u64) {
-        let running = self.running(id);
-        running.driver.publish();
-        let checkpoint = running.driver.begin_checkpoint();
-        let written = block_on(checkpoint.write(&running.file)).expect("a disk that works");
-        running.driver.end_checkpoint(written);
-        while !running.driver.free_pages() {}
+        let disk = self.node(id).disk.clone();
+        block_on(self.driver(id).write_checkpoint(&disk)).expect("a disk that works");
     }
 
     /// Removes applied entries from memory, as after many more puts.

@@ -7,6 +7,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, poll_once};
+use urd_engine::Wanted;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Offline, Waiting};
@@ -17,7 +18,6 @@ use crate::limits;
 use crate::member::raft::{Driver, Fatal, Flow, Options, Output, Write, replay};
 use crate::store::Store;
 use crate::store::command::{BatchBuilder, Command};
-use crate::tree::checkpoint::{self, CheckpointFile};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 256 << 10;
@@ -261,29 +261,26 @@ fn acknowledged_puts_survive_power_cuts() {
     }
 }
 
-/// Opens a member with its log and its checkpoint file. `None` if the disk crashes first.
-fn open_both(
-    disk: &MemoryDisk,
-    start: u64,
-) -> Option<(Result<TestDriver, Fatal>, CheckpointFile<MemoryDisk>)> {
-    let opened = unless_crashed(disk, checkpoint::open(disk.clone(), "checkpoint"))?.unwrap();
+/// Opens a member with its log and its checkpoint. `None` if the disk crashes first.
+fn open_both(disk: &MemoryDisk, start: u64) -> Option<Result<TestDriver, Fatal>> {
+    let opened = unless_crashed(disk, urd_engine::open(disk))?.unwrap();
     let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: start };
     let (log, recovered) = unless_crashed(disk, Log::open(disk.clone(), options))?.unwrap();
-    let mut store = Store::open(opened.tree).unwrap();
-    if opened.checkpoint.is_none() {
+    let mut store = Store::open(opened).unwrap();
+    if store.statistics().checkpoint == 0 {
         store.bootstrap(&[first()]);
     }
     let driver = Driver::open(&options_of(start), log, &recovered, store).map(|mut driver| {
         driver.campaign_if_alone().unwrap();
         driver
     });
-    Some((driver, opened.file))
+    Some(driver)
 }
 
 /// Proposes `puts` puts until the disk crashes, and writes a checkpoint after every tenth one. Returns the number of
 /// acknowledged keys.
 fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> u32 {
-    let Some((driver, file)) = open_both(disk, start) else { return from };
+    let Some(driver) = open_both(disk, start) else { return from };
     let mut driver = driver.unwrap();
     let (mut count, mut proposed) = (from, from);
     loop {
@@ -291,13 +288,10 @@ fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> 
             return count;
         }
         if proposed % 10 == 9 && !driver.is_checkpointing() {
-            driver.publish();
-            let checkpoint = driver.begin_checkpoint();
-            match unless_crashed(disk, checkpoint.write(&file)) {
-                Some(written) => driver.end_checkpoint(written.unwrap()),
-                None => return count,
-            }
-            while !driver.free_pages() {}
+            let Some(written) = unless_crashed(disk, driver.write_checkpoint(disk)) else {
+                return count;
+            };
+            written.unwrap();
         }
         if let Some(prepare) = driver.log().prepare() {
             let Some(prepared) = unless_crashed(disk, prepare.run()) else { return count };
@@ -325,7 +319,7 @@ fn acknowledged_puts_survive_power_cuts_during_checkpoints() {
         let acknowledged = run_with_checkpoints(&disk, 1, 0, 22);
         for survival in Survival::ALL {
             let survivor = disk.after_crash(survival, crash);
-            let (driver, _) = open_both(&survivor, 2).unwrap();
+            let driver = open_both(&survivor, 2).unwrap();
             let mut driver = driver.unwrap();
             settle(&mut driver);
             let found = keys(&mut driver);
@@ -349,7 +343,7 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
         batch.append_command(&Command::Put(PutRequest { key, value, ..PutRequest::default() }));
         batch.finish()
     };
-    let (driver, file) = open_both(&disk, 1).unwrap();
+    let driver = open_both(&disk, 1).unwrap();
     let mut driver = driver.unwrap();
     for proposal in 0..40 {
         if let Some(prepare) = driver.log().prepare() {
@@ -366,10 +360,12 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
         "the new leader's empty entry and the puts"
     );
     driver.publish();
-    let written = block_on(driver.begin_checkpoint().write(&file)).unwrap();
+    let written = block_on(
+        driver.next_job(Wanted { checkpoint: true, ..Wanted::default() }).unwrap().run(&disk),
+    );
     assert_eq!(driver.log_since_checkpoint().entries, 0);
     let before = driver.log().first_index();
-    driver.end_checkpoint(written);
+    driver.finish_job(written).unwrap();
     assert_eq!((before, driver.log().first_index()), (2, 43));
     while let Some(prepare) = driver.log().prepare() {
         let prepared = block_on(prepare.run());
@@ -377,20 +373,23 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
     }
     drop(driver);
 
-    let (driver, _) = open_both(&disk.copy(), 2).unwrap();
+    let driver = open_both(&disk.copy(), 2).unwrap();
     let mut driver = driver.unwrap();
     settle(&mut driver);
     assert_eq!(driver.publish().revision(), Revision(41));
 
     let alone = disk.copy();
-    alone.take("checkpoint");
-    let (driver, _) = open_both(&alone, 2).unwrap();
-    assert!(matches!(driver, Err(Fatal::Gap { .. })));
-    let alone = disk.copy();
-    for name in alone.names().into_iter().filter(|name| name != "checkpoint") {
+    let is_log = |name: &String| name.ends_with(".wal");
+    for name in alone.names().into_iter().filter(|name| !is_log(name)) {
         alone.take(&name);
     }
-    let (driver, _) = open_both(&alone, 2).unwrap();
+    let driver = open_both(&alone, 2).unwrap();
+    assert!(matches!(driver, Err(Fatal::Gap { .. })));
+    let alone = disk.copy();
+    for name in alone.names().into_iter().filter(is_log) {
+        alone.take(&name);
+    }
+    let driver = open_both(&alone, 2).unwrap();
     assert!(matches!(driver, Err(Fatal::Gap { .. })));
 }
 

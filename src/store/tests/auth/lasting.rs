@@ -1,47 +1,33 @@
 //! Users and roles in checkpoints, in snapshots for other members, and in damaged files.
 
 use futures_lite::future::block_on;
+use urd_engine::Engine;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::*;
+use crate::storage;
 use crate::store::Store;
-use crate::store::tests::put;
-use crate::tree::{Counted, Format, Import, Read, Tree, checkpoint};
+use crate::store::tests::{put, receive};
 
-const NAME: &str = "checkpoint";
-
-/// Writes a checkpoint, and opens a copy of the disk.
-fn reopen(
-    feed: &mut Feed,
-    disk: &MemoryDisk,
-    file: &checkpoint::CheckpointFile<MemoryDisk>,
-) -> (Store, Format) {
-    feed.view();
-    let written = block_on(feed.store.begin_checkpoint().write(file)).unwrap();
-    feed.store.end_checkpoint(written);
-    while !feed.store.free_pages(usize::MAX) {}
-    let opened = block_on(checkpoint::open(disk.copy(), NAME)).unwrap();
-    (Store::open(opened.tree).unwrap(), opened.checkpoint.unwrap().format)
-}
+use crate::tree::Format;
 
 /// The first release can read a checkpoint if there were never users or roles.
 #[test]
 fn a_checkpoint_with_users_has_another_format() {
     let disk = MemoryDisk::new(512);
-    let opened = block_on(checkpoint::open(disk.clone(), NAME)).unwrap();
-    let mut feed = Feed { store: Store::open(opened.tree).unwrap(), ..Feed::default() };
+    let mut feed = Feed::new();
     ok(feed.apply(&Command::Put(put("a", "1"))));
-    let (store, format) = reopen(&mut feed, &disk, &opened.file);
-    assert_eq!((format, store.auth().revision()), (Format::V1, 1));
+    let store = feed.reopen(&disk);
+    assert_eq!((store.view().tree_format(), store.auth().revision()), (Format::V1, 1));
 
     feed.manage(&[add_role("r")]);
-    let (store, format) = reopen(&mut feed, &disk, &opened.file);
-    assert_eq!((format, store.auth()), (Format::V2, feed.store.auth()));
+    let store = feed.reopen(&disk);
+    assert_eq!((store.view().tree_format(), store.auth()), (Format::V2, feed.store.auth()));
 
     // An older program would have ignored the users, so it must not read this.
     feed.manage(&[delete_role("r"), add_user("root"), grant_role("root", "root"), enable()]);
-    let (mut store, format) = reopen(&mut feed, &disk, &opened.file);
-    assert_eq!((format, store.auth()), (Format::V2, feed.store.auth()));
+    let mut store = feed.reopen(&disk);
+    assert_eq!((store.view().tree_format(), store.auth()), (Format::V2, feed.store.auth()));
     assert!(store.publish().auth().is_enabled());
     assert_eq!(store.check(), []);
 }
@@ -49,15 +35,7 @@ fn a_checkpoint_with_users_has_another_format() {
 #[test]
 fn another_member_gets_users_with_a_snapshot() {
     let mut feed = guarded();
-    let (mut export, disk) = (feed.view().export(), MemoryDisk::new(512));
-    let mut import = block_on(Import::begin(disk, NAME)).unwrap();
-    while let Some(chunk) = export.next_chunk().unwrap() {
-        import = block_on(import.write(&chunk)).unwrap();
-    }
-    let incoming = block_on(import.finish()).unwrap();
-    assert_eq!(incoming.meta().format, Format::V2);
-    let opened = block_on(incoming.install()).unwrap();
-    let store = Store::open(opened.tree).unwrap();
+    let store = receive(storage::Stream::of(&feed.view()));
     assert_eq!(store.auth(), feed.store.auth());
 }
 
@@ -65,35 +43,32 @@ fn another_member_gets_users_with_a_snapshot() {
 #[test]
 fn damage_in_pages_of_users_is_found_at_the_start() {
     let disk = MemoryDisk::new(512);
-    let opened = block_on(checkpoint::open(disk.clone(), NAME)).unwrap();
-    let mut feed = Feed { store: Store::open(opened.tree).unwrap(), ..Feed::default() };
+    let mut feed = Feed::new();
     let long = "r".repeat(6000);
     let mut commands = vec![add_role(&long)];
     commands.extend((0..100).map(|number| add_user(&format!("{number:0200}"))));
     commands.push(grant_role(&format!("{:0200}", 50), &long));
     feed.manage(&commands);
-    let (store, _) = reopen(&mut feed, &disk, &opened.file);
+    let store = feed.reopen(&disk);
     assert_eq!(store.auth(), feed.store.auth());
 
-    let pages = disk.bytes(NAME).len() / 4096;
-    let mut refusals = 0;
-    // The first two are meta pages.
-    for page in 2..pages {
+    let name = disk.names().into_iter().find(|name| name.ends_with(".tables")).unwrap();
+    let pages = disk.bytes(&name).len() / 4096;
+    assert!(pages > 4, "{pages} pages");
+    for page in 0..pages {
         let damaged = disk.copy();
-        damaged.corrupt(NAME, page * 4096 + 100, 1);
-        let opened = block_on(checkpoint::open(damaged, NAME));
-        let refusal = opened.map(|opened| Store::open(opened.tree).err());
-        refusals += usize::from(!matches!(refusal, Ok(None)));
+        damaged.corrupt(&name, page * 4096 + 100, 1);
+        let opened = block_on(storage::open(&damaged, u64::MAX));
+        assert!(!opened.is_ok_and(|engine| Store::open(engine).is_ok()), "page {page}");
     }
-    assert!(refusals > 10, "{refusals} of {pages} pages");
 }
 
 #[test]
 fn the_check_finds_faults_among_users() {
-    let faults = |change: &dyn Fn(&mut Tree)| {
+    let faults = |change: &dyn Fn(&mut Engine)| {
         let mut feed = guarded();
-        change(&mut feed.store.tree);
-        match Store::open(std::mem::take(&mut feed.store.tree)) {
+        change(&mut feed.store.engine);
+        match Store::open(std::mem::take(&mut feed.store.engine)) {
             Ok(mut store) => {
                 store.publish();
                 store.check().len()
@@ -104,10 +79,10 @@ fn the_check_finds_faults_among_users() {
     assert_eq!(faults(&|_| {}), 0);
     let role = [&[0x0a], &b"reader"[..]].concat();
     let root = [&[0x09], &b"root"[..]].concat();
-    assert_eq!(faults(&|tree| _ = tree.remove(&role)), 1);
-    assert_eq!(faults(&|tree| _ = tree.remove(&root)), 1);
-    assert_eq!(faults(&|tree| tree.insert(&role, b"\x0a\x01a", Counted::No)), usize::MAX);
-    assert_eq!(faults(&|tree| tree.insert(&[0x08], b"", Counted::No)), usize::MAX);
+    assert_eq!(faults(&|engine| _ = engine.remove(&role)), 1);
+    assert_eq!(faults(&|engine| _ = engine.remove(&root)), 1);
+    assert_eq!(faults(&|engine| engine.insert(&role, b"\x0a\x01a")), usize::MAX);
+    assert_eq!(faults(&|engine| engine.insert(&[0x08], b"")), usize::MAX);
 }
 
 /// The records are etcd's own messages, so that other tools can read them.

@@ -1,6 +1,7 @@
 //! Invalid bytes are refused, and the check finds each kind of damage.
 
 use fastrand::Rng;
+use urd_engine::Engine;
 
 use super::super::{history, keys, record::Record};
 use super::{Feed, SECOND, START, request, set};
@@ -9,7 +10,6 @@ use crate::store::keys::V2_NUMBERS_KEY;
 use crate::store::v2::{Action, Numbers, Request};
 use crate::store::view::{Parts, State};
 use crate::store::{View, check};
-use crate::tree::{Counted, Tree};
 
 #[test]
 fn random_bytes_are_refused() {
@@ -58,25 +58,22 @@ impl Bench {
         feed.apply(expiring).expect("the request is valid");
         let view = feed.view();
         let mut records = Vec::new();
-        let mut cursor = crate::tree::Read::cursor(view.snapshot());
-        crate::tree::Cursor::seek(&mut cursor, &[]);
-        while crate::tree::Cursor::valid(&cursor) {
-            let (key, value) =
-                (crate::tree::Cursor::key(&cursor), crate::tree::Cursor::value(&cursor));
-            records.push((key.to_vec(), value.to_vec()));
-            crate::tree::Cursor::next(&mut cursor);
+        let mut cursor = view.snapshot().cursor_at(&[]);
+        while cursor.valid() {
+            records.push((cursor.key().to_vec(), cursor.value().to_vec()));
+            cursor.next();
         }
         Self { records, view }
     }
 
-    fn faults(&self, change: impl FnOnce(&mut Tree)) -> usize {
-        let mut tree = Tree::new();
+    fn faults(&self, change: impl FnOnce(&mut Engine)) -> usize {
+        let mut engine = Engine::new();
         for (key, value) in &self.records {
-            tree.insert(key, value, Counted::No);
+            engine.insert(key, value);
         }
-        change(&mut tree);
+        change(&mut engine);
         check(&View::new(Parts {
-            snapshot: tree.publish(),
+            snapshot: engine.publish(),
             state: State { meta: *self.view.meta(), v2: *self.view.v2(), ..State::default() },
             started_compaction: self.view.started_compaction(),
             compaction: None,
@@ -97,10 +94,9 @@ fn the_check_finds_each_fault() {
         bytes
     };
     let file = |index| Record { dir: false, ..Record::on_the_way(index) };
-    let put = |key: Vec<u8>, value: Vec<u8>| {
-        bench.faults(move |tree| tree.insert(&key, &value, Counted::No))
-    };
-    let remove = |key: Vec<u8>| bench.faults(move |tree| assert!(tree.remove(&key)));
+    let put =
+        |key: Vec<u8>, value: Vec<u8>| bench.faults(move |engine| engine.insert(&key, &value));
+    let remove = |key: Vec<u8>| bench.faults(move |engine| assert!(engine.remove(&key)));
     assert_eq!(remove(keys::node("/a")), 1, "no directory");
     assert_eq!(put(keys::node("/a"), written(file(4))), 1, "a file is no directory");
     assert_eq!(put(keys::node("/x"), written(file(9))), 1, "beyond the index");

@@ -13,7 +13,6 @@ use crate::store::v2::{
     Action, ErrorCode, Expiry, Interest, Listing, Node, Outcome, Path, Request,
 };
 use crate::store::{Store, TreeHash, View};
-use crate::tree::checkpoint;
 
 const REQUESTS: usize = 600;
 const SEEDS: u64 = 12;
@@ -212,8 +211,7 @@ fn the_same_entries_give_the_same_data() {
 #[test]
 fn a_reopened_store_continues_like_the_original() {
     let disk = MemoryDisk::new(512);
-    let opened = block_on(checkpoint::open(disk.clone(), "checkpoint")).expect("an empty disk");
-    let mut store = Store::open(opened.tree).expect("an empty tree");
+    let mut store = Store::new();
     let entries = entries(7);
     let (before, after) = entries.split_at(entries.len() / 2);
     let apply = |store: &mut Store, entries: &[Batch]| -> Vec<String> {
@@ -221,11 +219,10 @@ fn a_reopened_store_continues_like_the_original() {
         entries.iter().map(|it| format!("{:?}", store.apply(index(store), Term(1), it))).collect()
     };
     apply(&mut store, before);
-    store.publish();
-    block_on(store.begin_checkpoint().write(&opened.file)).expect("a disk without faults");
+    block_on(store.write_checkpoint(&disk)).expect("a disk without faults");
 
-    let reopened = block_on(checkpoint::open(disk.copy(), "checkpoint")).expect("what was written");
-    let mut copy = Store::open(reopened.tree).expect("a store's tree");
+    let reopened = block_on(urd_engine::open(&disk.copy())).expect("sound files");
+    let mut copy = Store::open(reopened).expect("a store");
     let (view, copied) = (store.view(), copy.view());
     assert_eq!(copied.v2(), view.v2());
     assert_eq!(copied.v2_hash(), view.v2_hash());

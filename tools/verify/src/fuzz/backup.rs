@@ -3,21 +3,15 @@
 //! Without edits, the restored store must be the original one. Otherwise the restore can fail, or return another store.
 
 use bytes::BytesMut;
-use futures_lite::future::block_on;
 use urd::etcd::bolt::read::Database;
 use urd::etcd::export::Plan;
 use urd::etcd::restore;
 use urd::etcd::snapshot::{Status, verify};
 use urd::store::Store;
-use urd::tree::build::Build;
-use urd::tree::checkpoint;
-use urd_wal::disk::memory::MemoryDisk;
 
 use super::edits::{Edits, File, FileTarget};
 use super::{Outcome, samples};
 
-const BLOCK: u32 = 4096;
-const NAME: &str = "checkpoint";
 const PAGE_BYTES: usize = 4096;
 /// In a meta page: the offset and length of the part that the checksum covers. The checksum follows.
 const META_BEGIN: usize = 16;
@@ -79,18 +73,9 @@ fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd::etcd::E
         Ok(status) => outcome.count("keys", status.total_key as usize),
         Err(error) => outcome.text(&error),
     }
-    let mut file = vec![0; Build::BEGIN as usize];
-    let built = restore::build(&database, 0, |pages| {
-        file.extend(pages);
-        Ok(())
-    })?;
-    file[built.offset as usize..][..built.meta.len()].copy_from_slice(&built.meta);
-    let disk = MemoryDisk::new(BLOCK);
-    disk.put(NAME, file);
-    let found =
-        block_on(checkpoint::read(&disk, NAME)).expect("the restore has built a checkpoint");
-    assert_eq!(found.tree.verify_pages(), []);
-    Ok(Store::open(found.tree).expect("the restore has built a store"))
+    let store = restore::read(&database, 0)?;
+    assert_eq!(store.engine().check(), Ok(()));
+    Ok(store)
 }
 
 fn write(entries: usize) -> Set {

@@ -12,7 +12,6 @@ use super::{Outcome, Target, mutate, protobuf, samples};
 
 /// Kind and length before each message.
 const HEAD_BYTES: usize = 5;
-const COMPACT_REVISIONS: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub struct BatchTarget;
@@ -98,7 +97,7 @@ fn store() -> Store {
 fn apply(store: &mut Store, batch: &Batch) -> Vec<urd::store::Outcome> {
     let outcomes = store.apply(store.applied().next(), store.term(), batch);
     store.publish();
-    while !store.compact_slice(COMPACT_REVISIONS) {}
+    while !store.sweep() {}
     store.publish();
     outcomes
 }

@@ -1,13 +1,14 @@
-//! Target `checkpoint`: a checkpoint file that was edited before it is read.
+//! Target `checkpoint`: the tree of an earlier release that was edited before it is converted.
 //!
-//! Opening the file or verifying its pages must fail, or the tree must be that of one of the checkpoints. Without a valid
+//! The conversion must fail, or give the store that was written. Without a valid
 //! meta page the tree is empty. With corrected checksums the pages can have other contents, and there must only be no panic.
 //! The offsets are from `src/tree/FORMAT.md`.
 
 use futures_lite::future::block_on;
 use urd::ids::Index;
+use urd::storage;
 use urd::store::Store;
-use urd::tree::checkpoint;
+use urd_engine::Engine;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::edits::{Edits, File, FileTarget};
@@ -15,7 +16,6 @@ use super::{Outcome, samples};
 
 const BLOCK: u32 = 4096;
 const NAME: &str = "checkpoint";
-const EVICT_PAGES: usize = 256;
 
 /// Sizes and offsets from `FORMAT.md`.
 pub(super) const PAGE_BYTES: usize = 4096;
@@ -29,7 +29,7 @@ const TRAILER_BYTES: usize = 16;
 
 pub struct Set {
     file: File,
-    /// The digests that are valid: of an empty store, and of each checkpoint.
+    /// The digests that are valid: of an empty store, and of the one that was written.
     states: Vec<(Index, u32)>,
 }
 
@@ -38,7 +38,7 @@ pub fn target() -> FileTarget<Set> {
     FileTarget {
         name: "checkpoint",
         about: "edits of a checkpoint file: which file, flags (1: correct checksums), then 12 bytes for each edit",
-        sets: vec![write(3, 1), write(60, 2), write(200, 3)],
+        sets: vec![write(3), write(60), write(200)],
         run,
     }
 }
@@ -54,29 +54,21 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
         disk.put(&file.name, file.bytes);
     }
     let mut outcome = Outcome::default();
-    match block_on(checkpoint::read(&disk, NAME)) {
+    let mut warnings = Vec::new();
+    match block_on(storage::read(&disk, &mut warnings)) {
         Err(error) => outcome.text(&error),
-        Ok(found) => {
-            for warning in &found.warnings {
-                outcome.text(warning);
-            }
-            outcome.count("number", found.checkpoint.map_or(0, |meta| meta.number as usize));
-            check(found.tree, (!edits.can_forge()).then_some(&set.states[..]), &mut outcome);
-        }
+        Ok(engine) => check(engine, (!edits.can_forge()).then_some(&set.states[..]), &mut outcome),
     }
+    warnings.iter().for_each(|warning| outcome.text(warning));
     outcome
 }
 
-/// Reads the whole tree. `states` has the valid digests; `None` accepts any.
-pub(super) fn check(tree: urd::tree::Tree, states: Option<&[(Index, u32)]>, outcome: &mut Outcome) {
-    if let [first, rest @ ..] = &tree.verify_pages()[..] {
-        outcome.text(first);
-        return outcome.count("more", rest.len());
+/// Reads all data. `states` has the valid digests; `None` accepts any.
+pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &mut Outcome) {
+    if let Err(damage) = engine.check() {
+        return outcome.text(&damage.what);
     }
-    if let Err(damage) = tree.check() {
-        return outcome.text(&damage);
-    }
-    let store = match Store::open(tree) {
+    let store = match Store::open(engine) {
         Ok(store) => store,
         Err(fault) => return outcome.text(&fault),
     };
@@ -92,31 +84,13 @@ pub(super) fn check(tree: urd::tree::Tree, states: Option<&[(Index, u32)]>, outc
     }
 }
 
-/// Writes a file with `checkpoints` checkpoints of a store with `entries` entries.
-fn write(entries: usize, checkpoints: usize) -> Set {
-    let disk = MemoryDisk::new(BLOCK);
-    let opened = block_on(checkpoint::open(disk.clone(), NAME)).expect("a fresh file");
-    let file = opened.file;
-    let mut store = Store::open(opened.tree).expect("an empty store");
+/// Writes the tree of a store with so many entries.
+fn write(entries: usize) -> Set {
+    let (disk, mut store) = (MemoryDisk::new(BLOCK), Store::new());
     samples::fill(&mut store, entries);
-    let mut states = vec![samples::digest(&Store::new().view())];
-    for nth in 0..checkpoints {
-        if nth > 0 {
-            for command in samples::commands() {
-                samples::apply(&mut store, &[command]);
-            }
-        }
-        let written = block_on(store.begin_checkpoint().write(&file)).expect("a disk that works");
-        store.end_checkpoint(written);
-        while !store.free_pages(EVICT_PAGES) {}
-        states.push(samples::digest(&store.view()));
-    }
-    let found = block_on(checkpoint::read(&disk, NAME)).expect("a checkpoint");
-    let end = found.checkpoint.expect("a checkpoint").end.0 as usize * PAGE_BYTES;
-    // Remove the reserved space after the last page. It is zeros, which would only take time.
-    let mut bytes = disk.bytes(NAME);
-    bytes.truncate(end);
-    Set { file: File { name: NAME.to_owned(), bytes }, states }
+    let states = vec![samples::digest(&Store::new().view()), samples::digest(&store.publish())];
+    block_on(storage::downgrade(&disk, &store.view())).expect("a disk that works");
+    Set { file: File { name: NAME.to_owned(), bytes: disk.bytes(NAME) }, states }
 }
 
 /// Returns the offsets of pages and cells. The first page is at `begin`.

@@ -6,9 +6,10 @@
 //! | `grpc` | the bodies of calls | no panic; valid requests can be applied; the store is consistent |
 //! | `peer` | the bytes of a connection from another member | no panic in the transport or in raft |
 //! | `wal` | the files of a log | the log has what was written, or an error |
-//! | `checkpoint` | a checkpoint file | the tree has what was written, or an error |
+//! | `files` | the engine's files, or their stream | the store has what was written, or an error |
+//! | `checkpoint` | the tree of an earlier release | the store has what was written, or an error |
 //! | `backup` | a database of etcd | the restored store has what was written, or an error |
-//! | `state` | a snapshot from another member | the installed store has what was sent, or an error |
+//! | `state` | a snapshot from an earlier release | the installed store has what was sent, or an error |
 //! | `batch` | an entry of the raft log | no panic; two stores that apply it are equal |
 //! | `v2` | requests to the v2 API over HTTP/1.1 | no panic; responses are HTTP and JSON; the store is consistent |
 //! | `gateway` | requests to the JSON gateway | no panic; responses are JSON; the store is consistent |
@@ -35,6 +36,7 @@ mod counters;
 mod coverage;
 mod edits;
 mod etcd;
+mod files;
 mod gateway;
 mod grpc;
 mod http2;
@@ -83,12 +85,13 @@ pub trait Target {
 type Make = fn() -> Box<dyn Target>;
 
 /// The targets by name. Creating one can take a while, because it prepares the data that inputs change.
-const TARGETS: [(&str, Make); 13] = [
+const TARGETS: [(&str, Make); 14] = [
     ("http2", || Box::new(http2::Http2)),
     ("grpc", || Box::new(grpc::Grpc)),
     ("peer", || Box::new(peer::Peer::new())),
     ("wal", || Box::new(wal::target())),
     ("checkpoint", || Box::new(checkpoint::target())),
+    ("files", || Box::new(files::target())),
     ("backup", || Box::new(backup::target())),
     ("state", || Box::new(state::target())),
     ("batch", || Box::new(batch::BatchTarget)),

@@ -179,7 +179,7 @@ impl Member {
         let (index, term) = (store.applied().next(), store.term());
         let outcomes = store.apply(index, term, &batch);
         store.publish();
-        while !store.compact_slice(64) {}
+        while !store.sweep() {}
         store.publish();
         *self.published.borrow_mut() = Arc::new(published(&store));
         outcomes

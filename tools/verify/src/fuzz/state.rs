@@ -1,12 +1,12 @@
-//! Target `state`: a snapshot from another member that was edited before it is installed.
+//! Target `state`: a snapshot from a member with an earlier release that was edited before it is installed.
 //!
 //! Installing it must fail, or give the store that was sent. With corrected checksums the contents can be different, and
 //! there must only be no panic.
 
 use futures_lite::future::block_on;
 use urd::ids::Index;
+use urd::storage::{Failure, Import, Stream};
 use urd::store::Store;
-use urd::tree::import::Import;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{check, fix_page_checksums, places};
@@ -14,7 +14,6 @@ use super::edits::{Edits, File, FileTarget};
 use super::{Outcome, samples};
 
 const BLOCK: u32 = 4096;
-const NAME: &str = "checkpoint";
 
 /// From `FORMAT.md`: the number before a chunk, the header of the stream and its end.
 const CHUNK_HEAD_BYTES: usize = 8;
@@ -45,7 +44,8 @@ pub fn target() -> FileTarget<Set> {
 
 fn send(store: &Store) -> Set {
     let view = store.view();
-    let mut export = view.export();
+    let export = block_on(Stream::of_tree(&MemoryDisk::new(BLOCK), &view, 0));
+    let mut export = export.expect("a disk that works");
     let mut chunks = Vec::new();
     while let Some(chunk) = export.next_chunk().expect("a sound tree") {
         chunks.push(File { name: format!("{:04}", chunks.len()), bytes: chunk.to_vec() });
@@ -70,9 +70,9 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
 }
 
 /// Installs a snapshot. `state` is the digest of the store that was sent; `None` accepts any.
-async fn install(chunks: &[File], state: Option<(Index, u32)>, outcome: &mut Outcome) {
+pub(super) async fn install(chunks: &[File], state: Option<(Index, u32)>, outcome: &mut Outcome) {
     let disk = MemoryDisk::new(BLOCK);
-    let mut import = Import::begin(disk.clone(), NAME).await.expect("a disk that works");
+    let mut import = Import::new(disk.clone());
     for chunk in chunks {
         import = match import.write(&chunk.bytes).await {
             Ok(import) => import,
@@ -83,13 +83,13 @@ async fn install(chunks: &[File], state: Option<(Index, u32)>, outcome: &mut Out
         Ok(incoming) => incoming,
         Err(failure) => return rejected(&disk, &failure, outcome),
     };
-    let opened = incoming.install().await.expect("a complete snapshot can be opened");
+    let engine = incoming.install().await.expect("a complete snapshot can be opened");
     outcome.note("installed");
     let states = state.map(|state| [state]);
-    check(opened.tree, states.as_ref().map(|states| &states[..]), outcome);
+    check(engine, states.as_ref().map(|states| &states[..]), outcome);
 }
 
-fn rejected(disk: &MemoryDisk, failure: &urd::tree::import::Failure, outcome: &mut Outcome) {
+fn rejected(disk: &MemoryDisk, failure: &Failure, outcome: &mut Outcome) {
     outcome.text(failure);
     assert_eq!(disk.names(), Vec::<String>::new(), "a rejected snapshot must leave no files");
 }

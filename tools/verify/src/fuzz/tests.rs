@@ -131,6 +131,11 @@ fn checkpoint_target_runs() {
 }
 
 #[test]
+fn files_target_runs() {
+    check("files", 100);
+}
+
+#[test]
 fn backup_target_runs() {
     check("backup", 100);
 }

@@ -11,10 +11,9 @@ use fastrand::Rng;
 use urd::ids::{Index, MemberId};
 use urd::member::raft::replay::ApplyObserver;
 use urd::member::raft::{Flow, Options, entry};
-use urd::member::snapshots::CHECKPOINT_FILE;
+use urd::storage;
 use urd::store::Store;
-use urd::tree::checkpoint::{self, CheckpointFile};
-use urd::tree::{Counted, Read, Tree};
+use urd_engine::Engine;
 use urd_proto::etcdserverpb::Member as Record;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Recovered, Waiting};
@@ -233,10 +232,10 @@ impl Member {
         match opened {
             None => Start::Lost,
             Some(Err(reason)) => Start::Refused(reason),
-            Some(Ok((driver, entries, file))) => {
+            Some(Ok((driver, entries))) => {
                 let program =
                     choose(self.id, self.life, self.is_raised || settings.users, settings.seed);
-                let (program, files) = ((program, now), (self.disk.clone(), file));
+                let (program, files) = ((program, now), self.disk.clone());
                 let shared = (settings, &self.sites);
                 match Process::new(self.id, shared, (driver, entries), files, program, rng) {
                     Ok(process) => {
@@ -318,24 +317,17 @@ impl Opening<'_> {
         disk: &MemoryDisk,
         options: Options,
         rng: &mut Rng,
-    ) -> Result<(MemberDriver, AppliedEntries, CheckpointFile<MemoryDisk>), String> {
-        let mut opened = checkpoint::open(disk.clone(), CHECKPOINT_FILE)
-            .await
-            .map_err(|error| error.to_string())?;
-        if self.settings.canary == Some(Canary::ApplyTwice) && opened.checkpoint.is_some() {
-            forget_last(&mut opened.tree);
-        }
+    ) -> Result<(MemberDriver, AppliedEntries), String> {
+        let mut engine = storage::open(disk, u64::MAX).await.map_err(|error| error.to_string())?;
+        let has_checkpoint = engine.statistics().checkpoint > 0;
         // Otherwise a damaged page would stop the process when it is read.
         if self.flipped {
-            opened.tree.check().map_err(|damage| opened.tree.describe(&damage))?;
+            engine.check().map_err(|damage| damage.to_string())?;
         }
-        let store = match opened.checkpoint {
-            Some(meta) if self.settings.canary != Some(Canary::ApplyTwice) => {
-                Store::open_at(opened.tree, meta.stamp)
-            }
-            _ => Store::open(opened.tree),
-        };
-        let mut store = store.map_err(|fault| fault.to_string())?;
+        if self.settings.canary == Some(Canary::ApplyTwice) && has_checkpoint {
+            forget_last(&mut engine);
+        }
+        let mut store = Store::open(engine).map_err(|fault| fault.to_string())?;
         let options_of_log =
             urd_wal::Options { segment_bytes: self.segment_bytes, salt: rng.u64(..) };
         let (mut log, mut recovered) =
@@ -346,25 +338,24 @@ impl Opening<'_> {
             _ => {}
         }
         let is_first = self.first.iter().any(|member| member.id == self.id);
-        if opened.checkpoint.is_none() && is_first && store.applied() == Index(0) {
+        if !has_checkpoint && is_first && store.applied() == Index(0) {
             store.bootstrap(self.first);
         }
         let entries = AppliedEntries::default();
         let tap = Some(Box::new(entries.clone()) as Box<dyn ApplyObserver>);
         let driver = MemberDriver::open_with_observer(&options, log, &recovered, store, tap)
             .map_err(|fatal| fatal.to_string())?;
-        Ok((driver, entries, opened.file))
+        Ok((driver, entries))
     }
 }
 
 /// [`Canary::ApplyTwice`].
-fn forget_last(tree: &mut Tree) {
-    let Some(mut numbers) = tree.get(META_KEY).map(|numbers| numbers.to_vec()) else { return };
+fn forget_last(engine: &mut Engine) {
+    let Some(mut numbers) = engine.get(META_KEY).map(|numbers| numbers.to_vec()) else { return };
     if let Some(applied) = numbers.first_chunk_mut::<8>() {
         *applied = (u64::from_be_bytes(*applied) - 1).to_be_bytes();
     }
-    tree.insert(META_KEY, &numbers, Counted::No);
-    tree.publish();
+    engine.insert(META_KEY, &numbers);
 }
 
 /// [`Canary::LoseVote`].

@@ -11,9 +11,10 @@ use urd::ids::MemberId;
 use urd::member::defragmentation::Requests;
 use urd::member::{self, Event, Failure, Member, Next, PeerEvent, Request, snapshots};
 use urd::published::Published;
+use urd::storage::Stream;
 use urd::store::View;
 use urd::store::command::{Command, raised_version};
-use urd::tree::checkpoint::CheckpointFile;
+use urd::version::Feature;
 use urd::version::{FIRST, Version};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -94,7 +95,7 @@ impl Process {
         id: u64,
         (settings, sites): (&Rc<Settings>, &Rc<Sites>),
         (mut driver, entries): (MemberDriver, AppliedEntries),
-        (disk, file): (MemoryDisk, CheckpointFile<MemoryDisk>),
+        disk: MemoryDisk,
         (understands, now): (Version, Instant),
         rng: &mut Rng,
     ) -> Result<Self, End> {
@@ -117,7 +118,8 @@ impl Process {
         let defragmentations = Arc::<Requests>::default();
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..4));
         let shards = Shards::new(id, settings, of_member.shards);
-        let member = Member::new(world, of_member, driver, file, Arc::clone(&defragmentations))?;
+        let member =
+            Member::new(world, of_member, driver, disk.clone(), Arc::clone(&defragmentations))?;
         Ok(Self {
             settings: Rc::clone(settings),
             sites: Rc::clone(sites),
@@ -338,12 +340,16 @@ impl Process {
             return world.effects.borrow_mut().verdicts.push((sent, false));
         }
         world.receives.set(Some(sent));
-        let (disk, mut export) = (self.disk.clone(), view.export());
-        if self.sites.acts(Site::SmallPieces) {
-            export = export.in_chunks_of(PAGE_BYTES);
-        }
+        let (disk, view) = (self.disk.clone(), view.clone());
+        let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
+        let has_files = self.member.settings().understands.has(Feature::FileSnapshots);
         let future = Box::pin(async move {
-            let next = async || export.next_chunk().map_err(|damage| damage.to_string());
+            let stream = match has_files {
+                true => Stream::of(&view),
+                false => Stream::of_tree(&MemoryDisk::new(512), &view, 0).await.ok()?,
+            };
+            let mut stream = stream.in_chunks_of(chunk_bytes);
+            let next = async || stream.next_chunk();
             let received = snapshots::receive(disk, message, next, async || {}).await;
             received.ok().map(|arrived| Event::SnapshotArrived(Box::new(arrived)))
         });
@@ -399,7 +405,6 @@ fn member_settings(
             entry_bytes: ENTRY_BYTES,
             entry_requests: if is_one { 1 } else { settings.batch_max },
             apply_work: settings.apply_work(),
-            compaction_changes: settings.slice_max,
             ..member::Bounds::default()
         },
     }

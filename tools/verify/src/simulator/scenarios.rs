@@ -70,12 +70,12 @@ pub const ALL: &[Scenario] = &[
         (settings.watchers, settings.faults.pause) = (6, 10);
     }),
     Scenario::new("17780-revisions-go-back-after-a-crash-in-a-compaction", |settings| {
-        (settings.members, settings.slice_max) = (1, 1);
+        settings.members = 1;
         (settings.faults.kill, settings.faults.power_at) = (5, 5);
         settings.checkpoint_entries = 5;
     }),
     Scenario::new("18089-a-watch-lacks-a-deletion-that-was-compacted", |settings| {
-        (settings.watchers, settings.keys, settings.slice_max) = (6, 2, 1)
+        (settings.watchers, settings.keys) = (6, 2)
     }),
     Scenario::new("18055-one-state-after-another", |settings| {
         settings.window_entries = 1;
@@ -85,7 +85,7 @@ pub const ALL: &[Scenario] = &[
         (settings.faults.pause, settings.faults.slow) = (5, 5)
     }),
     Scenario::new("19179-a-watch-from-the-compacted-revision-lacks-its-deletion", |settings| {
-        (settings.watchers, settings.keys, settings.slice_max) = (6, 2, 1);
+        (settings.watchers, settings.keys) = (6, 2);
         settings.faults.kill = 5;
     }),
     Scenario::new("20221-a-watch-of-the-future-at-a-member-that-lags", |settings| {
@@ -97,7 +97,7 @@ pub const ALL: &[Scenario] = &[
         (settings.faults.slow, settings.faults.pause) = (10, 5);
     }),
     Scenario::new("20271-a-state-arrives-in-a-defragmentation", |settings| {
-        (settings.window_entries, settings.slice_max) = (1, 1);
+        settings.window_entries = 1;
         (settings.faults.defragment, settings.faults.isolate) = (20, 10);
     }),
     Scenario::new("20418-a-leader-that-was-paused-serves-stale-reads", |settings| {

@@ -134,8 +134,6 @@ pub struct Settings {
     pub window_entries: usize,
     /// Requests in one entry.
     pub batch_max: usize,
-    /// Changes that a slice of a compaction looks at.
-    pub slice_max: usize,
     /// Drift of the clocks, in millionths.
     pub drift: u32,
     /// Longest time between two polls of a job.
@@ -225,7 +223,6 @@ impl Settings {
             checkpoint_entries: rng.u64(5..300),
             window_entries: *pick(&mut rng, &[1, 8, 50, 1000]),
             batch_max: *pick(&mut rng, &[1, 3, 100]),
-            slice_max: rng.usize(1..64),
             drift: *pick(&mut rng, &[0, 100, 20_000]),
             disk_delay: rng.u64(50..2_000),
             disk_polls: rng.u32(1..4),

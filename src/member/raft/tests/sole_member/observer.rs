@@ -28,16 +28,12 @@ impl ApplyObserver for Recorder {
 }
 
 /// A leader with an observer that needs entries from `needed` on.
-fn observed(
-    disk: &MemoryDisk,
-    start: u64,
-    needed: u64,
-) -> (TestDriver, CheckpointFile<MemoryDisk>, Seen, Rc<Cell<u64>>) {
-    let opened = block_on(checkpoint::open(disk.clone(), "checkpoint")).unwrap();
+fn observed(disk: &MemoryDisk, start: u64, needed: u64) -> (TestDriver, Seen, Rc<Cell<u64>>) {
+    let opened = block_on(urd_engine::open(disk)).unwrap();
     let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: start };
     let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
-    let mut store = Store::open(opened.tree).unwrap();
-    if opened.checkpoint.is_none() {
+    let mut store = Store::open(opened).unwrap();
+    if store.statistics().checkpoint == 0 {
         store.bootstrap(&[first()]);
     }
     let (seen, needed) = (Seen::default(), Rc::new(Cell::new(needed)));
@@ -47,31 +43,25 @@ fn observed(
         TestDriver::open_with_observer(&options, log, &recovered, store, Some(observer)).unwrap();
     driver.campaign_if_alone().unwrap();
     settle(&mut driver);
-    (driver, opened.file, seen, needed)
+    (driver, seen, needed)
 }
 
-fn put_and_checkpoint(
-    driver: &mut TestDriver,
-    file: &CheckpointFile<MemoryDisk>,
-    from: u32,
-) -> u64 {
+fn put_and_checkpoint(driver: &mut TestDriver, disk: &MemoryDisk, from: u32) -> u64 {
     for key in from..from + 20 {
         driver.propose(put(key), key).unwrap();
         settle(driver);
     }
     let applied = driver.publish().applied().0;
-    let written = block_on(driver.begin_checkpoint().write(file)).unwrap();
-    driver.end_checkpoint(written);
-    while !driver.free_pages() {}
+    block_on(driver.write_checkpoint(disk)).unwrap();
     applied
 }
 
 #[test]
 fn an_archive_gets_all_entries_despite_a_crash() {
     let disk = MemoryDisk::new(BLOCK);
-    let (mut driver, file, seen, needed) = observed(&disk, 1, 2);
+    let (mut driver, seen, needed) = observed(&disk, 1, 2);
     needed.set(10);
-    let saved = put_and_checkpoint(&mut driver, &file, 0);
+    let saved = put_and_checkpoint(&mut driver, &disk, 0);
     // The new leader's empty entry does not change the revision.
     let expected: Vec<_> =
         (2..=saved).map(|index| (index, Some((index - 1).cast_signed()))).collect();
@@ -80,7 +70,7 @@ fn an_archive_gets_all_entries_despite_a_crash() {
     drop(driver);
 
     let disk = disk.after_kill(1);
-    let (mut driver, file, seen, needed) = observed(&disk, 2, 10);
+    let (mut driver, seen, needed) = observed(&disk, 2, 10);
     let mut expected: Vec<_> = (10..saved).map(|index| (index, None)).collect();
     let revision = (saved - 1).cast_signed();
     // The last entry is the new leader's.
@@ -89,6 +79,6 @@ fn an_archive_gets_all_entries_despite_a_crash() {
 
     // An archive that makes no progress keeps the log for one more checkpoint only.
     assert_eq!(needed.get(), 10);
-    put_and_checkpoint(&mut driver, &file, 20);
+    put_and_checkpoint(&mut driver, &disk, 20);
     assert_eq!(driver.log().first_index(), saved + 1);
 }

@@ -5,16 +5,14 @@
 use std::cell::Cell;
 
 use raft::eraftpb::{Entry, HardState, Message};
+use urd_engine::{Import, Incoming};
 use urd_wal::Recovered;
 
 use super::*;
 use crate::ids::{Index, Term};
 use crate::member::raft::{entry, received_snapshot};
 use crate::store::HashKv;
-use crate::tree::import::{Import, Incoming};
-use crate::tree::{Stamp, checkpoint::Opened};
 
-const NAME: &str = "checkpoint";
 const SEGMENT_BYTES: u32 = 16 * BLOCK;
 /// The entries up to this index are committed and the same in both histories.
 const COMMON: u64 = 12;
@@ -72,13 +70,11 @@ async fn append(log: &mut Log<MemoryDisk>, term: u64, commit: u64, entries: &[En
 fn receiver() -> MemoryDisk {
     let disk = MemoryDisk::new(BLOCK);
     block_on(async {
-        let Opened { tree, file, .. } = checkpoint::open(disk.clone(), NAME).await.unwrap();
-        let mut store = Store::open(tree).unwrap();
+        let mut store = Store::new();
         for entry in old_history(1, CHECKPOINT) {
             replay::apply(&mut store, entry).unwrap();
         }
-        store.publish();
-        store.begin_checkpoint().write(&file).await.unwrap();
+        store.write_checkpoint(&disk).await.unwrap();
         let (mut log, _) = open_log(&disk, 1).await;
         append(&mut log, OLD_TERM, COMMON, &old_history(1, LAST)).await;
         log.close().await.unwrap();
@@ -89,7 +85,7 @@ fn receiver() -> MemoryDisk {
 /// A snapshot at `index`.
 struct Snapshot {
     index: u64,
-    chunks: Vec<Bytes>,
+    chunks: Vec<Vec<u8>>,
     hash: HashKv,
 }
 
@@ -112,7 +108,7 @@ async fn install(disk: MemoryDisk, snapshot: &Snapshot, done: &Cell<u64>) {
     let (mut log, _) = open_log(&disk, 2).await;
     // The leader's term is durable first.
     append(&mut log, NEW_TERM, COMMON, &[]).await;
-    let mut import = Import::begin(disk.clone(), NAME).await.unwrap();
+    let mut import = Import::begin(disk.clone()).await.unwrap();
     for chunk in &snapshot.chunks {
         import = import.write(chunk).await.unwrap();
     }
@@ -128,12 +124,10 @@ async fn install(disk: MemoryDisk, snapshot: &Snapshot, done: &Cell<u64>) {
 
 /// Starts the member. Returns whether it has the snapshot.
 fn start(disk: &MemoryDisk, snapshot: &Snapshot, old: &HashKv) -> (TestDriver, bool) {
-    let Opened { tree, checkpoint, .. } = block_on(checkpoint::open(disk.clone(), NAME)).unwrap();
-    let stamp = checkpoint.unwrap().stamp;
-    let store = Store::open_at(tree, stamp).unwrap();
+    let store = Store::open(block_on(urd_engine::open(disk)).unwrap()).unwrap();
+    let is_new = store.applied() != Index(CHECKPOINT);
     let (log, recovered) = block_on(open_log(disk, 3));
     let mut driver = TestDriver::open(&options_of(3), log, &recovered, store).unwrap();
-    let is_new = stamp.index != Index(CHECKPOINT);
     let (hash, commit) = if is_new { (&snapshot.hash, snapshot.index) } else { (old, COMMON) };
     assert_eq!(driver.publish().hash_kv(0).unwrap(), *hash);
     assert_eq!((driver.committed(), driver.publish().applied()), (Index(commit), Index(commit)));
@@ -230,7 +224,7 @@ fn a_later_term_of_the_store_replaces_term_and_vote() {
 }
 
 async fn receive(disk: &MemoryDisk, snapshot: &Snapshot) -> Incoming<MemoryDisk> {
-    let mut import = Import::begin(disk.clone(), NAME).await.unwrap();
+    let mut import = Import::begin(disk.clone()).await.unwrap();
     for chunk in &snapshot.chunks {
         import = import.write(chunk).await.unwrap();
     }
@@ -249,8 +243,7 @@ fn announced(index: u64, term: u64, voters: &[u64]) -> Message {
 fn a_received_snapshot_is_verified() {
     let (snapshot, disk) = (Snapshot::new(60), MemoryDisk::new(BLOCK));
     let incoming = block_on(receive(&disk, &snapshot));
-    let verify =
-        |announcement| block_on(received_snapshot::verify(&incoming, &announcement, async || ()));
+    let verify = |announcement| block_on(received_snapshot::verify(&incoming, &announcement));
     assert_eq!(verify(announced(60, NEW_TERM, &[1, 2, 3])), Ok(()));
     for other in [
         announced(61, NEW_TERM, &[1, 2, 3]),
@@ -259,23 +252,17 @@ fn a_received_snapshot_is_verified() {
     ] {
         assert!(verify(other.clone()).is_err(), "{other:?}");
     }
-    // The tree must contain the announced index and term.
-    let stamp = Stamp { index: Index(60), term: Term(NEW_TERM) };
-    let tree = || block_on(incoming.look()).unwrap().tree;
-    let other = Stamp { term: Term(OLD_TERM), ..stamp };
-    let fault = Store::open_at(tree(), other).unwrap_err();
-    assert!(fault.to_string().contains("but comes with"), "{fault}");
-    let store = Store::open_at(tree(), stamp).unwrap();
+    let store = Store::open(block_on(incoming.look()).unwrap()).unwrap();
     assert_eq!(store.check(), []);
     assert_eq!(store.view().hash_kv(0).unwrap(), snapshot.hash);
 }
 
 #[test]
 fn a_received_snapshot_with_an_unreadable_record_is_refused() {
-    // A tombstone in the table of keys, a key that does not end, and a record without numbers.
-    let key = |end: &[u8]| [b"\xF0key".as_slice(), end, &[0xFF; 12]].concat();
+    // A lease, a lease without numbers, and a table that does not exist.
+    let lease = |table| [table, 0x80, 0, 0, 0, 0, 0, 0, 7];
     for (key, value, is_sound) in
-        [(key(&[0, 0]), &[1], true), (key(&[]), &[1], false), (key(&[0, 0]), &[0], false)]
+        [(lease(0x00), &[9, 0, 1][..], true), (lease(0x00), &[], false), (lease(0xF0), &[], false)]
     {
         let mut store = store_of(new_history(1, 60));
         store.insert_raw(&key, value);
@@ -283,11 +270,9 @@ fn a_received_snapshot_with_an_unreadable_record_is_refused() {
         let disk = MemoryDisk::new(BLOCK);
         let incoming = block_on(receive(&disk, &Snapshot::of(&store, 60)));
         let announcement = announced(60, NEW_TERM, &[1, 2, 3]);
-        let mut pauses = 0;
-        let verified =
-            block_on(received_snapshot::verify(&incoming, &announcement, async || pauses += 1));
+        let verified = block_on(received_snapshot::verify(&incoming, &announcement));
         if is_sound {
-            assert_eq!((verified, pauses), (Ok(()), 1));
+            assert_eq!(verified, Ok(()));
         } else {
             assert!(verified.unwrap_err().ends_with("is not readable"));
         }
@@ -304,12 +289,11 @@ fn an_entry_with_a_lower_term_is_not_applied() {
 #[test]
 fn a_log_that_restarted_after_the_checkpoint_is_refused() {
     let disk = receiver();
-    let before = disk.bytes(NAME);
+    let before = disk.copy();
     block_on(install(disk.clone(), &Snapshot::new(60), &Cell::new(0)));
-    disk.put(NAME, before);
-    let Opened { tree, .. } = block_on(checkpoint::open(disk.clone(), NAME)).unwrap();
+    let engine = block_on(urd_engine::open(&before)).unwrap();
     let (log, recovered) = block_on(open_log(&disk, 3));
-    let opened = TestDriver::open(&options_of(3), log, &recovered, Store::open(tree).unwrap());
+    let opened = TestDriver::open(&options_of(3), log, &recovered, Store::open(engine).unwrap());
     assert!(matches!(opened, Err(Fatal::Gap { first: 61, .. })));
 }
 

@@ -9,7 +9,6 @@ use urd::ids::{Index, MemberId, Term};
 use urd::member::raft::{Driver, Fatal, Flow, Options, Output, Write};
 use urd::store::Store;
 use urd::store::command::{Batch, BatchBuilder, Command};
-use urd::tree::checkpoint::{self, CheckpointFile};
 use urd_wal::disk::memory::MemoryDisk;
 use urd_wal::{Log, Waiting};
 
@@ -18,7 +17,6 @@ use crate::fuzz::{Outcome, samples};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 64 << 10;
-const CHECKPOINT: &str = "checkpoint";
 const ELECTION_TICKS: usize = 6;
 const REQUEST_TICKS: u64 = 30;
 /// Number of turns after which the driver is in an endless loop.
@@ -30,14 +28,14 @@ pub(super) struct Ended;
 pub(super) struct Member {
     id: u64,
     driver: Driver<MemoryDisk, u64, u64>,
-    file: CheckpointFile<MemoryDisk>,
+    disk: MemoryDisk,
     writes: VecDeque<Write>,
     pub(super) holds_writes: bool,
     /// Messages that the member has sent.
     sent: Vec<Message>,
     proposals: u64,
     reads: usize,
-    /// Whether it has installed a snapshot. The tree is then not in the checkpoint file.
+    /// Whether it has installed a snapshot. Its files are then not on the disk.
     has_snapshot: bool,
 }
 
@@ -61,8 +59,7 @@ impl Member {
         let disk = MemoryDisk::new(BLOCK);
         let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: id };
         let (log, recovered) = block_on(Log::open(disk.clone(), options)).expect("a fresh log");
-        let opened = block_on(checkpoint::open(disk, CHECKPOINT)).expect("a fresh file");
-        let mut store = Store::open(opened.tree).expect("an empty store");
+        let mut store = Store::new();
         with(&mut store);
         let options = Options {
             member: MemberId(id),
@@ -78,7 +75,7 @@ impl Member {
         Self {
             id,
             driver,
-            file: opened.file,
+            disk,
             writes: VecDeque::new(),
             holds_writes: false,
             sent: Vec::new(),
@@ -157,10 +154,7 @@ impl Member {
             return;
         }
         self.driver.publish();
-        let checkpoint = self.driver.begin_checkpoint();
-        let written = block_on(checkpoint.write(&self.file)).expect("a disk that works");
-        self.driver.end_checkpoint(written);
-        while !self.driver.free_pages() {}
+        block_on(self.driver.write_checkpoint(&self.disk)).expect("a disk that works");
     }
 
     /// Installs a snapshot like the log shard. Only the index and the term of `message` matter; the contents are those of an

@@ -12,7 +12,7 @@ use crate::tree::file::{
     META_MAGIC_AT, META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT,
     META_TERM_AT, META_VERSION_AT,
 };
-use crate::tree::freelist::FIRST_PAGE;
+use crate::tree::layout::FIRST_PAGE;
 use crate::tree::layout::{
     PAGE_BYTES, TRAILER_BYTES, TRAILER_CRC_AT, TRAILER_PAGE_AT, TRAILER_ZERO_AT, seal, verify,
 };
@@ -25,7 +25,7 @@ use crate::tree::page::{
 use crate::tree::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, Run};
 use crate::tree::stream;
 
-const FORMAT: &str = include_str!("../FORMAT.md");
+const FORMAT: &str = include_str!("FORMAT.md");
 
 fn assert_documented(part: &str) {
     assert!(FORMAT.contains(part), "FORMAT.md should have:\n{part}");
@@ -236,6 +236,7 @@ fn example_branch() {
 
 #[test]
 fn example_run() {
-    let run = Run::new(b"long", 9);
-    assert_documented(&dump(run.bytes(), &[(0, 8), (8, 16), (16, 20)]));
+    let mut bytes = Vec::new();
+    Run::new(b"long", 9).write(FIRST_PAGE, &mut bytes);
+    assert_documented(&dump(&bytes, &[(0, 8), (8, 16), (16, 20)]));
 }

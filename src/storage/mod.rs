@@ -1,0 +1,50 @@
+//! The store's directory: opens it, receives snapshots into it, and converts it from and to the format of earlier releases.
+//!
+//! The [engine](urd_engine) writes the files. Where a directory or a stream has a [tree](crate::tree) instead, this module copies
+//! its records into new files beside it, and one rename puts them in its place. So a kill or a full disk loses nothing.
+
+mod downgrade;
+mod receive;
+mod upgrade;
+
+pub use urd_engine::{CHECKPOINT_FILE, Failure};
+use urd_engine::{Engine, Incoming};
+use urd_wal::disk::{Disk, ReadDisk};
+
+pub use self::downgrade::{Stream, downgrade};
+pub use self::receive::Import;
+use crate::tree;
+
+/// Opens the directory for writing. A tree is converted first, if `free_bytes` are enough for that.
+pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure> {
+    if !urd_engine::is_tree(disk).await? {
+        return urd_engine::open(disk).await;
+    }
+    // An earlier attempt may have left some.
+    urd_engine::remove_files(disk).await?;
+    let mut warnings = Vec::new();
+    let tree = tree::open(disk, CHECKPOINT_FILE, &mut warnings).await?;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    let Some(tree) = tree else {
+        urd_engine::remove(disk, CHECKPOINT_FILE).await?;
+        return urd_engine::open(disk).await;
+    };
+    let converted: Incoming<D> = upgrade::convert(disk, tree, free_bytes).await?;
+    converted.install().await
+}
+
+/// Reads the directory and changes nothing. A tree is converted in memory, and `warnings` gets what opening it has found.
+pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<Engine, Failure> {
+    if !urd_engine::is_tree(disk).await? {
+        return urd_engine::read(disk).await;
+    }
+    tree::open(disk, CHECKPOINT_FILE, warnings).await?.map_or_else(|| Ok(Engine::new()), in_memory)
+}
+
+/// Converts a tree without writing a file.
+pub fn in_memory(tree: tree::Tree) -> Result<Engine, Failure> {
+    let (mut source, mut engine) = (upgrade::verified(tree)?, Engine::new());
+    while !source.step(&mut engine)? {}
+    engine.publish();
+    Ok(engine)
+}

@@ -1,0 +1,36 @@
+//! The ids of changes, with the store's type for revisions.
+
+use crate::ids::Revision;
+
+/// One change of one key: number `sub` in revision `main`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ChangeId {
+    pub(super) main: Revision,
+    pub(super) sub: u32,
+}
+
+impl ChangeId {
+    pub(super) const fn first_of(main: Revision) -> Self {
+        Self { main, sub: 0 }
+    }
+
+    /// No change of revision `main` comes after this one.
+    pub(super) const fn last_of(main: Revision) -> Self {
+        Self { main, sub: u32::MAX }
+    }
+}
+
+impl From<urd_engine::ChangeId> for ChangeId {
+    #[inline]
+    fn from(id: urd_engine::ChangeId) -> Self {
+        Self { main: Revision(id.revision.cast_signed()), sub: id.sub }
+    }
+}
+
+impl From<ChangeId> for urd_engine::ChangeId {
+    /// A client may name a negative revision, which is before all changes.
+    #[inline]
+    fn from(id: ChangeId) -> Self {
+        id.main.0.try_into().map_or(Self::default(), |revision| Self { revision, sub: id.sub })
+    }
+}

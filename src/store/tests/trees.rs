@@ -1,0 +1,113 @@
+//! Conversions from and to the tree of earlier releases keep all data, also if the power fails or the disk is full.
+
+use std::pin::pin;
+
+use futures_lite::future::{block_on, poll_once};
+use urd_wal::disk::memory::{MemoryDisk, Survival};
+
+use super::generator::Generator;
+use super::load::Changes;
+use super::{Feed, open, receive};
+use crate::storage::{self, CHECKPOINT_FILE, Failure, Stream};
+use crate::store::Store;
+
+fn random_feed(seed: u64, entries: u64) -> Feed {
+    let (mut feed, mut generator) = (Feed::upgraded(), Generator::new(seed));
+    for index in 0..entries {
+        let command = generator.command(feed.view().revision().0, index);
+        // The store may reject it.
+        drop(feed.apply(&command));
+        if generator.rng().u8(..9) == 0 {
+            feed.store.sweep();
+        }
+    }
+    feed.view();
+    feed
+}
+
+/// All changes that a compaction keeps, the hash, and the tables.
+fn contents(store: &mut Store) -> impl PartialEq + std::fmt::Debug + use<> {
+    assert_eq!(store.check(), []);
+    while !store.sweep() {}
+    let (view, mut records) = (store.publish(), Vec::new());
+    let mut cursor = view.snapshot().cursor_at(&[]);
+    while cursor.valid() {
+        records.push((cursor.key().to_vec(), cursor.value().to_vec()));
+        cursor.next();
+    }
+    (Changes::of(&view), view.hash_kv(0), records, view.snapshot().kept_changes())
+}
+
+fn tree_of(feed: &Feed) -> MemoryDisk {
+    let disk = MemoryDisk::new(512);
+    block_on(storage::downgrade(&disk, &feed.store.view())).unwrap();
+    disk
+}
+
+/// Runs `work` until the disk crashes. False if it has ended before.
+fn crashes<T>(disk: &MemoryDisk, work: impl Future<Output = T>) -> bool {
+    let mut work = pin!(work);
+    while !disk.crashed() {
+        if block_on(poll_once(&mut work)).is_some() {
+            return false;
+        }
+    }
+    true
+}
+
+#[test]
+fn files_and_streams_keep_all_data() {
+    for seed in 0..24 {
+        let mut feed = random_feed(seed, [0, 5, 60, 300][seed as usize % 4]);
+        let (disk, view) = (tree_of(&feed), feed.store.view());
+        assert_eq!(disk.names(), [CHECKPOINT_FILE]);
+        let read = Store::open(block_on(storage::read(&disk, &mut Vec::new())).unwrap()).unwrap();
+        let of_tree = block_on(Stream::of_tree(&MemoryDisk::new(512), &view, 1)).unwrap();
+        let expected = contents(&mut feed.store);
+        for mut store in
+            [read, open(&disk), open(&disk), receive(of_tree), receive(Stream::of(&view))]
+        {
+            assert_eq!(contents(&mut store), expected, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_power_cut_in_a_conversion_loses_nothing() {
+    let mut feed = random_feed(1, 60);
+    let (tree, files) = (tree_of(&feed), tree_of(&feed));
+    let (view, expected) = (open(&files).view(), contents(&mut feed.store));
+    for (before, is_upgrade) in [(tree, true), (files, false)] {
+        for cut in 0.. {
+            let disk = before.copy();
+            disk.crash_at(cut);
+            let convert = async {
+                match is_upgrade {
+                    true => storage::open(&disk, u64::MAX).await.map(drop),
+                    false => storage::downgrade(&disk, &view).await,
+                }
+            };
+            if !crashes(&disk, convert) {
+                assert!(cut > 4, "{cut} operations");
+                break;
+            }
+            for survival in Survival::ALL {
+                let mut store = open(&disk.after_crash(survival, cut));
+                assert_eq!(contents(&mut store), expected, "operation {cut}, {survival:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_conversion_says_how_much_space_it_needs() {
+    let disk = tree_of(&random_feed(1, 60));
+    let before = disk.bytes(CHECKPOINT_FILE);
+    let failure = block_on(storage::open(&disk, 10)).unwrap_err();
+    assert!(matches!(failure, Failure::Full { .. }), "{failure}");
+    assert!(failure.to_string().contains("needs up to 1 MB, and 0 MB are free"), "{failure}");
+    assert_eq!(
+        (disk.names(), disk.bytes(CHECKPOINT_FILE)),
+        (vec![CHECKPOINT_FILE.to_owned()], before)
+    );
+}

@@ -1,0 +1,229 @@
+//! Converts between the engine and the [tree](crate::tree) of earlier releases.
+//!
+//! A tree has the same [tables](super::keys), and two more with the changes of users' keys. Numbers are big-endian.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `rev` | `02`, main (8), sub (4) | `p` for a put or `t` for a deletion, user key |
+//! | `rev` | `02`, main (8), sub (4) | `v` for a compressed put, length of the value (varint), user key |
+//! | `kv` | `F0`, user key, `00 00`, !main (8), !sub (4) | `01` for a deletion. Otherwise a [head](super::record) up to the lease, and the value |
+//!
+//! In `kv`, each `00` of a user key is `00 FF`, and the newest version of each live key is *counted*. During a compaction, a
+//! superseded change may be in `kv` only.
+
+use prost::encoding::{decode_varint, encode_varint};
+use urd_engine::{Engine, Failure};
+
+use super::change_id::ChangeId;
+use super::check::{is_readable, unreadable};
+use super::keys::{META_KEY, MIRROR_KEY};
+use super::meta::Meta;
+use super::mvcc::append;
+use super::record::{Live, Record};
+use super::value::{Form, Value};
+use super::view::View;
+use crate::ids::Revision;
+use crate::tree::Tree;
+use crate::tree::build::{Build, Built, Part};
+
+const REV: u8 = 0x02;
+const KV: u8 = 0xF0;
+const DELETION: &[u8] = &[1];
+/// Length of a change's id in a key.
+const ID_BYTES: usize = 12;
+/// Bytes that one step adds to the memory of the engine.
+const STEP_BYTES: u64 = if cfg!(test) { 2000 } else { 128 << 20 };
+const SORTED: &str = "invariant: the records are added in their order";
+
+fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
+    id.main.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
+}
+
+fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
+    let mut encoded = Vec::with_capacity(2 * key.len() + 3 + ID_BYTES);
+    encoded.push(KV);
+    for &byte in key {
+        encoded.push(byte);
+        encoded.extend((byte == 0).then_some(0xFF));
+    }
+    encoded.extend([0, 0].into_iter().chain(id_bytes(id).map(|byte| !byte)));
+    encoded
+}
+
+/// The change and the user key in a record of `rev`.
+fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
+    let (main, sub) = key.get(1..)?.split_first_chunk()?;
+    let (main, sub) = (i64::from_be_bytes(*main), u32::from_be_bytes(sub.try_into().ok()?));
+    match value.split_off_first()? {
+        b'p' | b't' => {}
+        b'v' => _ = decode_varint(&mut value).ok()?,
+        _ => return None,
+    }
+    (main >= 0).then_some((ChangeId { main: Revision(main), sub }, value))
+}
+
+/// Copies a verified tree into an engine, in steps.
+pub struct FromTree {
+    tree: Tree,
+    /// The last record that was read.
+    last: Option<Vec<u8>>,
+    /// Superseded changes up to this revision are left out. A removal that was under way may have left gaps between them.
+    compacted: Revision,
+    /// Records that have been read. A change counts twice.
+    read: u64,
+}
+
+impl FromTree {
+    pub fn new(tree: Tree) -> Result<Self, Failure> {
+        let meta = tree.records(META_KEY).next().filter(|(key, _)| *key == META_KEY);
+        let meta = meta.and_then(|(_, numbers)| Meta::decode(numbers));
+        let meta = meta
+            .filter(|it| (it.applied, it.term) == (tree.meta.stamp.index, tree.meta.stamp.term));
+        let meta = meta.ok_or_else(|| {
+            tree.invalid("the store's numbers do not match the meta page".to_owned())
+        })?;
+        // A migration copies changes that a later one supersedes, and expects to find them.
+        let is_migrating =
+            tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
+        let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;
+        Ok(Self {
+            tree,
+            last: None,
+            compacted: if has_gaps { meta.compacted } else { Revision(-1) },
+            read: 0,
+        })
+    }
+
+    /// About the space that the engine's files take at most, with those that a merge replaces.
+    pub fn bytes_needed(&self) -> u64 {
+        let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
+            Some(&REV) => 3 * value.len() + 80,
+            Some(&KV) => value.len(),
+            _ => 2 * (key.len() + value.len() + 12),
+        });
+        sizes.map(|bytes| bytes as u64).sum()
+    }
+
+    /// The fraction that is copied, 0 to 1.
+    pub fn progress(&self) -> f64 {
+        self.read as f64 / self.tree.meta.records.max(self.read).max(1) as f64
+    }
+
+    /// Copies some records. True at the end.
+    pub fn step(&mut self, engine: &mut Engine) -> Result<bool, Failure> {
+        let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
+        let (mut last, mut head) = (None, Vec::new());
+        let until = engine.statistics().unwritten_bytes + STEP_BYTES;
+        for (key, value) in self.tree.records(&from).take_while(|(key, _)| key.first() != Some(&KV))
+        {
+            let invalid = || self.tree.invalid(unreadable(key));
+            if last.replace(key) >= Some(key) || key < &from[..] {
+                return Err(invalid());
+            }
+            if key.first() == Some(&REV) {
+                let (at, user_key) = read_rev(key, value).ok_or_else(invalid)?;
+                if let Some(record) = self.version(at, user_key).ok_or_else(invalid)? {
+                    append(
+                        engine,
+                        (engine.place(user_key).0, at),
+                        user_key,
+                        record.as_ref(),
+                        &mut head,
+                    );
+                }
+                self.read += 1;
+            } else if is_readable(key, value) {
+                engine.insert(key, value);
+            } else {
+                return Err(invalid());
+            }
+            self.read += 1;
+            if engine.statistics().unwritten_bytes >= until {
+                self.last = Some(key.to_vec());
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// `None` if the change has no valid record, `Some(None)` if it is left out, and `Some(Some(None))` for a deletion.
+    fn version(&self, at: ChangeId, user_key: &[u8]) -> Option<Option<Option<Record<'_>>>> {
+        let (wanted, is_old) = (kv_key(user_key, at), at.main <= self.compacted);
+        let newest = is_old.then(|| kv_key(user_key, ChangeId::last_of(self.compacted)));
+        let (key, value) = self.tree.records(newest.as_ref().unwrap_or(&wanted)).next()?;
+        if key != wanted {
+            return is_old.then_some(None);
+        }
+        if value == DELETION {
+            return Some((at.main >= self.compacted).then_some(None));
+        }
+        let record = Record::read(at, value, Value::stored)?;
+        record.value.is_readable().then_some(Some(Some(record)))
+    }
+}
+
+impl View {
+    /// Builds a tree with the same data. `write` gets its pages in order, from [`Build::BEGIN`] on.
+    pub fn build_tree<E>(
+        &self,
+        mut write: impl FnMut(Vec<u8>) -> Result<(), E>,
+    ) -> Result<Built, E> {
+        let (mut build, mut part, reader) = (Build::default(), Part::default(), self.snapshot());
+        let mut add = |key: &[u8], value: &[u8], is_counted| {
+            build.add(&mut part, key, value, is_counted).expect(SORTED);
+            if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
+        };
+        let (mut tables, mut record) = (reader.cursor_at(&[]), Vec::new());
+        while tables.valid() && tables.key() < &[REV][..] {
+            add(tables.key(), tables.value(), false)?;
+            tables.next();
+        }
+        // The index need not have the deletions at the compacted revision.
+        let mut deleted = Vec::new();
+        for change in reader.changes(Default::default()) {
+            let id = ChangeId::from(change.id);
+            record.clear();
+            match Live::of_change(&change).map(|live| live.record.value) {
+                None => record.push(b't'),
+                Some(value) if value.form() == Form::Plain => record.push(b'p'),
+                Some(value) => {
+                    record.push(b'v');
+                    encode_varint(value.len() as u64, &mut record);
+                }
+            }
+            record.extend_from_slice(change.key);
+            add(&[REV].into_iter().chain(id_bytes(id)).collect::<Vec<_>>(), &record, false)?;
+            deleted.extend(
+                (!change.is_live && id.main == self.finished_compaction())
+                    .then(|| kv_key(change.key, id)),
+            );
+        }
+        while tables.valid() {
+            add(tables.key(), tables.value(), false)?;
+            tables.next();
+        }
+        deleted.sort_unstable_by(|one, other| other.cmp(one));
+        let mut last_key = None;
+        for entry in reader.versions(&[]) {
+            let key = kv_key(entry.key, entry.id.into());
+            while let Some(before) = deleted.pop_if(|deleted| *deleted < key) {
+                add(&before, DELETION, false)?;
+            }
+            let is_newest = last_key.replace(entry.key) != Some(entry.key);
+            let Some(live) = Live::of_entry(reader, entry) else {
+                add(&key, DELETION, false)?;
+                continue;
+            };
+            // The history's copy of the numbers has just been verified.
+            let version = Live::known(reader, live.id).record;
+            version.write_numbers(live.id, &mut record);
+            record.extend_from_slice(version.value.stored_bytes());
+            add(&key, &record, is_newest)?;
+        }
+        deleted.iter().rev().try_for_each(|key| add(key, DELETION, false))?;
+        build.place(part).expect(SORTED);
+        let built = build.finish(self.stamp(), self.tree_format());
+        write(build.take_pages())?;
+        Ok(built)
+    }
+}
