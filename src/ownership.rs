@@ -17,7 +17,8 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
     let (user, group) = (geteuid().as_raw(), getegid().as_raw());
     let Some((file, metadata)) = culprit(path, user) else { return String::new() };
     let (owner, owners, mode) = (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777);
-    let shown = path.display();
+    let (shown, parent) = (path.display(), file.parent().unwrap_or(&file));
+    let is_own = |path| fs::metadata(path).is_ok_and(|found| found.uid() == user);
     let remedy = match path.try_exists() {
         _ if owner == user => "check its mode, and the rules of SELinux or AppArmor".to_owned(),
         Ok(true) if path.is_dir() => {
@@ -25,6 +26,10 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
         }
         Ok(true) => format!("`chown {user}:{group} {shown}`, or start as user {owner}"),
         Ok(false) => format!("create {shown} with the owner {user}, or start as user {owner}"),
+        // For example, root has once started the server on this user's directory.
+        Err(_) if is_own(parent) => {
+            format!("`chown -R {user}:{group} {}`, or start as user {owner}", parent.display())
+        }
         Err(_) => format!("`chmod o+x {}`, or start as user {owner}", file.display()),
     };
     format!(

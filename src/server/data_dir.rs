@@ -19,7 +19,7 @@ pub(super) mod etcd_paths;
 pub(super) mod flat;
 mod identity;
 pub mod log_end;
-pub(super) mod log_owner;
+pub mod log_owner;
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -44,6 +44,11 @@ pub enum Error {
         path.display()
     )]
     Lags { path: PathBuf, found: u64, expected: u64 },
+    #[error(
+        "{}: the log is from member {owner:x}, which this database does not know: give the log's directory that etcd had with it",
+        path.display()
+    )]
+    OtherCluster { path: PathBuf, owner: u64 },
     /// The log has less than was committed.
     #[error(
         "the log ends with entry {last}, but entry {committed} was committed: its last file is cut short"
@@ -68,6 +73,7 @@ impl Error {
             Self::NoMember(_)
             | Self::Io { .. }
             | Self::NoLog(_)
+            | Self::OtherCluster { .. }
             | Self::Log(wal::Error::Io { .. } | wal::Error::Missing(_))
             | Self::Snapshot(snap::Error::Io { .. }) => false,
             Self::Database { source, .. } => {

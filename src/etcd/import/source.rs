@@ -13,6 +13,7 @@ use crate::etcd::buckets::{self, Member, cluster, meta};
 use crate::etcd::snap::{self, Snapshot};
 use crate::etcd::wal::message::{HardState, Position};
 use crate::etcd::wal::{self, Log};
+use crate::ids::MemberId;
 use crate::store::Store;
 
 /// The first version of etcd without the v2 API. Its log need not reach back to a `.snap` file.
@@ -103,6 +104,7 @@ impl Source {
 
     /// Completes a store that has the database's content; see [`Replay::apply`].
     pub fn complete(&self, store: &mut Store, now: i64) -> Result<Report, Error> {
+        self.check_members(|_| false)?;
         self.replay()?.apply(store, now)
     }
 
@@ -124,7 +126,25 @@ impl Source {
             learners: LearnerLimit { max: learners_max, accepted },
             known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
         };
-        self.replay()?.resume(store, now, resumption)
+        let continuation = self.replay()?.resume(store, now, resumption)?;
+        // A member that is joining may not be in its database yet.
+        let is_in_log = |id| store.members().get(id).is_some() || store.is_removed(id);
+        self.check_members(|id| !self.is_log_cut() && is_in_log(MemberId(id)))?;
+        Ok(continuation)
+    }
+
+    /// Refuses a database and a log that have no member in common. `is_in_log` may name others than the log's owner.
+    fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
+        // A restore by etcd 3.4 leaves the former members in the database, until the new ones have run.
+        if self.consistent_index <= self.begin && !self.is_log_cut() {
+            return Ok(());
+        }
+        let ids = &self.ids(buckets::MEMBERS)? | &self.ids(buckets::MEMBERS_REMOVED)?;
+        let owner = self.log.owner.member;
+        if ids.is_empty() || owner == 0 || ids.contains(&owner) || ids.into_iter().any(is_in_log) {
+            return Ok(());
+        }
+        Err(Error::OtherCluster { path: self.path.clone(), owner })
     }
 
     /// The hard state with which the member would start, and the position of its last entry.

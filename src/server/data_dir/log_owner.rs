@@ -88,6 +88,18 @@ pub(in crate::server) fn check(state: &Path, log: &Path) -> Result<(), DataDirEr
     }
 }
 
+/// Checks the directory in which a tool expects the log of the member in `state`.
+///
+/// # Errors
+/// The directory has no log, or that of another member.
+pub fn check_given(state: &Path, log: &Path) -> Result<(), DataDirError> {
+    let (directory, default) = (log.to_owned(), log_dir(state, None));
+    if token(state).is_some() && !has_log(&directory) {
+        return Err(DataDirError::NoLog { directory, other: has_log(&default).then_some(default) });
+    }
+    check(state, &directory)
+}
+
 /// Moves the log in a directory, if there is one, to a hidden directory in it.
 pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let files: Vec<String> = names(log).filter(|name| is_of_log(name)).collect();

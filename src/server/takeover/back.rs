@@ -94,7 +94,8 @@ impl Revert {
             return Err(DataDirError::BesideMember { state, other }.into());
         }
         self.files.remove_exported()?;
-        if !self.is_unchanged(&member) {
+        let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes();
+        if drops_v2 || !self.is_unchanged(&member) {
             self.export(member, options)?;
         }
         self.files.switch_to_etcd()?;

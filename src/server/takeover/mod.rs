@@ -43,6 +43,7 @@ mod files;
 
 use std::io;
 use std::path::Path;
+use std::sync::Once;
 use std::time::Instant;
 
 use raft::eraftpb::HardState;
@@ -96,8 +97,12 @@ impl<'a> TakeOver<'a> {
         if let Some(log) = &config.wal_dir {
             log_owner::check_free(log, &config.data_dir)?;
         }
+        let waiting = Once::new();
         let opened = stop.retry(limits::LOCK_TIMEOUT, || match Database::open(&path) {
-            Err(etcd::Error::InUse) => None,
+            Err(etcd::Error::InUse) => {
+                waiting.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
+                None
+            }
             opened => Some(opened),
         })?;
         let opened = opened.ok_or_else(|| Error::EtcdRuns(config.data_dir.clone()))?;
@@ -115,6 +120,15 @@ impl<'a> TakeOver<'a> {
             files.remove_building().ok();
             stop.check()?;
             return Err(error.into());
+        }
+        let log = files.etcd_log();
+        if self.config.wal_dir.is_none()
+            && (log.is_symlink() || device(&log) != device(files.member()))
+        {
+            tracing::warn!(
+                ?log,
+                "etcd's log is behind a link or on another disk, and Urd's is in the data directory: --wal-dir names another place"
+            );
         }
         files.switch_to_urd()?;
         tracing::info!(
@@ -196,7 +210,6 @@ impl<'a> TakeOver<'a> {
 
     /// Bytes that must stay free in the data directory.
     fn reserve(&self) -> u64 {
-        let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev).ok();
         let log = self.config.wal_dir.as_deref().and_then(device);
         let is_log_apart = log.is_some() && log != device(self.files.member());
         SPARE_BYTES + if is_log_apart { 0 } else { limits::SEGMENT_BYTES.into() }
@@ -210,4 +223,8 @@ impl<'a> TakeOver<'a> {
         // Many small keys take more space than in etcd.
         Error::NoRoom { path, free, needed: needed.max(free + self.reserve()) }
     }
+}
+
+fn device(path: &Path) -> Option<u64> {
+    rustix::fs::stat(path).map(|found| found.st_dev).ok()
 }

@@ -93,6 +93,12 @@ impl View {
         self.v2().first
     }
 
+    /// Whether v2 has any key, directory, user or role.
+    pub fn v2_has_nodes(&self) -> bool {
+        let cursor = self.snapshot().cursor_at(&keys::node("/"));
+        cursor.valid() && keys::path(cursor.key()).is_some()
+    }
+
     /// Calls `show` for all nodes, hidden ones too: clients' first, then auth's, each directory before its contents. Keys are
     /// as in [`Store::put_v2_node`].
     pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) {

@@ -11,7 +11,7 @@ use urd::config;
 use urd::ids::MemberId;
 use urd::member::raft::replay;
 use urd::server::bootstrap;
-use urd::server::data_dir::{DataDir, StoredIdentity, log_end};
+use urd::server::data_dir::{DataDir, StoredIdentity, log_end, log_owner};
 use urd::storage;
 use urd::store::Store;
 use urd_engine::Engine;
@@ -91,6 +91,7 @@ impl Member {
     }
 
     pub(crate) fn log(&self) -> Result<Log, Failure> {
+        log_owner::check_given(&self.path, &self.log_dir)?;
         let log = block_on(Offline::open(ReadOnlyDisk::new(&self.log_dir)))?;
         log.warnings().iter().for_each(|warning| warn(warning));
         let known_end = log_end::read(&self.path).inspect_err(|warning| warn(warning));

@@ -1,5 +1,6 @@
 //! `urdutl revert`: replaces a member's files by those of etcd, in the same data directory.
 
+use crate::complain;
 use crate::failure::Failure;
 use crate::member::{Member, Place};
 use std::io::Write;
@@ -7,6 +8,9 @@ use urd::config;
 use urd::member::raft::{Fatal, replay};
 use urd::server::data_dir::DataDir;
 use urd::server::takeover::back::{self, Error, Options, Revert};
+
+const REMOVING_V2: &str =
+    "To remove such keys, start Urd once, stop it, and revert with --without-v2";
 
 /// Turn a stopped member's data directory into one for etcd 3.4 to 3.7
 ///
@@ -33,15 +37,25 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     }
     let revert = Revert::new(path, wal_dir);
     if revert.is_done()? {
+        if args.without_v2 {
+            complain(&format!("warning: --without-v2 changes nothing now. {REMOVING_V2}"));
+        }
         return Ok(writeln!(out, "{place} is a data directory of etcd")?);
     }
     let member = Member::of(data_dir, wal_dir);
     let data = read(&member)?;
     let revision = data.store.revision();
     let options = Options { has_v2: !args.without_v2, drops_uncommitted: args.drop_uncommitted };
+    let keeps_v2 = options.has_v2 && data.store.view().v2_has_nodes();
     let kept = revert.run(data, options)?;
+    if keeps_v2 {
+        complain(&format!(
+            "warning: there are keys of v2, with which etcd 3.6 does not start. {REMOVING_V2}"
+        ));
+    }
     writeln!(out, "{place} is a data directory of etcd, at revision {revision} or later")?;
-    Ok(writeln!(out, "Urd's files are kept in {}", kept.display())?)
+    let log = wal_dir.map(|log| format!(" and {}", log.join(".replaced-*").display()));
+    Ok(writeln!(out, "Urd's files are kept in {}{}", kept.display(), log.unwrap_or_default())?)
 }
 
 fn read(member: &Member) -> Result<back::Member, Failure> {

@@ -48,6 +48,14 @@ unshare --mount bash -c 'mount -t tmpfs -o "size=$SIZE" none "$0" && cp -a --spa
 grep -q 'not enough free space' "$T/refusal" || wrong "without room: $(last_words "$T/refusal")"
 [ "$(cat "$T/left")" = snap ] && files | cmp -s - "$T/files" || wrong "the refusal without room has changed files"
 
+run "$ETCD" --name other --data-dir "$T/other" --wal-dir "$T/other-log" "${URLS[@]}" --initial-cluster-token other \
+    --initial-cluster "other=http://127.0.0.1:$P"
+eventually answers || wrong "another etcd does not start"
+for n in $(seq 30); do must etcdctl put foreign "$n"; done
+stop
+timeout 60 "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "${FLAGS[@]}" --wal-dir "$T/other-log" 2>"$T/refusal"
+grep -q 'this database does not know' "$T/refusal" || wrong "with the log of another cluster: $(last_words "$T/refusal")"
+
 begin "$URD"
 same_state Urd
 [ -f "$T/data/member/etcd/snap/db" ] && ls "$T"/log/.etcd/*.wal >/dev/null || wrong "etcd's files are not kept"
@@ -60,7 +68,9 @@ crash
 URD=$ETCD member "${FLAGS[@]}"
 eventually eval '! runs' || wrong "etcd starts on the directory of Urd"
 
+"$URDUTL" revert --data-dir "$T/data" 2>&1 | grep -q 'give the --wal-dir' || wrong "a revert does not ask for --wal-dir"
 must "$URDUTL" revert --data-dir "$T/data" --wal-dir "$T/log"
+[ -z "$has_v2" ] || grep -q 'keys of v2' "$T/output" || wrong "a revert does not warn of v2's keys"
 must "$URDUTL" revert --data-dir "$T/data" --wal-dir "$T/log"
 begin "$ETCD"
 same_state "etcd after the way back"
