@@ -38,7 +38,7 @@ number! {
     Revision(i64)
 }
 number! {
-    /// A page of the tree: its slot in the page directory, and its position in the checkpoint file. 0 means "no page".
+    /// The position of a page in the [tree](crate::tree) of an earlier release. 0 means "no page".
     PageId(u64)
 }
 

@@ -227,9 +227,9 @@ pub const SEGMENT_BYTES: u32 = 64 << 20;
 
 /// Records that one step of a snapshot for a client reads before the thread does other work.
 pub const SNAPSHOT_STEP_RECORDS: usize = 20_000;
-/// A large response is cancelled if its client takes nothing for this long. Until then it holds the pages of its view.
+/// A large response is cancelled if its client takes nothing for this long. Until then it holds the files of its view.
 pub const RESPONSE_STALL_MAX: Duration = Duration::from_secs(5 * 60);
-/// A snapshot is cancelled if its client does not read the last piece within this time. Until then it holds its pages.
+/// A snapshot is cancelled if its client does not read the last piece within this time. Until then it holds its files.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Bytes that are hashed before the shard does other work.

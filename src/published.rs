@@ -15,7 +15,7 @@ pub struct Published {
     /// `None` while no leader is known.
     pub leader: Option<MemberId>,
     pub committed: Index,
-    /// Sizes of the tree.
+    /// Sizes of the store.
     pub sizes: Statistics,
     /// The disk has no room for the log or the next checkpoint, so this member rejects writes.
     pub is_disk_full: bool,

@@ -41,7 +41,7 @@ pub trait State: Sized + 'static {
     fn is_auth_enabled(&self) -> bool;
     /// Whether no leader is known.
     fn is_leaderless(&self) -> bool;
-    /// Bytes of the tree's pages in use.
+    /// Bytes of the data that are kept.
     fn bytes_in_use(&self) -> u64;
 }
 
@@ -56,7 +56,7 @@ pub trait Tasks: State {
     fn unix_seconds(&self) -> u64 {
         u64::try_from(self.unix_nanoseconds() / 1_000_000_000).unwrap_or_default()
     }
-    /// Whether reads of the tree may wait for the disk, and must not block this shard. They go to [`Tasks::aside`]
+    /// Whether reads of the store may wait for the disk, and must not block this shard. They go to [`Tasks::aside`]
     /// then.
     fn reads_aside(&self) -> bool;
     /// Runs a read on another thread if [`Tasks::reads_aside`], else at once.

@@ -2,7 +2,7 @@
 //!
 //! As in etcd, a member checks the quota before it proposes a request, with the size of its data. Once the alarm is
 //! raised, all members reject such requests (`store::alarm`) until there is room again (`member::quota`) or a client disarms
-//! it. The size counts the pages in use, so a compaction is enough to free space. Deletions and compactions are always
+//! it. The size counts the data that are kept, so a compaction is enough to free space. Deletions and compactions are always
 //! allowed.
 //!
 //! The cost of a request is etcd's estimate. The quota holds for v2's keys, too. In etcd they are only in memory.

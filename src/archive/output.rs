@@ -169,7 +169,7 @@ impl BaseWriter {
         Ok(Self { draft, piece })
     }
 
-    /// Appends the next chunk of the tree's stream.
+    /// Appends the next chunk of the snapshot's stream.
     pub(super) fn append(&mut self, chunk: &[u8]) -> Result<(), Error> {
         let length =
             u32::try_from(chunk.len()).expect("invariant: a chunk is at most 512 KiB long");

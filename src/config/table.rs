@@ -293,7 +293,7 @@ pub(super) const FLAGS: &[Flag] = &[
 
     // Data.
     idle("unsafe-no-fsync", Bool, "acknowledged writes are always durable").unless(&["false"]),
-    idle("max-snapshots", Unsigned, "one file has the two newest checkpoints"),
+    idle("max-snapshots", Unsigned, "only the newest checkpoint is kept"),
     idle("max-wals", Unsigned, "log segments are reused"),
     idle("backend-bbolt-freelist-type", Text, BACKEND),
     idle("backend-batch-interval", Duration, BACKEND),

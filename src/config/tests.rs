@@ -602,7 +602,7 @@ fn variables_set_flags_that_are_not_on_the_command_line() {
     assert_eq!(
         warnings,
         [
-            "--max-snapshots (from ETCD_MAX_SNAPSHOTS) has no effect: one file has the two newest checkpoints"
+            "--max-snapshots (from ETCD_MAX_SNAPSHOTS) has no effect: only the newest checkpoint is kept"
         ]
     );
 

@@ -1,7 +1,7 @@
 //! `--quota-backend-bytes`: warns before the quota is used up, and disarms the NOSPACE alarm once there is room again
 //! (`--auto-disarm`).
 //!
-//! `api::quota` raises the alarm for the member whose pages exceed its quota. Only that member knows its quota and its pages,
+//! `api::quota` raises the alarm for the member whose data exceed its quota. Only that member knows its quota and its size,
 //! so it disarms the alarm itself. If it was removed or is not connected, the leader disarms the alarm as soon as it has room
 //! itself. If the other member has none when it comes back, its next put raises the alarm again.
 //!

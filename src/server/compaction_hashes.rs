@@ -17,7 +17,7 @@ use crate::store::{HashKv, HashScan, View};
 const KEPT: usize = 10;
 /// They are hashed in some seconds.
 const BYTES_MAX: u64 = 512 << 20;
-/// Bytes that are hashed at a time. Between two steps, pages that are in the file can leave memory.
+/// Bytes that are hashed at a time.
 const STEP_BYTES: usize = 1 << 20;
 
 /// See the module's page.

@@ -29,7 +29,10 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Fa
             }
             None => {
                 let mut pieces = Vec::new();
-                let keep = |offset, piece| Ok(pieces.push((offset, piece)));
+                let keep = |offset, piece| {
+                    pieces.push((offset, piece));
+                    Ok(())
+                };
                 for_each_piece(view, keep)?;
                 file.write_pieces(pieces.into_iter(), usize::MAX)
                     .await

@@ -147,7 +147,7 @@ impl Check<'_> {
     fn versions(&mut self) {
         let reader = self.view.snapshot();
         // The key of the version before, with its create revision and version unless it is a deletion.
-        let mut newer: Option<(&[u8], Option<(Revision, i64)>)> = None;
+        let mut newer = None;
         for entry in reader.versions(&[]) {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
             let record = Live::of_entry(reader, entry).map(|live| live.record);

@@ -13,8 +13,7 @@ use super::keys::COMPRESSED_KEY;
 use super::value::{Form, Value};
 use crate::limits;
 
-/// Shorter values are not compressed. About two of this length fill a page of the tree, and longer ones soon need pages of
-/// their own.
+/// Shorter values are not compressed. They would gain little for the time that each read takes.
 pub const VALUE_BYTES_MIN: usize = 1536;
 /// A compressed value has at most two thirds of the length. Letters and digits without a pattern, such as passwords and data in
 /// base64, shrink to three quarters and take twice as long to read.
@@ -96,7 +95,7 @@ impl Values {
     }
 }
 
-/// Whether a tree may have compressed values.
+/// Whether a store may have compressed values.
 pub(super) fn open(reader: &Reader) -> bool {
     reader.get(COMPRESSED_KEY).is_some()
 }

@@ -141,7 +141,7 @@ async fn measure<N: Tasks>(
 }
 
 /// Waits until the client can take a part, and returns its best size. `None` if the client has gone, or has taken nothing for
-/// [`limits::RESPONSE_STALL_MAX`]: the old pages that the response needs use space meanwhile.
+/// [`limits::RESPONSE_STALL_MAX`]: the old files that the response needs use space meanwhile.
 async fn room<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
     let is_open = async { poll_fn(|context| stream.poll_room(context)).await.ok() };
     let is_stalled = async {

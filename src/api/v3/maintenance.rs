@@ -125,7 +125,7 @@ pub fn defragment<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply
     });
 }
 
-/// `Hash` of the whole tree.
+/// `Hash` of the whole store.
 pub fn hash<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<HashRequest>(message) {
         return reply.fail(status);

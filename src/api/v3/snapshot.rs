@@ -1,7 +1,7 @@
 //! `Maintenance.Snapshot`: sends this member's data as a database file of etcd.
 //!
 //! Another thread encodes the snapshot from one view. It encodes a piece while the client reads the one before, so a
-//! slow client costs the memory of two pieces and of the view's old pages. The call ends if a client reads nothing for
+//! slow client costs the memory of two pieces and of the view's old data. The call ends if a client reads nothing for
 //! [`SNAPSHOT_STALL_MAX`].
 
 use std::future::poll_fn;

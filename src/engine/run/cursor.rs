@@ -93,7 +93,7 @@ impl<'a> RunCursor<'a> {
     pub(crate) fn skip(&mut self, key: &[u8]) {
         for _ in 0..STEPS_BEFORE_SEEK {
             self.step();
-            if !self.entry.is_some_and(|entry| entry.key == key) {
+            if self.entry.is_none_or(|entry| entry.key != key) {
                 return;
             }
         }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::{CHECKPOINT_FILE, names};
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
-/// Length of a checkpoint's two meta pages, which differ for different checkpoints.
+/// Different checkpoints differ within so many first bytes, which have their number.
 const HEAD_BYTES: u64 = 8192;
 
 /// Whether a directory has files of etcd's log.

@@ -56,7 +56,7 @@ pub struct Shared {
     pub cpus: Vec<usize>,
     /// The watchers of each shard.
     pub watching: Vec<Watching>,
-    /// Bytes of the tree's pages in use.
+    /// Bytes of the data that are kept.
     pub bytes_in_use: AtomicU64,
     /// Requested defragmentations.
     pub defragment: Arc<Requests>,

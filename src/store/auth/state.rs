@@ -459,7 +459,7 @@ pub(in crate::store) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Reads the users and roles of a tree that may be damaged.
+/// Reads the users and roles of tables that may be damaged.
 pub(in crate::store) fn open(reader: &Reader) -> Result<Auth, Fault> {
     Auth::read(reader).ok_or_else(|| Fault::new("the record of a user or a role is not readable"))
 }

@@ -42,7 +42,7 @@ impl Hold {
         lease.granted.0 <= self.index
     }
 
-    /// Reads the record of a tree that may be damaged.
+    /// Reads the record from tables that may be damaged.
     pub(in crate::store) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
         reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
             Fault::new(&format!("the record of held leases is not readable: {error}"))

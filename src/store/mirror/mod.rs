@@ -12,7 +12,7 @@
 //! Release: held leases may expire.
 //! ```
 //!
-//! **Progress** is a record in the tree ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
+//! **Progress** is a record in the tables ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
 //! follow. A request that was proposed twice, or after a lost one, is rejected and changes nothing.
 //!
 //! **Clients' writes** are rejected with [`Rejected::Migrating`](crate::error::Rejected::Migrating) until the migration ends.
@@ -334,7 +334,7 @@ pub struct Finish {
     pub holds_leases: bool,
 }
 
-/// Reads the record of a tree that may be damaged.
+/// Reads the record from tables that may be damaged.
 pub(super) fn open(reader: &Reader) -> Result<Option<Mirror>, Fault> {
     read(reader).map_err(|error| {
         Fault::new(&format!("the record of the migration is not readable: {error}"))

@@ -1,4 +1,4 @@
-//! v2's position and counts, in one record of the tree.
+//! v2's position and counts, in one record of the tables.
 //!
 //! ```text
 //! index    8        the newest index
@@ -89,7 +89,7 @@ impl Numbers {
         encoded
     }
 
-    /// Reads the numbers of a tree that may be damaged.
+    /// Reads the numbers from tables that may be damaged.
     pub(in crate::store) fn open(reader: &Reader) -> Result<Self, Fault> {
         match reader.get(V2_NUMBERS_KEY) {
             None => Ok(Self::default()),

@@ -1,4 +1,4 @@
-//! How watchers that are behind get their events: each reads on from the tree.
+//! How watchers that are behind get their events: each reads on from the history.
 
 use std::ops::ControlFlow;
 

@@ -238,7 +238,7 @@ pub(super) async fn send<N: Tasks>(
     Ok(())
 }
 
-/// Waits until the client can take a part, and returns its best size. The view keeps old pages meanwhile, so the wait is limited.
+/// Waits until the client can take a part, and returns its best size. The view keeps old files meanwhile, so the wait is limited.
 async fn room<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));

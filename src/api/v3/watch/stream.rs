@@ -36,7 +36,7 @@ impl Owner {
 pub(super) enum State {
     /// It has been sent all events that the hub has read, or will be in the current delivery.
     Synced,
-    /// It reads on from the tree.
+    /// It reads on from the history.
     Behind,
     /// It begins at a revision that the hub has not reached.
     Waiting,

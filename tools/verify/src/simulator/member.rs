@@ -26,7 +26,7 @@ use super::versions::choose;
 use super::world::AppliedEntries;
 
 const BLOCK: u32 = 4096;
-/// Key of the tree's record that begins with the index of the last applied entry.
+/// Key of the record that begins with the index of the last applied entry.
 const META_KEY: &[u8] = &[3];
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
 /// Bytes of the entries in one message. They fit the smallest segment with their headers, which may be twenty times as long. The

@@ -1,6 +1,6 @@
 //! Sites: rare decisions of the product's code, which a seed can make frequent.
 //!
-//! Each acts through an interface that the product has anyway: the options of the driver, the log, the tree and the hub, and the
+//! Each acts through an interface that the product has anyway: the options of the driver, the log, the store and the hub, and the
 //! behaviour of the world. All of it is allowed at any time, so the checkers make no exceptions.
 
 use std::cell::RefCell;
