@@ -14,7 +14,6 @@ use urd::etcd::bolt::read::Database;
 use urd::etcd::{self, export};
 use urd::store::Store;
 use urd::{storage, tree};
-use urd_engine::Engine;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 /// `accepts_loss`: also opens a checkpoint without its log, with a warning.
@@ -29,14 +28,17 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let is_of_member = file.is_symlink() && state_dir(&data_dir).exists();
     let place = Place { data_dir, wal_dir: None };
     let member = is_of_member.then(|| Member::open(&place)).transpose()?;
-    let has_log = |member: &&Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
-    let mut store = match member.as_ref().filter(has_log) {
-        Some(member) => member.replayed()?,
+    let has_log = |member: &Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
+    let mut store = match member.as_ref() {
+        Some(member) if has_log(member) => member.replayed()?,
+        Some(member) => without_log(file, member.store()?, accepts_loss)?,
         None => {
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
             match block_on(tree::open(&disk, name, &mut Vec::new())) {
-                Ok(Some(tree)) => without_log(file, storage::in_memory(tree)?, accepts_loss)?,
+                Ok(Some(tree)) => {
+                    without_log(file, Store::open(storage::in_memory(tree)?)?, accepts_loss)?
+                }
                 Err(storage::Failure::Newer { .. }) => return Err(only_a_list(file)),
                 _ => return Err(failure(file, error)),
             }
@@ -46,8 +48,7 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     Database::from_bytes(export::to_bytes(store.publish())).map_err(|error| failure(file, error))
 }
 
-fn without_log(file: &Path, engine: Engine, accepts_loss: bool) -> Result<Store, Failure> {
-    let store = Store::open(engine)?;
+fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, Failure> {
     let (file, revision) = (file.display(), store.view().revision());
     let text = format!(
         "{file} is a checkpoint of Urd at revision {revision}, and lacks the later writes, which are in the member's log"

@@ -33,17 +33,17 @@ ends 0 "to two" etcdctl --data-dir two --cacert unused snapshot restore backup.d
 ends 0 "to default.etcd" etcdutl snap rest backup.db --skip-hash-check=true --mark-compacted=false --bump-revision 0 --data-dir ""
 ends 0 "revision 5 with 2 keys" etcdutl snapshot restore data/member/snap/db --skip-hash-check --data-dir three
 cp data/member/snap/db copy.db
-ends 1 "lacks the later writes" etcdutl snapshot status copy.db
-ends 0 "lacks the later writes" etcdutl snapshot restore copy.db --skip-hash-check --data-dir four
+ends 1 "only lists other files" etcdutl snapshot status copy.db
+ends 1 "only lists other files" etcdutl snapshot restore copy.db --skip-hash-check --data-dir four
 ends 1 "Error: " etcdutl snapshot status missing.db
 ends 4 xml etcdutl -w xml snapshot status backup.db
 ends 128 "" etcdutl snapshot restore
 ends 128 "" etcdutl snapshot restore backup.db --bump-revision 1
 ends 1 "urdutl export" etcdutl migrate --data-dir data --target-version 3.6
 
-before=$(stat -Lc %s data/member/snap/db)
+before=$(du -sb data/member/urd/tree | cut -f 1)
 ends 0 "" etcdutl defrag --data-dir data
-[ "$(stat -Lc %s data/member/snap/db)" -lt "$before" ] || wrong "the checkpoint is no shorter after defrag"
+[ "$(du -sb data/member/urd/tree | cut -f 1)" -lt "$before" ] || wrong "the store is no smaller after defrag"
 serve
 ends 0 "$hash" etcdctl endpoint hashkv --rev 4
 ends 0 2 etcdctl get b

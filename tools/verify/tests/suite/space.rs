@@ -393,9 +393,12 @@ async fn a_defragmentation_frees_space_during_puts() {
     client.defragment(pb::DefragmentRequest {}).await.expect("defragmentation");
     let after = status(client.status(pb::StatusRequest::default()).await.expect("status"));
     assert!(after.0 < before.0 / 2, "{before:?}, {after:?}");
-    let file = server.data_directory().join("member/urd/tree/checkpoint");
-    let file = std::fs::metadata(file).expect("the checkpoint file").len();
-    assert!(file <= after.0 as u64 && file >= after.1 as u64, "{file} bytes, {after:?}");
+    let files = crate::harness::store_bytes(server.data_directory());
+    // The size does not count the manifest's page.
+    assert!(
+        files <= after.0 as u64 + 4096 && files < before.0 as u64 / 2,
+        "{files} bytes, {after:?}"
+    );
     let again = client.hash_kv(pb::HashKvRequest { revision }).await.expect("HashKV").hash;
     assert_eq!(again, hash);
     let all = client.range(prefix_request("space/")).await.expect("get");

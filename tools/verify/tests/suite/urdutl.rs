@@ -11,7 +11,8 @@ use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::put_request;
 use crate::harness::{
-    Client, Launch, Program, READY_TIMEOUT, Server, built, only_urd, ports, process, wait_for,
+    Client, Launch, Program, READY_TIMEOUT, Server, built, only_urd, ports, process, store_files,
+    wait_for,
 };
 
 const PAGE_BYTES: u64 = 4096;
@@ -39,7 +40,7 @@ fn urdutl(arguments: &[&str], data: &Path) -> Printed {
 }
 
 /// The output of a run that must succeed.
-fn well(arguments: &[&str], data: &Path) -> String {
+pub(crate) fn well(arguments: &[&str], data: &Path) -> String {
     let printed = urdutl(arguments, data);
     assert_eq!(printed.code, Some(0), "{arguments:?}: {}{}", printed.stdout, printed.stderr);
     assert_eq!(printed.stderr, "", "{arguments:?}");
@@ -147,7 +148,7 @@ fn assert_as_filled(data: &Path, hash: &pb::HashKvResponse) {
     let (applied, last) = (number("/checkpoint/applied_index"), number("/log/last_index"));
     assert!(applied >= 40 && last >= applied && number("/log/first_index") <= applied + 1);
     assert!(last > i64::try_from(PUTS).expect("few"), "each put has an entry");
-    assert!(number("/checkpoint/number") >= 1 && number("/checkpoint/root") >= 2);
+    assert!(number("/checkpoint/number") >= 1 && number("/checkpoint/files") >= 3);
     assert!(number("/checkpoint/bytes_in_use") <= number("/checkpoint/bytes"));
     assert!(number("/log/hard_state/commit") <= last && number("/log/hard_state/term") >= 1);
     assert_eq!(status["identity"]["member_id"], status["log"]["hard_state"]["vote"]);
@@ -233,12 +234,11 @@ async fn a_damaged_page_is_reported_and_ends_the_server() {
     let Filled { mut server, .. } = filled().await;
     server.kill();
     let data = server.data_directory();
-    let root =
-        json(&["status", "-w", "json"], data)["checkpoint"]["root"].as_u64().expect("a page");
-    let path = data.join("member/urd/tree/checkpoint");
-    flip_bit(&path, root * PAGE_BYTES + 1000);
-    let (offset, path) = (root * PAGE_BYTES, path.display());
-    let named = format!("{path}: damaged at offset {offset}: page {root}: expected checksum");
+    well(&["defrag"], data);
+    let (path, _) = store_files(data, ".tables").pop().expect("a run of the tables");
+    flip_bit(&path, 10);
+    let named =
+        format!("{}: damaged at offset 0: the checksum of the page is wrong", path.display());
     for command in [&["check"][..], &["status"], &["hashkv"], &["tree", "dump"]] {
         complains(command, data, 1, &[&named]);
     }
@@ -258,72 +258,59 @@ async fn a_damaged_page_is_reported_and_ends_the_server() {
     assert!(!ended.status.success() && ended.stderr.contains(&named), "{ended:?}");
 }
 
-/// A damaged meta page may be that of an interrupted checkpoint. If the log has the missing entries, nothing is lost.
 #[tokio::test]
-async fn damaged_meta_pages_are_named() {
-    if only_urd("its directory is its own") {
-        return;
-    }
-    let Filled { mut server, hash } = filled().await;
-    server.kill();
-    let data = server.data_directory();
-    let number = |status: &Value| status["checkpoint"]["number"].as_u64().expect("a number");
-    let newest = number(&json(&["status", "-w", "json"], data));
-    assert!(newest >= 2);
-    let path = data.join("member/urd/tree/checkpoint");
-    let (first, second) = (newest % 2, (newest + 1) % 2);
-    let named = |page: u64| {
-        let (path, offset) = (path.display(), page * PAGE_BYTES);
-        format!("{path}: damaged at offset {offset}: page {page}: expected checksum")
-    };
-    flip_bit(&path, first * PAGE_BYTES + 40);
-    complains(&["check"], data, 0, &["warning: ", &named(first), "interrupted checkpoint"]);
-    let printed = urdutl(&["hashkv", "-w", "json"], data);
-    assert_hash(&serde_json::from_str(&printed.stdout).expect("JSON"), &hash);
-    let printed = urdutl(&["status", "-w", "json"], data);
-    assert_eq!(number(&serde_json::from_str(&printed.stdout).expect("JSON")), newest - 1);
-    flip_bit(&path, second * PAGE_BYTES + 40);
-    complains(&["check"], data, 1, &[&named(first), &named(second)]);
-}
-
-#[tokio::test]
-async fn every_damaged_page_is_reported() {
+async fn every_damaged_page_and_missing_file_is_reported() {
     if only_urd("its directory is its own") {
         return;
     }
     let Filled { mut server, .. } = filled().await;
     server.kill();
     let data = server.data_directory();
-    let path = data.join("member/urd/tree/checkpoint");
-    let status = json(&["status", "-w", "json"], data);
-    let (root, pages) = (&status["checkpoint"]["root"], &status["checkpoint"]["pages"]);
-    let pages = pages.as_u64().expect("a number");
-    let sound = std::fs::read(&path).expect("read a file of ours");
-    let (mut named, mut unused) = (0, 0);
-    for page in (2..pages).filter(|page| Some(*page) != root.as_u64()) {
-        flip_bit(&path, page * PAGE_BYTES + 2000);
-        let printed = urdutl(&["check"], data);
-        let offset = |page: u64| {
-            format!("{}: damaged at offset {}: page {page}", path.display(), page * PAGE_BYTES)
-        };
-        // No command may panic, and damaged data have no hash.
-        assert!(matches!(urdutl(&["status"], data).code, Some(0 | 1)));
-        assert_eq!(urdutl(&["hashkv"], data).code, printed.code);
-        match printed.code {
-            Some(0) => unused += 1,
-            // A range of damaged pages is reported with its first page.
-            Some(1) => {
-                let first = page.saturating_sub(LONG_BYTES as u64 / PAGE_BYTES + 1);
-                let is_named = (first..=page).any(|page| printed.stderr.contains(&offset(page)));
-                assert!(is_named, "page {page}: {}", printed.stderr);
-                named += 1;
-            }
-            code => panic!("page {page}: exit code {code:?}: {}", printed.stderr),
+    // Afterwards the manifest lists all files.
+    well(&["defrag"], data);
+    let mut pages = 0;
+    for (path, bytes) in store_files(data, "") {
+        let sound = std::fs::read(&path).expect("read a file of ours");
+        // The last page may have nothing but the trailer.
+        for offset in (0..(bytes - PAGE_BYTES).max(1)).step_by(PAGE_BYTES as usize) {
+            flip_bit(&path, offset + 20);
+            let named = format!("{}: damaged at offset {offset}: ", path.display());
+            complains(&["check"], data, 1, &[&named]);
+            // No command may panic, and damaged data have no hash.
+            assert!(matches!(urdutl(&["status"], data).code, Some(0 | 1)));
+            complains(&["hashkv"], data, 1, &[&named]);
+            std::fs::write(&path, &sound).expect("write a file of ours");
+            pages += 1;
         }
-        std::fs::write(&path, &sound).expect("write a file of ours");
+        if path.extension().is_some() {
+            std::fs::remove_file(&path).expect("remove a file of ours");
+            let name = path.file_name().expect("a name").to_string_lossy();
+            complains(&["check"], data, 1, &[&format!("it lists {name}, which is missing")]);
+            std::fs::write(&path, &sound).expect("write a file of ours");
+        }
     }
-    assert!(named > 10, "{named} named, {unused} not in use");
+    assert!(pages > 4, "{pages} pages");
     well(&["check"], data);
+}
+
+#[tokio::test]
+async fn a_downgraded_directory_has_the_same_data() {
+    if only_urd("its directory is its own") {
+        return;
+    }
+    let Filled { mut server, hash } = filled().await;
+    server.kill();
+    let data = server.data_directory().to_owned();
+    for _ in 0..2 {
+        well(&["downgrade"], &data);
+        assert_eq!(store_files(&data, "").len(), 1);
+        assert_hash(&json(&["hashkv", "-w", "json"], &data), &hash);
+    }
+    server.restart();
+    let again =
+        Client::connect(&server.endpoint()).await.hash_kv(pb::HashKvRequest::default()).await;
+    assert_eq!(again.expect("hash").hash, hash.hash);
+    assert!(!store_files(&data, ".history").is_empty());
 }
 
 #[tokio::test]
@@ -428,7 +415,7 @@ async fn data_of_a_newer_version_are_not_changed() {
         if let Some(identity) = bytes.strip_prefix(b"{\n  \"format\": 2") {
             return [b"{\n  \"format\": 9", identity].concat();
         }
-        // The log's segments and the checkpoint's two meta pages have the format's number, and then another layout.
+        // The log's segments and the manifest have the format's number, and then another layout.
         for page in bytes.chunks_mut(4096).take(2) {
             if page.starts_with(b"urd-wal\n") || page.starts_with(b"urd-tree") {
                 page[8] = 9;

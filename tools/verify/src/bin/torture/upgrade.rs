@@ -2,6 +2,7 @@
 //! goes back. At least one member always has the older program, so the cluster version stays and every member may go back.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ use urd::runtime::Timer;
 
 /// Time with load after each replacement. Requests that were sent before its end belong to it.
 const CALM: Duration = Duration::from_millis(500);
+
+const OLDER: &str = "the older";
 
 /// What the replacements have cost so far.
 #[derive(Default)]
@@ -37,11 +40,11 @@ pub(crate) async fn run(
     for nth in order {
         replace(cluster, record, nth, ("the newer", new), &mut total).await?;
         if let Some(before) = before.replace(nth) {
-            replace(cluster, record, before, ("the older", old), &mut total).await?;
+            replace(cluster, record, before, (OLDER, old), &mut total).await?;
         }
     }
     if let Some(last) = before {
-        replace(cluster, record, last, ("the older", old), &mut total).await?;
+        replace(cluster, record, last, (OLDER, old), &mut total).await?;
     }
     let waited = total.longest_wait.as_secs_f64() * 1e3;
     println!("{} failed requests, the longest wait took {waited:.0} ms", total.failed);
@@ -59,6 +62,9 @@ async fn replace(
     let role = if cluster.leader().await == Some(nth) { "leader" } else { "follower" };
     let (begun, term) = (record.now(), cluster.term().await);
     cluster.stop(nth).await?;
+    if release == OLDER {
+        downgrade(&cluster.programs[nth], &cluster.members[nth].data)?;
+    }
     cluster.programs[nth] = program.to_owned();
     cluster.launch(nth)?;
     cluster.wait_until_healthy(SETTLE_TIMEOUT).await?;
@@ -80,4 +86,17 @@ async fn replace(
         ));
     }
     Ok(())
+}
+
+/// Runs `urdutl downgrade` from the directory of `program`, if the data are Urd's.
+fn downgrade(program: &Path, data: &Path) -> Result<(), String> {
+    if !urd::config::state_dir(data).exists() {
+        return Ok(());
+    }
+    let mut command = Command::new(program.with_file_name("urdutl"));
+    let output = command.arg("downgrade").arg("--data-dir").arg(data).output();
+    match output.map_err(|error| format!("{command:?}: {error}"))? {
+        output if output.status.success() => Ok(()),
+        output => Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr))),
+    }
 }

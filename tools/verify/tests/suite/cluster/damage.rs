@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::load::Load;
-use crate::harness::{Cluster, Program, built, etcdctl_path, only_urd, put_request, wait_for};
+use crate::harness::{
+    Cluster, Program, built, etcdctl_path, only_urd, put_request, store_files, wait_for,
+};
 
 const PAGE_BYTES: u64 = 4096;
 /// Time until there is a checkpoint.
@@ -36,16 +36,13 @@ fn etcdctl(endpoint: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("etcdctl prints text")
 }
 
-/// A page with data in a member's checkpoint: the file and the offset.
+/// A page of the tables that a start reads: the file and the offset.
 fn page_of_the_checkpoint(data: &Path) -> (PathBuf, u64) {
-    let output = Command::new(built("urdutl"))
-        .args(["status", "-w", "json", "--data-dir"])
-        .arg(data)
-        .output()
-        .expect("run urdutl");
-    let status: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let root = status["checkpoint"]["root"].as_u64().expect("a page");
-    (data.join("member/urd/tree/checkpoint"), root * PAGE_BYTES)
+    // Afterwards the manifest lists all files.
+    let defragmented =
+        Command::new(built("urdutl")).args(["defrag", "--data-dir"]).arg(data).status();
+    assert!(defragmented.expect("run urdutl").success());
+    (store_files(data, ".tables").pop().expect("a run of the tables").0, 0)
 }
 
 /// The offset of a value in a member's log, with other entries after it.
@@ -76,7 +73,7 @@ async fn replace_the_damaged(arguments: &[&str], damage: impl FnOnce(&Path) -> (
         let checkpoint = data.join("member/urd/tree/checkpoint");
         wait_for("a checkpoint", CHECKPOINT_TIMEOUT, || {
             let bytes = std::fs::metadata(&checkpoint).ok()?.len();
-            (bytes > 4 * PAGE_BYTES).then_some(())
+            (bytes > 0).then_some(())
         });
         load.wait_for_progress(400).await;
     }

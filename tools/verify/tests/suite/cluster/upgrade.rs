@@ -49,6 +49,9 @@ async fn exchange(cluster: &mut Cluster, load: &Load, name: &str, program: Progr
     load.wait_for_progress(50).await;
     let before = load.failures();
     cluster.stop(name);
+    if program != Program::Subject {
+        urdutl::well(&["downgrade"], &cluster.data(name));
+    }
     cluster.set_program(name, program);
     cluster.restart(name);
     load.wait_for_progress(50).await;

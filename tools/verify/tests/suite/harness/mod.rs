@@ -131,6 +131,22 @@ pub(crate) fn built(program: &str) -> PathBuf {
     urd_tools::server::built(program).unwrap_or_else(|error| panic!("{error}"))
 }
 
+/// The files of a member's store whose names end with `ending`, the oldest first, with their lengths.
+pub(crate) fn store_files(data: &std::path::Path, ending: &str) -> Vec<(PathBuf, u64)> {
+    let entries = std::fs::read_dir(data.join("member/urd/tree")).into_iter().flatten().flatten();
+    // A running server may delete one meanwhile.
+    let files = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?.len())));
+    let mut files: Vec<_> =
+        files.filter(|(path, _)| path.to_string_lossy().ends_with(ending)).collect();
+    files.sort();
+    files
+}
+
+/// The length of all files of a member's store.
+pub(crate) fn store_bytes(data: &std::path::Path) -> u64 {
+    store_files(data, "").iter().map(|(_, bytes)| bytes).sum()
+}
+
 fn installed(program: &str, package: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)

@@ -133,8 +133,7 @@ async fn work(endpoint: String, task: usize, lease: i64) {
 }
 
 fn file_bytes(server: &Server) -> u64 {
-    let file = server.data_directory().join("member/urd/tree/checkpoint");
-    fs::metadata(file).map_or(0, |metadata| metadata.len())
+    crate::harness::store_bytes(server.data_directory())
 }
 
 /// A memory control group of either version, removed when dropped.
