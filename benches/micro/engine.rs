@@ -14,6 +14,8 @@ const VALUE: [u8; 64] = [7; 64];
 /// Puts between two publications, as many as in a batch of the log shard.
 const BATCH: u64 = 500;
 const CHECKPOINT_BYTES: u64 = 64 << 20;
+/// Keys that the store looks up together.
+const PREFETCHED: usize = 32;
 const LIST_KEYS: usize = 100;
 
 fn main() {
@@ -61,10 +63,14 @@ impl Data {
     /// Keeps the last half of the number of keys as revisions. Returns the number of keys.
     fn put(&mut self, numbers: impl Iterator<Item = u64>) -> u64 {
         let engine = &mut self.engine;
-        for key in numbers.map(key) {
+        let keys: Vec<_> = numbers.map(key).collect();
+        for (index, key) in keys.iter().enumerate() {
+            if index.is_multiple_of(PREFETCHED) {
+                engine.prefetch_keys(keys[index..].iter().take(PREFETCHED).map(|key| &key[..]));
+            }
             self.revision += 1;
-            let place = engine.place(&key).0;
-            engine.put(place, ChangeId::first_of(self.revision), &key, &[0, 0, 1, 64], &VALUE);
+            let place = engine.place(key).0;
+            engine.put(place, ChangeId::first_of(self.revision), key, &[0, 0, 1, 64], &VALUE);
             if self.revision.is_multiple_of(BATCH) {
                 engine.publish();
                 if engine.statistics().unwritten_bytes >= CHECKPOINT_BYTES {

@@ -11,7 +11,7 @@ use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History};
 use crate::index::{Count, Cursor, Index, Keys};
-use crate::run::{Entry, RunCursor};
+use crate::run::{Entry, RunCursor, prefetch};
 
 /// About the bytes that a record of the tables takes besides its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
@@ -179,6 +179,11 @@ impl Reader {
             places.iter().for_each(|(records, range)| records.request(range.clone()));
         }
         std::hint::black_box(places.into_iter().fold(0, |sum, (it, range)| sum ^ it.touch(range)));
+    }
+
+    /// Loads what the look-ups of some dozens of keys read into the CPU's cache, all at the same time.
+    pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        prefetch(&self.keys.runs, keys);
     }
 
     /// Requests the leaf with the newest change of `key` from the disk, without waiting for it.

@@ -18,12 +18,16 @@ use super::lease_requests::Leases;
 use super::meta::Meta;
 use super::mvcc::{Writer, check_put};
 use super::outcome::{Outcome, Response};
+use super::prefetch::put_keys;
 use super::store::Store;
 use super::work::{self, at_once, spend};
 use super::{mirror, txn, v2};
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId, Revision, Term};
 use crate::version::Feature;
+
+/// Commands whose keys are looked up together, before the first of them is applied.
+const PREFETCHED_COMMANDS: usize = 32;
 
 /// The state of applying, between two calls.
 #[derive(Debug, Default)]
@@ -80,6 +84,12 @@ impl Store {
             (Vec::with_capacity(batch.len()), Progress::default())
         };
         for (command, caller) in batch.requests().skip(outcomes.len()) {
+            let group = batch.commands()[outcomes.len()..].chunks(PREFETCHED_COMMANDS).next();
+            if let Some(group @ [_, _, ..]) = group
+                && outcomes.len().is_multiple_of(PREFETCHED_COMMANDS)
+            {
+                self.engine.prefetch_keys(put_keys(group).take(4 * PREFETCHED_COMMANDS));
+            }
             let outcome = match *work {
                 0 => Poll::Pending,
                 _ => self.apply_command(index, (command, caller), &mut progress, work),

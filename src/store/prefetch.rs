@@ -32,19 +32,23 @@ pub fn prefetch(view: &View, command: &Command, budget: usize) {
 /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
 /// [`prefetch`] waits for the first one only.
 pub(super) fn request_leaves(reader: &Reader, commands: &[Command]) {
-    for command in commands {
-        match command {
-            Command::Put(put) | Command::CompressedPut(put) => reader.request_key(&put.key),
-            Command::Txn(txn) | Command::CompressedTxn(txn) => {
-                for op in &txn.success {
-                    if let Some(Request::RequestPut(put)) = &op.request {
-                        reader.request_key(&put.key);
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
+    put_keys(commands).for_each(|key| reader.request_key(key));
+}
+
+/// The keys that `commands` put, if their transactions succeed.
+pub(super) fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
+    commands.iter().flat_map(|command| {
+        let (put, ops) = match command {
+            Command::Put(put) | Command::CompressedPut(put) => (Some(put), &[][..]),
+            Command::Txn(txn) | Command::CompressedTxn(txn) => (None, &txn.success[..]),
+            _ => (None, &[][..]),
+        };
+        let nested = ops.iter().filter_map(|op| match &op.request {
+            Some(Request::RequestPut(put)) => Some(put),
+            _ => None,
+        });
+        put.into_iter().chain(nested).map(|put| &put.key[..])
+    })
 }
 
 impl View {

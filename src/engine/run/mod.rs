@@ -5,6 +5,7 @@ mod cursor;
 pub(crate) mod filter;
 mod merge;
 mod node;
+mod prefetch;
 mod sum;
 
 pub(crate) use self::cursor::RunCursor;
@@ -12,6 +13,7 @@ use self::filter::Hash;
 pub(crate) use self::merge::Merge;
 pub use self::node::Entry;
 pub(crate) use self::node::Node;
+pub(crate) use self::prefetch::prefetch;
 pub(crate) use self::sum::Sum;
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
@@ -148,12 +150,19 @@ impl Run {
         })
     }
 
+    /// The offset of a key's block in the filter.
+    #[inline]
+    fn filter_block(&self, hash: Hash) -> usize {
+        let bytes = self.footer.filter_bytes as usize;
+        self.blob.len() - FOOTER_BYTES - bytes + hash.block(bytes)
+    }
+
     /// False if the run has no entry of the key.
     #[inline]
     pub(crate) fn may_have(&self, hash: Hash) -> bool {
-        let bytes = self.footer.filter_bytes as usize;
-        let block = self.blob.len() - FOOTER_BYTES - bytes + hash.block(bytes);
-        bytes == 0 || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
+        let block = self.filter_block(hash);
+        self.footer.filter_bytes == 0
+            || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
     }
 
     /// The newest entry of `key` up to `until`.

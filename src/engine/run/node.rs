@@ -142,6 +142,16 @@ impl<'a> Node<'a> {
         self.search(key, id, Ordering::is_le).saturating_sub(1)
     }
 
+    /// Reads a byte of the cells at which a search for `key` probably ends. It compares heads only, so it waits for no cell.
+    #[inline]
+    pub(super) fn touch_near(&self, key: &[u8]) -> u8 {
+        let wanted = head(key, self.prefix.into());
+        let index =
+            self.slots.partition_point(|slot| ((u32::from_le_bytes(*slot) >> 16) as u16) < wanted);
+        let offset = self.slot(index.saturating_sub(1)).1;
+        self.cells.iter().skip(offset).step_by(64).take(3).fold(0, |sum, byte| sum ^ byte)
+    }
+
     #[inline(always)]
     fn search(&self, key: &[u8], id: ChangeId, is_before: impl Fn(Ordering) -> bool) -> usize {
         let prefix = usize::from(self.prefix);
