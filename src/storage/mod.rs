@@ -1,6 +1,6 @@
 //! The store's directory: opens it, receives snapshots into it, and converts it from and to the format of earlier releases.
 //!
-//! The [engine](urd_engine) writes the files. Where a directory or a stream has a [tree](crate::tree) instead, this module copies
+//! The [engine](urd_engine) writes the files. Where a directory or a stream has a [tree] instead, this module copies
 //! its records into new files beside it, and one rename puts them in its place. So a kill or a full disk loses nothing.
 
 mod downgrade;

@@ -4,8 +4,8 @@
 //!
 //! The bytes come from another process, so nothing in them is trusted. A page must be sound by itself (`untrusted`), be
 //! the one that the page above refers to, and fit the others: keys rise over the whole stream, each separator lies between
-//! the keys that it separates, and sums of counted records, depth and number of records are exact. These are the rules of
-//! [`check`](super::check). Pages come in key order, so comparing each key with the one before is enough. No page can be
+//! the keys that it separates, and sums of counted records, depth and number of records are exact. Pages come in
+//! key order, so comparing each key with the one before is enough. No page can be
 //! missing or come twice, because each takes the place of one reference.
 //!
 //! # New ids

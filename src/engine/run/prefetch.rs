@@ -10,7 +10,7 @@ use super::{Child, Run};
 use crate::change::ChangeId;
 
 /// Smaller runs are in the cache anyway.
-const RUN_BYTES_MIN: usize = if cfg!(test) { 0 } else { 1 << 20 };
+const RUN_BYTES_MIN: usize = if cfg!(test) { 100 } else { 1 << 20 };
 /// Cache lines with the header and the slots of a usual node.
 const SLOT_LINES: usize = 6;
 
