@@ -89,7 +89,7 @@ impl Blob {
     }
 
     #[inline]
-    fn all(&self) -> &[u8] {
+    pub(crate) fn all(&self) -> &[u8] {
         match &self.storage {
             Storage::Heap(bytes) => bytes,
             Storage::Mapped(map) => map.bytes(),
@@ -132,6 +132,14 @@ impl Blob {
             pages(&range).try_for_each(|page| self.verify_page(page))?;
         }
         Ok(bytes)
+    }
+
+    /// Verifies that the bytes between the checksums and the trailer are zeros.
+    pub(crate) fn verify_padding(&self) -> Checked<()> {
+        let (all, begin) = (self.all(), self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES));
+        let padding = self.file().map_or(&[][..], |_| &all[begin..all.len() - TRAILER_BYTES]);
+        let wrong = padding.iter().position(|byte| *byte != 0);
+        wrong.map_or(Ok(()), |at| Err(self.damage(begin + at, "a byte that should be zero is not")))
     }
 
     /// The last bytes of the body.

@@ -38,7 +38,7 @@ impl Reader {
                 blob.read_ahead(offset, offset + PAGE_BYTES);
                 blob.verified(offset..offset + 1).err()
             });
-            damaged.take(most).collect::<Vec<_>>()
+            damaged.chain(blob.verify_padding().err()).take(most).collect::<Vec<_>>()
         };
         self.blobs().flat_map(pages).map(|damage| *damage).take(most).collect()
     }

@@ -88,7 +88,10 @@ impl Manifest {
             let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
             is_sound.then_some(Self { files, number, swept, kept_bytes, table_bytes })
         };
-        decode().ok_or_else(|| blob.damage(0, "the list of files is invalid"))
+        // The comparison covers the padding and the fingerprint, too.
+        decode()
+            .filter(|manifest| manifest.encode() == blob.all())
+            .ok_or_else(|| blob.damage(0, "the list of files is invalid"))
     }
 
     /// The data in `blobs`, which are the listed files. `own` is the manifest's file.

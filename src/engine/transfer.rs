@@ -69,7 +69,7 @@ impl Export {
     /// Sets a smaller size of chunks. They have at least a page.
     pub fn in_chunks_of(self, bytes: usize) -> Self {
         Self {
-            data_bytes: bytes.next_multiple_of(PAGE_BYTES).clamp(PAGE_BYTES, self.data_bytes),
+            data_bytes: bytes.clamp(PAGE_BYTES, self.data_bytes).next_multiple_of(PAGE_BYTES),
             ..self
         }
     }

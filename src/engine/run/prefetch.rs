@@ -1,7 +1,7 @@
 //! Loads what the look-ups of many keys read into the CPU's cache.
 //!
-//! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss waits for the one before. Here all
-//! keys take each step together, so their misses overlap.
+//! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss waits for the one before. Here
+//! all keys take each step together, so their misses overlap.
 
 use std::sync::Arc;
 

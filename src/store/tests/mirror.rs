@@ -1,7 +1,6 @@
 //! A copied history gives the same data as the requests that made it.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request as Op;
@@ -16,7 +15,8 @@ use crate::store::mirror::{
     Begin, Change, Changes, Clear, Compaction, Copied, Finish, Lease, Leases, Phase, Request,
     SetPhase, Settled, Snapshot, Step, Users,
 };
-use crate::store::{Outcome, Response, View, auth, for_each_version, validate};
+use crate::store::record::Live;
+use crate::store::{Outcome, Response, View, auth, validate};
 use crate::tree::Format;
 
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
@@ -35,26 +35,21 @@ fn set_phase(phase: Phase) -> Command {
 
 /// All changes after a revision that were not removed, in order.
 fn changes_after(view: &View, revision: i64) -> Vec<Change> {
-    let mut changes = Vec::new();
-    let shown = for_each_version::<()>(view, b"", |version| {
-        if version.mod_revision.0 > revision {
-            let value = version.value;
-            changes.push(Change {
-                revision: version.mod_revision.0,
-                sub: version.sub,
-                key: version.key.into(),
-                value: value.map(|it| it.value.to_bytes()).unwrap_or_default(),
-                create_revision: value.map_or(0, |it| it.create_revision.0),
-                version: value.map_or(0, |it| it.version),
-                lease: value.map_or(0, |it| it.lease),
-                form: 0,
-            });
+    let from = urd_engine::ChangeId::first_of((revision + 1).cast_unsigned());
+    let changes = view.snapshot().changes(from).map(|change| {
+        let value = Live::of_change(&change).map(|live| live.record);
+        Change {
+            revision: change.id.revision.cast_signed(),
+            sub: change.id.sub,
+            key: change.key.to_vec().into(),
+            value: value.map(|it| it.value.to_bytes()).unwrap_or_default(),
+            create_revision: value.map_or(0, |it| it.create_revision.0),
+            version: value.map_or(0, |it| it.version),
+            lease: value.map_or(0, |it| it.lease),
+            form: 0,
         }
-        ControlFlow::Continue(())
     });
-    assert!(shown.is_continue());
-    changes.sort_by_key(|change| (change.revision, change.sub));
-    changes
+    changes.collect()
 }
 
 fn ttls(view: &View) -> BTreeMap<i64, i64> {
@@ -88,7 +83,7 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     assert_eq!(copy.live_keys(), source.live_keys(), "{at}");
     assert_eq!(copy.hash_kv(0), source.hash_kv(0), "{at}");
     assert_eq!(ttls(&copy), ttls(&source), "{at}");
-    assert!(records(&copy) == records(&source), "{at}: the trees differ");
+    assert!(records(&copy) == records(&source), "{at}: the records differ");
     assert_sound(&copy);
 }
 

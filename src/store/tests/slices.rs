@@ -87,12 +87,12 @@ fn a_slice_keeps_to_its_budget() {
     feed.finish();
 }
 
-/// Records that are passed over cost budget, too.
+/// Leaves with creations from both before and after the revision are read, and cost budget.
 #[test]
 fn counting_an_old_revision_is_sliced() {
     let mut feed = feed();
     let view = feed.view();
-    let revision = view.revision().0 - 1;
+    let revision = view.revision().0 / 2;
     let request = RangeRequest { revision, count_only: true, ..range("key", "\0") };
     // Without a limit, the walk counts the keys, and the count is not remembered.
     let whole = RangeRequest { count_only: false, ..request.clone() };
@@ -100,13 +100,13 @@ fn counting_an_old_revision_is_sliced() {
     let mut scan = RangeScan::new(view, &request).expect("readable");
     let (mut out, mut steps) = (BytesMut::new(), 1);
     let tail = loop {
-        match scan.step(500, &mut out) {
+        match scan.step(1, &mut out) {
             Step::More => steps += 1,
             Step::Done(tail) => break tail,
         }
     };
     assert_eq!((tail.count, out.len()), (expected, 0));
-    assert!(steps > 5, "{steps} steps");
+    assert!(steps > 2, "{steps} steps");
     feed.finish();
 }
 

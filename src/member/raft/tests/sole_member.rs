@@ -379,7 +379,7 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
     assert_eq!(driver.publish().revision(), Revision(41));
 
     let alone = disk.copy();
-    let is_log = |name: &String| name.ends_with(".wal");
+    let is_log = |name: &String| name.ends_with(".segment");
     for name in alone.names().into_iter().filter(|name| !is_log(name)) {
         alone.take(&name);
     }

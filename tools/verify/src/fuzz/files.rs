@@ -98,12 +98,18 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
 fn body_bytes(file: &[u8]) -> Option<usize> {
     let bytes = u64::from_le_bytes(*file.last_chunk::<TRAILER_BYTES>()?.first_chunk()?);
     let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes < file.len())?;
-    (bytes + 4 * bytes.div_ceil(PAGE_BYTES) <= file.len()).then_some(bytes)
+    (bytes + 4 * bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES <= file.len()).then_some(bytes)
 }
 
 fn fix_checksums(file: &mut [u8]) {
     let (body, checksums) = file.split_at_mut(body_bytes(file).unwrap_or(0));
     for (page, checksum) in body.chunks(PAGE_BYTES).zip(checksums.as_chunks_mut().0) {
         *checksum = crc32fast::hash(page).to_le_bytes();
+    }
+    // The other files must keep the fingerprints that the manifest lists.
+    if body.starts_with(b"urd-tree") {
+        let list = checksums.get(..4 * body.len().div_ceil(PAGE_BYTES)).unwrap_or_default();
+        let (fingerprint, end) = (crc32fast::hash(list), checksums.len() - 4);
+        checksums[end - 4..end].copy_from_slice(&fingerprint.to_le_bytes());
     }
 }

@@ -35,15 +35,14 @@ is() { [ "$(etcdctl get "$1" --print-value-only | wc -c)" = "$2" ]; }
 serve --snapshot-count 3
 eventually has_next_segment || wrong "no second segment: $(last_words)"
 for _ in 1 2 3; do etcdctl put a 1 >/dev/null || wrong "a put fails"; done
-# The first checkpoint reserves space for the next ones.
 eventually shows 'urd_disk_checkpoint_duration_seconds_count [1-9]' || wrong "no checkpoint: $(last_words)"
 
-fill checkpoint
+fill none
 for n in 1 2 3; do
     large_put "tree$n"
     wait "$!" || wrong "a put fails although the log has space"
 done
-eventually grep -q 'the disk is full.*checkpoint: write' "$T/m.log" || wrong "a checkpoint does not wait for space: $(last_words)"
+eventually grep -q 'the disk is full: write .*/tree/' "$T/m.log" || wrong "a checkpoint does not wait for space: $(last_words)"
 rm "$T/data/ballast"
 eventually grep -q 'the disk has space again' "$T/m.log" || wrong "the checkpoint does not go on: $(last_words)"
 

@@ -49,7 +49,7 @@ grep -q 'not enough free space' "$T/refusal" || wrong "without room: $(last_word
 [ "$(cat "$T/left")" = snap ] && files | cmp -s - "$T/files" || wrong "the refusal without room has changed files"
 
 run "$ETCD" --name other --data-dir "$T/other" --wal-dir "$T/other-log" "${URLS[@]}" --initial-cluster-token other \
-    --initial-cluster "other=http://127.0.0.1:$P"
+    --initial-advertise-peer-urls "http://127.0.0.1:$P" --initial-cluster "other=http://127.0.0.1:$P"
 eventually answers || wrong "another etcd does not start"
 for n in $(seq 30); do must etcdctl put foreign "$n"; done
 stop

@@ -409,6 +409,8 @@ async fn data_of_a_newer_version_are_not_changed() {
     let Filled { mut server, .. } = filled().await;
     server.kill();
     let data = server.data_directory().to_owned();
+    // A start deletes the files of an interrupted checkpoint, and so does this.
+    well(&["defrag"], &data);
     let before = files(&data);
     let later = |bytes: &[u8]| {
         let mut bytes = bytes.to_vec();
