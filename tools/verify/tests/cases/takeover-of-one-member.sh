@@ -51,7 +51,7 @@ grep -q 'not enough free space' "$T/refusal" || wrong "without room: $(last_word
 run "$ETCD" --name other --data-dir "$T/other" --wal-dir "$T/other-log" "${URLS[@]}" --initial-cluster-token other \
     --initial-advertise-peer-urls "http://127.0.0.1:$P" --initial-cluster "other=http://127.0.0.1:$P"
 eventually answers || wrong "another etcd does not start"
-for n in $(seq 30); do must etcdctl put foreign "$n"; done
+for n in $(seq 60); do must etcdctl put foreign "$n"; done
 stop
 timeout 60 "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "${FLAGS[@]}" --wal-dir "$T/other-log" 2>"$T/refusal"
 grep -q 'this database does not know' "$T/refusal" || wrong "with the log of another cluster: $(last_words "$T/refusal")"
