@@ -66,7 +66,8 @@ impl Cluster {
         security: Security,
     ) -> io::Result<Cluster> {
         fs::create_dir_all(root)?;
-        let directory = tempfile::Builder::new().prefix("data-").tempdir_in(root)?;
+        let directory =
+            tempfile::Builder::new().prefix("data-").tempdir_in(std::path::absolute(root)?)?;
         let mut members: Vec<Member> =
             (0..count).map(|nth| Member::new(directory.path(), nth)).collect();
         let certificates = match security {
@@ -80,7 +81,8 @@ impl Cluster {
         Member::join(&mut members);
         let flags =
             flags.iter().map(|flag| (*flag).to_owned()).chain(program.flags.clone()).collect();
-        let program = program.clone();
+        // Members run in another directory.
+        let program = Program { path: std::path::absolute(&program.path)?, ..program.clone() };
         let mut cluster = Cluster { program, flags, members, certificates, _directory: directory };
         for nth in 0..count {
             cluster.launch(nth)?;

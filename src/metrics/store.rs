@@ -132,6 +132,14 @@ impl Store {
             "Bytes of the data that are kept.",
             used,
         );
+        page.gauge("urd_store_files", "Files of the store.", sizes.files);
+        page.gauge("urd_store_runs", "Runs in files that a look-up may have to ask.", sizes.runs);
+        let unwritten = sizes.unwritten_bytes + sizes.leaving_bytes;
+        page.gauge(
+            "urd_store_unwritten_bytes",
+            "Bytes of changes that are in no file yet.",
+            unwritten,
+        );
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", view.live_keys());
         let revision = view.revision().0;
         page.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", revision);
