@@ -2,6 +2,9 @@
 
 use thiserror::Error;
 
+pub(crate) const REMEDY: &str =
+    "restore the member from a backup, or remove its data and add it anew";
+
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{file}: damaged at offset {offset}: {what}")]
 pub struct Damage {
@@ -13,5 +16,5 @@ pub struct Damage {
 /// The value of a read that has no way to report damage.
 #[track_caller]
 pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
-    read.unwrap_or_else(|damage| panic!("{damage}"))
+    read.unwrap_or_else(|damage| panic!("{damage}; {REMEDY}"))
 }

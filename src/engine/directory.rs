@@ -11,7 +11,7 @@ use urd_wal::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
 use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Storage};
-use crate::damage::Damage;
+use crate::damage::{Damage, REMEDY};
 use crate::engine::Engine;
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::Map;
@@ -31,7 +31,7 @@ pub enum Failure {
     Full { action: &'static str, file: String, source: io::Error },
     #[error("{action} {file}: {source}")]
     Io { action: &'static str, file: String, source: io::Error },
-    #[error("{0}; restore the member from a backup, or remove its data and add it anew")]
+    #[error("{0}; {REMEDY}")]
     Damaged(#[from] Box<Damage>),
     /// A later release has written the file.
     #[error("{file}: checkpoint format {found}, this program reads format {FORMAT}: {NEWER}")]
@@ -142,7 +142,10 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let mut blobs = Vec::new();
     for file in &manifest.files {
         let name = file.role.file_name(file.id.number);
-        let missing = || own.damage(0, &format!("it lists {name}, which is missing or empty"));
+        let missing = || {
+            let what = "the checkpoint lists this file, which is missing or empty".to_owned();
+            Box::new(Damage { file: disk.path(&name), offset: 0, what })
+        };
         blobs.push(Blob::of_file(
             disk.path(&name),
             file.id.number,

@@ -1,28 +1,28 @@
 //! `urdutl downgrade`: writes a member's store in the format of the releases before the present engine.
 
 use crate::failure::Failure;
-use crate::member::{Member, check_store};
+use crate::member::{Member, Place, check_store};
 use futures_lite::future::block_on;
 use std::io::Write;
-use std::path::PathBuf;
 use urd::server::data_dir::DataDir;
 use urd::storage;
+use urd::version::Feature;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///
-/// The earlier release must understand the cluster version, which `status` prints. Needs space for a copy of the data.
+/// The earlier release must understand the cluster version, which `status` prints. Needs up to twice the data's size.
 /// An interruption loses nothing. The next start of this release converts the data again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The data directory, as the server's --data-dir
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
+    #[command(flatten)]
+    place: Place,
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let place = args.data_dir.display();
-    let member = Member::of(DataDir::open_existing(&args.data_dir)?, None);
+    let Place { data_dir, wal_dir } = &args.place;
+    let place = data_dir.display();
+    let member = Member::of(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
     if member.identity()?.is_none() {
         return Err(Failure::Unusable(format!("{place} has no member of Urd")));
     }
@@ -30,6 +30,13 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         // An attempt may have been killed before it had removed all files.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
+        let version = member.replayed()?.members().version();
+        if version.has(Feature::FileSnapshots) {
+            return Err(Failure::Unusable(format!(
+                "{place} has cluster version {version}, which no earlier release understands. Nothing was changed. To go back, use \
+                 a copy of the data from before the upgrade"
+            )));
+        }
         let store = member.store()?;
         check_store(&store)?;
         // Without a checkpoint, the log has everything.

@@ -284,8 +284,12 @@ async fn every_damaged_page_and_missing_file_is_reported() {
         }
         if path.extension().is_some() {
             std::fs::remove_file(&path).expect("remove a file of ours");
-            let name = path.file_name().expect("a name").to_string_lossy();
-            complains(&["check"], data, 1, &[&format!("it lists {name}, which is missing")]);
+            complains(
+                &["check"],
+                data,
+                1,
+                &[&format!("{}: ", path.display()), "is missing or empty"],
+            );
             std::fs::write(&path, &sound).expect("write a file of ours");
         }
     }
@@ -293,24 +297,23 @@ async fn every_damaged_page_and_missing_file_is_reported() {
     well(&["check"], data);
 }
 
+/// The tests of upgrades have a downgrade that works.
 #[tokio::test]
-async fn a_downgraded_directory_has_the_same_data() {
+async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
     if only_urd("its directory is its own") {
         return;
     }
-    let Filled { mut server, hash } = filled().await;
+    let Filled { mut server, .. } = filled().await;
+    wait_for("the newest cluster version", READY_TIMEOUT, || {
+        let page = crate::harness::http::get(&server.endpoint(), "/version").ok()?;
+        page.body
+            .contains(&format!("\"urdcluster\":{}", urd::version::UNDERSTOOD.highest))
+            .then_some(())
+    });
     server.kill();
-    let data = server.data_directory().to_owned();
-    for _ in 0..2 {
-        well(&["downgrade"], &data);
-        assert_eq!(store_files(&data, "").len(), 1);
-        assert_hash(&json(&["hashkv", "-w", "json"], &data), &hash);
-    }
-    server.restart();
-    let again =
-        Client::connect(&server.endpoint()).await.hash_kv(pb::HashKvRequest::default()).await;
-    assert_eq!(again.expect("hash").hash, hash.hash);
-    assert!(!store_files(&data, ".history").is_empty());
+    let (data, before) = (server.data_directory(), files(server.data_directory()));
+    complains(&["downgrade"], data, 2, &["which no earlier release understands"]);
+    assert!(files(data) == before, "nothing was changed");
 }
 
 #[tokio::test]

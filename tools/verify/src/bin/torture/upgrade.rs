@@ -62,7 +62,7 @@ async fn replace(
     let role = if cluster.leader().await == Some(nth) { "leader" } else { "follower" };
     let (begun, term) = (record.now(), cluster.term().await);
     cluster.stop(nth).await?;
-    if release == OLDER {
+    if release == OLDER && cluster.programs[nth] != program {
         downgrade(&cluster.programs[nth], &cluster.members[nth].data)?;
     }
     cluster.programs[nth] = program.to_owned();
