@@ -119,7 +119,7 @@ pub const CHECKPOINT_LOG_BYTES: usize = 32 * MIB;
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Memory of unwritten changes after which a checkpoint begins.
 pub const CHECKPOINT_HEAP_BYTES: u64 = 64 * MIB as u64;
-/// Like [`CHECKPOINT_HEAP_BYTES`], for a member with little memory: a sixteenth of it.
+/// Memory of unwritten changes after which a checkpoint begins: a sixteenth of the limit, at most [`CHECKPOINT_HEAP_BYTES`].
 pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
     let bytes = memory_limit / 16;
     if bytes < CHECKPOINT_HEAP_BYTES { bytes } else { CHECKPOINT_HEAP_BYTES }

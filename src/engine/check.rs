@@ -30,7 +30,7 @@ fn mismatch(what: &str) -> Box<Damage> {
 }
 
 impl Reader {
-    /// The pages with a wrong checksum, up to `most` of them. It is for snapshots only.
+    /// The pages with a wrong checksum, up to `most` of them.
     pub fn damaged_pages(&self, most: usize) -> Vec<Damage> {
         let pages = |blob: &'_ Blob| {
             let pages = (0..blob.len()).step_by(PAGE_BYTES);
@@ -55,7 +55,7 @@ impl Reader {
         blobs.try_for_each(|blob| blob.get(0..blob.len()).map(drop))
     }
 
-    /// It is for snapshots only.
+    /// Checks all files, and that the index agrees with the history. No change may be unpublished.
     ///
     /// # Errors
     /// The first damage.

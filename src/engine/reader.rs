@@ -77,7 +77,7 @@ impl Reader {
         Cursor::new(&self.tables, key, None)
     }
 
-    /// Like [`Reader::cursor_at`], but it ends before `end`, and so does not search the deleted records after it.
+    /// A cursor over the records from `key` to before `end`. It does not search the deleted records after `end`.
     pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Cursor<'_> {
         Cursor::new(&self.tables, key, Some(end))
     }
@@ -106,7 +106,7 @@ impl Reader {
         Keys::before(&self.keys, end, until)
     }
 
-    /// The changes that are kept, sorted by key from `from` on, the newest first. It is for snapshots only.
+    /// The changes that are kept, sorted by key from `from` on, the newest first. Unpublished changes may be missing.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (swept, mut folded_key) = (self.history.swept, None);
         self.entries(from).filter(move |entry| {
@@ -162,7 +162,7 @@ impl Reader {
         self.history.swept.checked_sub(1)
     }
 
-    /// See [`Statistics::bytes_in_use`].
+    /// Bytes of the changes that no swept compaction has made dead, and of the records in the tables.
     pub fn bytes_in_use(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }

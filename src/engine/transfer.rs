@@ -1,6 +1,6 @@
 //! Copies a snapshot to another directory, as a stream of its files and then its manifest.
 //!
-//! What is in memory becomes files on the way. The receiver writes the bytes as they come, and checks them at the end.
+//! Segments and runs in memory become files on the way. The receiver writes the bytes as they come, and checks them at the end.
 
 use std::collections::VecDeque;
 

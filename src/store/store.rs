@@ -157,7 +157,7 @@ impl Store {
         assert!(is_published, "invariant: a checkpoint has whole entries, and their position");
     }
 
-    /// See [`Engine::finish`].
+    /// Takes over the result of a background job. [`Engine::finish`] lists the errors.
     pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let finished = self.engine.finish(done);
         self.state.meta.finished_compaction = removed_until(&self.engine);
@@ -201,7 +201,7 @@ impl Store {
         &self.engine
     }
 
-    /// See [`Engine::set_defragmenting`].
+    /// Begins a defragmentation, or gives it up.
     pub fn set_defragmenting(&mut self, is_so: bool) {
         self.engine.set_defragmenting(is_so);
     }

@@ -129,7 +129,7 @@ impl<'a> Records<'a> {
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
-    /// Like [`Records::read`], for a reader that goes on with the next records.
+    /// Reads and verifies a record, and requests the following ones from the disk.
     #[inline]
     pub(crate) fn read_next(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
         if let Some(file) = self.file {
