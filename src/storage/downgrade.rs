@@ -6,9 +6,10 @@ use bytes::Bytes;
 use urd_engine::Failure;
 use urd_wal::disk::{Disk, File};
 
+use super::open_written;
 use crate::store::View;
+use crate::tree;
 use crate::tree::build::Build;
-use crate::tree::{self, Tree};
 
 /// Replaces the files of the directory by a tree with the data of `view`. A kill leaves one of the two whole.
 pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
@@ -87,10 +88,9 @@ impl Stream {
     pub async fn of_tree<D: Disk>(disk: &D, view: &View, number: u64) -> Result<Self, Failure> {
         let name = format!("checkpoint.outgoing-{number:x}");
         write_tree(disk, view, &name).await?;
-        let tree = tree::open(disk, &name, &mut Vec::new()).await;
+        let tree = open_written(disk, &name).await;
         urd_engine::remove(disk, &name).await?;
-        let tree: Tree = tree?.expect("invariant: the meta page was written");
-        Ok(Self::Tree(Box::new(tree::Export::new(tree))))
+        Ok(Self::Tree(Box::new(tree::Export::new(tree?))))
     }
 
     /// Sets a smaller size of chunks.

@@ -3,7 +3,7 @@
 use urd_engine::{Failure, Incoming};
 use urd_wal::disk::Disk;
 
-use super::upgrade;
+use super::{open_written, upgrade};
 use crate::tree;
 
 /// A received tree until it is converted. Opening the directory removes it.
@@ -62,9 +62,7 @@ impl<D: Disk> Import<D> {
         };
         let convert = async {
             import.finish().await?;
-            let tree = tree::open(disk, TREE_FILE, &mut Vec::new()).await?;
-            upgrade::convert(disk, tree.expect("invariant: the meta page was written"), u64::MAX)
-                .await
+            upgrade::convert(disk, open_written(disk, TREE_FILE).await?, u64::MAX).await
         };
         let converted = convert.await;
         urd_engine::remove(disk, TREE_FILE).await.ok();
