@@ -34,13 +34,13 @@ async fn a_full_disk_refuses_writes_and_loses_none() {
 /// There are enough entries for a checkpoint, and no space for it.
 #[tokio::test]
 async fn a_failed_checkpoint_frees_its_space() {
-    fill_and_restart(wait_for_next_segment).await;
+    fill_and_restart(|data| wait_for_segment(data, 2)).await;
 }
 
-/// If the disk is filled before this, the server removes the unfinished segment, and its space is free again.
-fn wait_for_next_segment(data: &Path) {
+/// If the disk is filled while the log prepares a segment, the server removes that, and its space is free again.
+fn wait_for_segment(data: &Path, number: u64) {
     wait_for("the log's next segment", READY_TIMEOUT, || {
-        data.join("member/urd/wal/0000000000000002.segment").exists().then_some(())
+        data.join(format!("member/urd/wal/{number:016x}.segment")).exists().then_some(())
     });
 }
 
@@ -54,12 +54,13 @@ async fn a_disk_is_reported_full_only_while_it_is() {
     let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
     let data = disk.path().join("data");
     let server = start(&data);
-    wait_for_next_segment(&data);
     let mut client = Client::connect(&server.endpoint()).await;
     for number in 0..10 {
         let put = put_request(&format!("key/{number}"), &incompressible(VALUE_BYTES));
         client.put(put).await.expect("put");
     }
+    // The puts have filled the small first segment.
+    wait_for_segment(&data, 3);
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let refused = client.defragment(pb::DefragmentRequest {}).await;
     assert_eq!(refused.expect_err("a defragmentation without room").message(), FULL);
