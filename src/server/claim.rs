@@ -59,7 +59,11 @@ impl Claim {
                     // A token leads only to the members of a new cluster.
                     _ => None,
                 };
-                Some(discovery::members(found.as_ref().unwrap_or(config), certificates, stop)?)
+                Some(discovery::await_members(
+                    found.as_ref().unwrap_or(config),
+                    certificates,
+                    stop,
+                )?)
             } else {
                 None
             };

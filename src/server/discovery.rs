@@ -7,7 +7,7 @@ mod etcd;
 mod token;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -22,6 +22,8 @@ use crate::runtime;
 use crate::tls::Identity;
 
 const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The configuration, completed by the members that the flags for discovery find. `None` without these flags.
 ///
@@ -55,13 +57,45 @@ pub fn members(
     identity: &Arc<Identity>,
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
-    let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
-    let addresses: Vec<Address> = others.flat_map(|(_, urls)| urls).map(address).collect();
-    if !addresses.is_empty() {
+    if others(config).next().is_some() {
         tracing::info!("asking the other members for the members of the cluster");
     }
+    ask(config, identity, stop)
+}
+
+/// Requests the list of members for a member that has joined and has no data yet. It waits for the others, since all members may
+/// be starting at the same time.
+///
+/// # Errors
+/// `--initial-cluster` has no other member, or a signal ended the start.
+pub fn await_members(
+    config: &Config,
+    identity: &Arc<Identity>,
+    stop: &Stop,
+) -> Result<MemberList, RunError> {
+    let (mut found, mut warn_at) = (members(config, identity, stop), Instant::now());
+    while let Err(error @ (RunError::NothingToJoin { .. } | RunError::MemberIsEtcd { .. })) = &found
+        && others(config).next().is_some()
+    {
+        if Instant::now() >= warn_at {
+            tracing::warn!("this member has no data yet, and waits for another one: {error}");
+            warn_at = Instant::now() + WARNING_INTERVAL;
+        }
+        stop.retry(RETRY_INTERVAL, || None::<()>)?;
+        found = ask(config, identity, stop);
+    }
+    found
+}
+
+/// The addresses of the other members in `--initial-cluster`.
+fn others(config: &Config) -> impl Iterator<Item = Address> {
+    let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
+    others.flat_map(|(_, urls)| urls).map(address)
+}
+
+fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberList, RunError> {
     let mut reasons = Vec::new();
-    for address in addresses {
+    for address in others(config) {
         let text = address.to_string();
         // A signal cannot interrupt the lookup of a name, for which the executor would wait.
         let identity = Arc::clone(identity);

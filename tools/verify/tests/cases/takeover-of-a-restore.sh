@@ -49,12 +49,14 @@ start "$ETCD" $leader
 all_have 'a b c' etcd
 [ -z "$(ctl $leader role list)" ] || wrong "the dropped entry has an effect"
 
-# The new member is killed as soon as it has a log.
+# The new member has a log, and no entry in it: it listens at another address than the leader sends to.
 new=http://127.0.0.1:$((P + 30))
 eventually ctl 0 member add m3 --peer-urls $new >/dev/null 2>&1 || wrong "etcd adds no member"
 joining=(--initial-cluster "$THREE,m3=$new" --initial-cluster-state existing)
-start "$ETCD" 3 "${joining[@]}"
+start "$ETCD" 3 "${joining[@]}" --listen-peer-urls "http://127.0.0.1:$((P + 40))"
 eventually [ -d "$T/m3/member/wal" ] || wrong "the new member does not start: $(last_words "$T/m3.log")"
 for n in 3 0 1 2; do end KILL $n; done
-for n in 3 0 1 2; do start "$URD" $n; done
+start "$URD" 3
+eventually grep -q 'has no data yet, and waits' "$T/m3.log" || wrong "the new member does not wait: $(last_words "$T/m3.log")"
+for n in 0 1 2; do start "$URD" $n; done
 all_have 'a b c' "Urd with a new member"
