@@ -215,6 +215,8 @@ pub const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub const PEER_STALL_MAX: Duration = Duration::from_secs(15);
 /// How long the sender and the receiver of a snapshot wait for data of the other side.
 pub const PEER_SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
+/// How long both ends of a snapshot try to continue it after its connection broke.
+pub const PEER_SNAPSHOT_RESUME_MAX: Duration = Duration::from_secs(60);
 /// How long the sender of a snapshot waits until the receiver has installed it.
 pub const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause before the first attempt to reconnect to a peer. It doubles after each failure.

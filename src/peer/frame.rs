@@ -33,6 +33,7 @@ pub(super) enum Kind {
     End = 11,
     Outcome = 12,
     ChunkAck = 13,
+    Resume = 14,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -163,6 +164,11 @@ impl Hello {
         let (from, to) = (MemberId(body.get_u64_le()), MemberId(body.get_u64_le()));
         Ok(Self { understood, cluster, from, to, purpose })
     }
+}
+
+pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Result<(), String>) {
+    out.put_u8(outcome.is_err().into());
+    out.extend_from_slice(outcome.as_ref().err().map_or(&[], String::as_bytes));
 }
 
 /// Appends a WELCOME's body: the versions that the listening side understands. The first version ignores it.

@@ -15,7 +15,7 @@ use super::frame::{self, Hello, Kind, Malformed, Numbered, Purpose};
 use super::message;
 use super::remote::{Peers, Remote};
 use super::shared::Shared;
-use super::snapshot_reader::SnapshotReader;
+use super::snapshot_reader;
 use super::statistics::add;
 use crate::ids::MemberId;
 use crate::limits;
@@ -82,7 +82,9 @@ impl Shared {
                 let taken = take_messages(self, &peer, hello.purpose, &mut reader, &writer);
                 or(taken, peer.has_left(self)).await
             }
-            (Purpose::Snapshot, Some(peer)) => take_snapshot(self, &peer, reader, writer).await,
+            (Purpose::Snapshot, Some(peer)) => {
+                snapshot_reader::accept(self, &peer, reader, writer).await
+            }
             (Purpose::Request, peer) => respond(self, peer.as_deref(), &mut reader, &writer).await,
             // The peer has left since the hello was checked.
             (_, None) => Ok(()),
@@ -226,23 +228,6 @@ fn check_ping(body: &[u8]) -> Result<(), Malformed> {
         return Ok(());
     }
     Err(Malformed::Body("a ping with a wrong length"))
-}
-
-async fn take_snapshot(
-    shared: &Shared,
-    peer: &Remote,
-    mut reader: Reader,
-    writer: Writer,
-) -> Result<(), Broken> {
-    reader.body_max = limits::PEER_SNAPSHOT_HEADER_BYTES_MAX;
-    let (kind, header) = reader.frame_within(shared.options.handshake_timeout).await?;
-    if kind != Kind::Header {
-        return Err(Malformed::Body("a snapshot without a header").into());
-    }
-    reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
-    let statistics = Rc::clone(&peer.statistics);
-    shared.handler.snapshot(peer.id, header, SnapshotReader::new(reader, writer, statistics));
-    Ok(())
 }
 
 /// Responds to requests, not necessarily in their order. `peer` is `None` for a process that is not a member.

@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::statistics::{Statistics, add};
 use crate::ids::MemberId;
 use crate::random::SplitMix64;
-use crate::version::Range;
+use crate::version::{Feature, Range};
 
 pub(super) struct Remote {
     pub(super) id: MemberId,
@@ -60,6 +60,11 @@ impl Remote {
             logged: Logged::default(),
             random: RefCell::new(SplitMix64::new(seed ^ id.0)),
         })
+    }
+
+    /// Whether the peer's program continues a snapshot on another connection.
+    pub(super) fn can_resume(&self) -> bool {
+        self.understood.get().is_some_and(|range| range.highest.has(Feature::FileSnapshots))
     }
 
     /// Queues a message, or drops it if the queue is full. False if an append was dropped.

@@ -17,7 +17,7 @@ use raft::eraftpb::Message;
 use super::error::Refusal;
 use super::frame::{self, Hello, Kind, Purpose};
 use super::refused::Logged;
-use super::snapshot_reader::SnapshotReader;
+use super::snapshot_reader::{Resumable, SnapshotReader};
 use crate::ids::{ClusterId, MemberId};
 use crate::limits;
 use crate::tls::Identity;
@@ -108,6 +108,7 @@ pub(super) struct Shared {
     /// Connections from processes that are not members.
     pub(super) non_members: Cell<usize>,
     pub(super) logged: Logged,
+    pub(super) resumable: Resumable,
 }
 
 impl Shared {
@@ -120,6 +121,7 @@ impl Shared {
             required: Cell::new(version::FIRST),
             non_members: Cell::new(0),
             logged: Logged::default(),
+            resumable: Resumable::default(),
         })
     }
 

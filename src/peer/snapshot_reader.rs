@@ -1,57 +1,161 @@
-//! The receiving end of a snapshot transfer.
+//! The receiving end of a snapshot transfer. If the connection breaks, it waits for the sender's next one and continues there.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_lite::future::or;
+use tokio::sync::mpsc;
 
-use super::connection::{Broken, Reader, Writer};
+use super::connection::{Broken, Reader, Writer, within};
 use super::error::SnapshotError;
-use super::frame::{self, Kind};
+use super::frame::{self, Kind, Malformed};
+use super::remote::Remote;
+use super::shared::Shared;
 use super::statistics::{Statistics, Transfer, add};
+use crate::ids::MemberId;
 use crate::limits;
 
-/// The receiving end of a transfer. If it is dropped without [`finish`](Self::finish), the transfer fails.
-pub struct SnapshotReader {
+/// A connection for a snapshot.
+struct Link {
     reader: Reader,
     writer: Writer,
-    statistics: Rc<Statistics>,
-    transfer: Transfer,
-    is_complete: bool,
-    /// Whether the last chunk is not acknowledged yet.
-    owes_ack: bool,
+    /// The number of the next chunk on it.
+    next: u64,
 }
 
-impl SnapshotReader {
-    pub(super) fn new(reader: Reader, writer: Writer, statistics: Rc<Statistics>) -> Self {
-        let transfer = Transfer::begin(&statistics, |counted| &counted.snapshots_received);
-        Self { reader, writer, statistics, transfer, is_complete: false, owes_ack: false }
-    }
+/// The newest transfer to this member: its sender, its header, and the way to its reader.
+#[derive(Default)]
+pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)>>);
 
-    /// The next chunk as it was sent, or `None` after the last one. Call it once the chunk before is processed.
-    ///
-    /// # Errors
-    /// The connection ended, or the sender broke the protocol.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        if self.is_complete {
-            return Ok(None);
+/// Serves a connection for a snapshot: begins a transfer, or continues the newest one.
+pub(super) async fn accept(
+    shared: &Shared,
+    peer: &Remote,
+    mut reader: Reader,
+    writer: Writer,
+) -> Result<(), Broken> {
+    reader.body_max = limits::PEER_SNAPSHOT_HEADER_BYTES_MAX;
+    let (kind, body) = reader.frame_within(shared.options.handshake_timeout).await?;
+    reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
+    match (kind, body.split_first_chunk()) {
+        (Kind::Header, _) => {
+            let (sender, links) = mpsc::channel(1);
+            // The reader of an earlier transfer stops waiting for its sender.
+            shared.resumable.0.replace(peer.can_resume().then(|| (peer.id, body.clone(), sender)));
+            let statistics = Rc::clone(&peer.statistics);
+            let transfer = Transfer::begin(&statistics, |counted| &counted.snapshots_received);
+            let link = Link { reader, writer, next: 0 };
+            let (received, owes_ack, is_complete) = (0, false, false);
+            let reader = SnapshotReader {
+                link,
+                links,
+                statistics,
+                transfer,
+                received,
+                owes_ack,
+                is_complete,
+            };
+            shared.handler.snapshot(peer.id, body, reader);
         }
-        if std::mem::take(&mut self.owes_ack) {
+        (Kind::Resume, Some((next, header))) => {
+            let link = Link { reader, writer, next: u64::from_le_bytes(*next) };
+            let newest = shared.resumable.0.borrow().clone();
+            let refused =
+                match newest.filter(|(from, known, _)| *from == peer.id && known == header) {
+                    Some((_, _, sender)) => sender.send(link).await.err().map(|refused| refused.0),
+                    None => Some(link),
+                };
+            if let Some(link) = refused {
+                link.end(&Err("it has no transfer to continue".to_owned())).await?;
+            }
+        }
+        _ => return Err(Malformed::Body("a snapshot without a header").into()),
+    }
+    Ok(())
+}
+
+impl Link {
+    /// Sends an acknowledgement if one is due, and reads the next frame.
+    async fn frame(&mut self, owes_ack: bool) -> Result<(Kind, Bytes), Broken> {
+        if owes_ack {
             let mut out = Vec::new();
             frame::put(&mut out, Kind::ChunkAck, |_| {});
             self.writer.write(&out, limits::PEER_STALL_MAX).await?;
         }
-        let (kind, body) = self.reader.frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await?;
-        add(&self.statistics.received_bytes, (frame::HEAD_BYTES + body.len()) as u64);
-        match kind {
-            Kind::Chunk => {
-                self.owes_ack = true;
-                Ok(Some(body))
+        self.reader.frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
+    }
+
+    async fn end(self, outcome: &Result<(), String>) -> Result<(), Broken> {
+        let mut out = Vec::new();
+        frame::put(&mut out, Kind::Outcome, |out| frame::put_outcome(out, outcome));
+        let written = self.writer.write(&out, limits::PEER_STALL_MAX).await;
+        self.writer.close().await;
+        written
+    }
+}
+
+/// The receiving end of a transfer. If it is dropped without [`finish`](Self::finish), the transfer fails.
+pub struct SnapshotReader {
+    link: Link,
+    /// Later connections of the sender. The channel is closed if there will be none.
+    links: mpsc::Receiver<Link>,
+    statistics: Rc<Statistics>,
+    transfer: Transfer,
+    /// The number of chunks that [`next`](Self::next) has returned.
+    received: u64,
+    /// Whether the last chunk on `link` is not acknowledged yet.
+    owes_ack: bool,
+    is_complete: bool,
+}
+
+impl SnapshotReader {
+    /// The next chunk as it was sent, or `None` after the last one. Call it once the chunk before is processed.
+    ///
+    /// # Errors
+    /// The connection ended and the sender did not return, or the sender gave up or broke the protocol.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        while !self.is_complete {
+            let (kind, body) = self.frame().await?;
+            add(&self.statistics.received_bytes, (frame::HEAD_BYTES + body.len()) as u64);
+            match kind {
+                Kind::Chunk if self.link.next <= self.received => {
+                    (self.link.next, self.owes_ack) = (self.link.next + 1, true);
+                    // The sender repeats a chunk whose acknowledgement was lost.
+                    if self.link.next > self.received {
+                        self.received += 1;
+                        return Ok(Some(body));
+                    }
+                }
+                Kind::End if self.link.next == self.received => self.is_complete = true,
+                Kind::Outcome => {
+                    let text = String::from_utf8_lossy(body.get(1..).unwrap_or_default());
+                    return Err(SnapshotError::Source(text.into_owned()));
+                }
+                _ => return Err(Broken::unexpected_frame().into()),
             }
-            Kind::End => {
-                self.is_complete = true;
-                Ok(None)
-            }
-            _ => Err(Broken::unexpected_frame().into()),
+        }
+        self.links.close();
+        Ok(None)
+    }
+
+    /// The next frame on the newest connection. The sender may notice first that a connection is dead.
+    async fn frame(&mut self) -> Result<(Kind, Bytes), Broken> {
+        let Self { link, links, owes_ack, .. } = self;
+        loop {
+            let read = async { Ok(link.frame(std::mem::take(owes_ack)).await) };
+            let replaced = async {
+                let Some(link) = links.recv().await else { return std::future::pending().await };
+                Err(link)
+            };
+            *link = match or(read, replaced).await {
+                Ok(Ok(frame)) => return Ok(frame),
+                Ok(Err(broken)) => {
+                    let resumed = async { links.recv().await.ok_or(()) };
+                    within(limits::PEER_SNAPSHOT_RESUME_MAX, (), resumed).await.or(Err(broken))?
+                }
+                Err(link) => link,
+            };
         }
     }
 
@@ -60,16 +164,7 @@ impl SnapshotReader {
     /// # Errors
     /// The connection ended.
     pub async fn finish(self, outcome: Result<(), String>) -> Result<(), SnapshotError> {
-        let mut out = Vec::new();
-        frame::put(&mut out, Kind::Outcome, |out| match &outcome {
-            Ok(()) => out.push(0),
-            Err(text) => {
-                out.push(1);
-                out.extend_from_slice(text.as_bytes());
-            }
-        });
-        let written = self.writer.write(&out, limits::PEER_STALL_MAX).await;
-        self.writer.close().await;
+        let written = self.link.end(&outcome).await;
         if outcome.is_ok() {
             self.transfer.succeeded();
         }

@@ -1,7 +1,9 @@
 //! The sending end of a snapshot transfer. Each transfer has a separate connection, so that neither entries nor heartbeats
 //! wait for it. The receiver acknowledges each chunk once it has processed it, and only then is the next one sent.
+//!
+//! If the connection breaks, the sender makes another one and repeats the frame that had no response.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -12,23 +14,76 @@ use super::outgoing::Ended;
 use super::remote::Remote;
 use super::shared::Shared;
 use super::statistics::{Transfer, add};
-use crate::limits;
+use crate::{limits, runtime};
 
-/// A message of the receiver.
-enum Progress {
-    ChunkDone,
-    Installed,
+/// A transfer under way.
+struct Sender<'a> {
+    shared: &'a Shared,
+    peer: &'a Remote,
+    header: Bytes,
+    reader: Reader,
+    writer: Writer,
+    /// The number of chunks that the receiver has acknowledged.
+    acknowledged: u64,
 }
 
-async fn progress(reader: &mut Reader, time: Duration) -> Result<Progress, SnapshotError> {
-    let (kind, body) = reader.frame_within(time).await?;
-    match (kind, body.split_first()) {
-        (Kind::ChunkAck, None) => Ok(Progress::ChunkDone),
-        (Kind::Outcome, Some((0, _))) => Ok(Progress::Installed),
-        (Kind::Outcome, Some((_, text))) => {
-            Err(SnapshotError::Rejected(String::from_utf8_lossy(text).into_owned()))
+impl Sender<'_> {
+    async fn write(&self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> Result<(), Broken> {
+        let mut out = Vec::new();
+        frame::put(&mut out, kind, body);
+        self.writer.write(&out, limits::PEER_SNAPSHOT_STALL_MAX).await?;
+        add(&self.peer.statistics.sent_bytes, out.len() as u64);
+        Ok(())
+    }
+
+    /// Sends a frame, on as many connections as that takes. Within `time` the receiver must respond with the kind `expected`.
+    async fn exchange(
+        &mut self,
+        (kind, body): (Kind, &[u8]),
+        expected: Kind,
+        time: Duration,
+    ) -> Result<(), SnapshotError> {
+        let (mut give_up, mut pause) = (None, limits::PEER_RETRY_MIN);
+        loop {
+            let written = self.write(kind, |out| out.extend_from_slice(body)).await;
+            // A receiver that refuses closes the connection, so its reason may wait behind a failed write.
+            let time = if written.is_ok() { time } else { limits::PEER_RETRY_MIN };
+            let broken = match self.reader.frame_within(time).await {
+                Ok((Kind::Outcome, body)) if body.first().is_some_and(|code| *code != 0) => {
+                    return Err(SnapshotError::Rejected(
+                        String::from_utf8_lossy(&body[1..]).into(),
+                    ));
+                }
+                Ok((kind, _)) if kind == expected => return Ok(()),
+                Ok(_) => return Err(Broken::unexpected_frame().into()),
+                Err(broken) => written.err().unwrap_or(broken),
+            };
+            let give_up = *give_up.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
+            loop {
+                let is_over = Instant::now() >= give_up || self.shared.is_stopping.get();
+                if is_over || !self.peer.can_resume() || self.peer.is_leaving.get() {
+                    return Err(broken.into());
+                }
+                runtime::sleep(pause).await;
+                pause = (2 * pause).min(limits::PEER_RETRY_MAX);
+                match self.resume().await {
+                    Ok(()) => break,
+                    Err(Ended::Broken(_)) => {}
+                    Err(refused) => return Err(refused.into()),
+                }
+            }
+            let (to, chunks) = (self.peer.id, self.acknowledged);
+            tracing::info!(%to, chunks, "continuing a snapshot on a new connection: {broken}");
         }
-        _ => Err(Broken::unexpected_frame().into()),
+    }
+
+    async fn resume(&mut self) -> Result<(), Ended> {
+        (self.reader, self.writer) = connect(self.shared, self.peer).await?;
+        let body = |out: &mut Vec<u8>| {
+            out.extend_from_slice(&self.acknowledged.to_le_bytes());
+            out.extend_from_slice(&self.header);
+        };
+        self.write(Kind::Resume, body).await.map_err(|broken| Ended::Broken(broken.to_string()))
     }
 }
 
@@ -44,31 +99,29 @@ pub(super) async fn send(
     mut next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
 ) -> Result<(), SnapshotError> {
     let transfer = Transfer::begin(&peer.statistics, |counted| &counted.snapshots_sent);
-    let (mut reader, writer) = connect(shared, peer).await?;
-    let write = async |kind: Kind, body: &[u8]| {
-        let mut out = Vec::with_capacity(frame::HEAD_BYTES + body.len());
-        frame::put(&mut out, kind, |out| out.extend_from_slice(body));
-        writer.write(&out, limits::PEER_SNAPSHOT_STALL_MAX).await?;
-        add(&peer.statistics.sent_bytes, out.len() as u64);
-        Ok::<_, SnapshotError>(())
-    };
-    write(Kind::Header, &header).await?;
-    while let Some(chunk) = next().await.map_err(SnapshotError::Source)? {
+    let (reader, writer) = connect(shared, peer).await?;
+    let mut sender = Sender { shared, peer, header, reader, writer, acknowledged: 0 };
+    sender.write(Kind::Header, |out| out.extend_from_slice(&sender.header)).await?;
+    loop {
+        let chunk = match next().await {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => break,
+            Err(text) => {
+                // Otherwise the receiver would wait for another connection.
+                let failed = |out: &mut Vec<u8>| frame::put_outcome(out, &Err(text.clone()));
+                sender.write(Kind::Outcome, failed).await.ok();
+                return Err(SnapshotError::Source(text));
+            }
+        };
         assert!(chunk.len() <= limits::PEER_SNAPSHOT_CHUNK_BYTES, "a chunk is too long");
-        write(Kind::Chunk, &chunk).await?;
-        match progress(&mut reader, limits::PEER_SNAPSHOT_STALL_MAX).await? {
-            Progress::ChunkDone => {}
-            Progress::Installed => return Err(Broken::unexpected_frame().into()),
-        }
+        sender
+            .exchange((Kind::Chunk, &chunk), Kind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX)
+            .await?;
+        sender.acknowledged += 1;
     }
-    write(Kind::End, &[]).await?;
-    match progress(&mut reader, limits::PEER_INSTALL_TIMEOUT).await? {
-        Progress::Installed => {
-            transfer.succeeded();
-            Ok(())
-        }
-        Progress::ChunkDone => Err(Broken::unexpected_frame().into()),
-    }
+    sender.exchange((Kind::End, &[]), Kind::Outcome, limits::PEER_INSTALL_TIMEOUT).await?;
+    transfer.succeeded();
+    Ok(())
 }
 
 /// Connects to the first of the peer's addresses that accepts the connection.

@@ -1,6 +1,7 @@
 //! Members that talk to each other on the loopback interface, all on one executor.
 
 mod encrypted;
+mod resumed;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -466,7 +467,7 @@ fn a_snapshot_arrives_completely_or_fails() {
         let broken = send("take", 5).await;
         assert_eq!(broken, Err(SnapshotError::Source("no more".to_owned())));
         until("the receiver notices", || !two.recorder.snapshots.borrow().is_empty()).await;
-        assert!(two.recorder.snapshots.borrow()[0].2.is_err());
+        assert_eq!(two.recorder.snapshots.borrow()[0].2, Err(broken.unwrap_err()));
 
         let unknown = one.transport.send_snapshot(MemberId(7), Bytes::new(), async || Ok(None));
         assert_eq!(unknown.await, Err(SnapshotError::UnknownPeer(MemberId(7))));

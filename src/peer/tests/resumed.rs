@@ -1,0 +1,124 @@
+//! Snapshots whose connections break.
+
+use std::cell::Cell;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::*;
+use crate::peer::Endpoint;
+
+const CHUNKS: u8 = 20;
+const CHUNK_BYTES: usize = 100_000;
+
+/// How a relay ends a connection that has carried a snapshot's chunks.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Cut {
+    InChunk,
+    /// The receiver's end stays open and silent.
+    SenderOnly,
+    BeforeAcknowledgement,
+}
+
+/// Forwards connections to `to`, and cuts each within its fourth chunk. Returns its address, and counts the cuts.
+fn relay(to: &Address, cut: Cut, cuts: &Arc<AtomicUsize>) -> Address {
+    let Endpoint::Tcp { port: to, .. } = to.endpoint else { panic!("not a TCP address") };
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (port, cuts) = (listener.local_addr().unwrap().port(), Arc::clone(cuts));
+    std::thread::spawn(move || {
+        for sender in listener.incoming().flatten() {
+            let Ok(receiver) = TcpStream::connect(("127.0.0.1", to)) else { return };
+            let (ends, bytes) = (Arc::new([sender, receiver]), Arc::new(AtomicUsize::new(0)));
+            for from in 0..2 {
+                let (ends, bytes, cuts) = (ends.clone(), bytes.clone(), cuts.clone());
+                std::thread::spawn(move || forward(&ends, from, cut, &bytes, &cuts));
+            }
+        }
+    });
+    Address::plain("127.0.0.1", port)
+}
+
+/// Copies one direction. End 0 is the sender, and `bytes` counts what it has sent.
+fn forward(ends: &[TcpStream; 2], from: usize, cut: Cut, bytes: &AtomicUsize, cuts: &AtomicUsize) {
+    let mut buffer = [0; 8192];
+    while let Ok(read @ 1..) = (&ends[from]).read(&mut buffer) {
+        let sent = bytes.fetch_add(if from == 0 { read } else { 0 }, SeqCst);
+        if from == usize::from(cut == Cut::BeforeAcknowledgement) && sent > CHUNK_BYTES * 7 / 2 {
+            cuts.fetch_add(1, SeqCst);
+            break;
+        }
+        if (&ends[1 - from]).write_all(&buffer[..read]).is_err() {
+            break;
+        }
+    }
+    for end in &ends[..if cut == Cut::SenderOnly { 1 } else { 2 }] {
+        end.shutdown(Shutdown::Both).ok();
+    }
+}
+
+fn chunk(number: u8) -> Bytes {
+    vec![number; CHUNK_BYTES].into()
+}
+
+#[test]
+fn a_snapshot_continues_where_its_connection_broke() {
+    for cut in [Cut::InChunk, Cut::SenderOnly, Cut::BeforeAcknowledgement] {
+        run(async {
+            let (one, two) = (Member::new(options(9, 1)), Member::new(options(9, 2)));
+            let cuts = Arc::default();
+            let addresses = vec![relay(&two.address, cut, &cuts)];
+            introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
+            let mut chunks = (0..CHUNKS).map(chunk);
+            let next = async || Ok(chunks.next());
+            assert_eq!(one.transport.send_snapshot(MemberId(2), "take".into(), next).await, Ok(()));
+            let [(_, _, Ok(received))] = &two.recorder.snapshots.borrow()[..] else {
+                panic!("{cut:?}: not exactly one complete transfer")
+            };
+            assert!(*received == (0..CHUNKS).map(chunk).collect::<Vec<_>>().concat(), "{cut:?}");
+            assert_eq!(cuts.load(SeqCst), usize::from(CHUNKS - 1) / 3, "{cut:?}");
+        });
+    }
+}
+
+#[test]
+fn a_later_snapshot_ends_one_that_waits_for_its_sender() {
+    run(async {
+        let (one, two) = pair();
+        let asked = Cell::new(0);
+        let abandoned = one.transport.send_snapshot(MemberId(2), "first".into(), async || {
+            if asked.replace(asked.get() + 1) == 0 {
+                Ok(Some(chunk(0)))
+            } else {
+                std::future::pending().await
+            }
+        });
+        let killed = until("a chunk has arrived", || asked.get() == 2);
+        futures_lite::future::or(async { drop(abandoned.await) }, killed).await;
+        let later = one.transport.send_snapshot(MemberId(2), "second".into(), async || Ok(None));
+        assert_eq!(later.await, Ok(()));
+        until("both have ended", || two.recorder.snapshots.borrow().len() == 2).await;
+        let snapshots = two.recorder.snapshots.borrow();
+        assert!(snapshots.iter().all(|(_, header, data)| data.is_ok() == (header == "second")));
+    });
+}
+
+#[test]
+fn a_restarted_receiver_refuses_to_continue() {
+    run(async {
+        let (one, two) = (Member::new(options(9, 1)), Member::new(options(9, 2)));
+        let addresses = vec![relay(&two.address, Cut::InChunk, &Arc::default())];
+        introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
+        let restarted = Member::new(options(9, 2));
+        let mut chunks = (0..CHUNKS).map(chunk).inspect(|chunk| {
+            if chunk[0] == 1 {
+                introduce(&one, &restarted, &[one.peer(1), restarted.peer(2)]);
+            }
+        });
+        let sent =
+            one.transport.send_snapshot(MemberId(2), "take".into(), async || Ok(chunks.next()));
+        let refused = SnapshotError::Rejected("it has no transfer to continue".to_owned());
+        assert_eq!(sent.await, Err(refused));
+    });
+}
