@@ -5,9 +5,12 @@
 //!
 //! - The pages of an entry are read while the entry is written to the log, and it is not applied before that is done.
 //! - Expired leases are revoked when their pages have been read.
+//!
+//! Only page faults show that memory is short. So after a start or a quiet time, entries are applied in small slices for a moment.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -22,6 +25,11 @@ use crate::store::{self, View};
 const PARTS_MAX: usize = 16;
 /// Puts for one thread. It requests their pages together, which costs less than to wake a thread for each page.
 const PUTS_PER_PART: usize = 128;
+/// After this long without entries, their pages may have left the memory unnoticed.
+const QUIET: Duration = Duration::from_secs(1);
+/// Then each pass applies only some 25 puts, until a shortage of memory would have been noticed.
+const PROBING: Duration = Duration::from_millis(50);
+const PROBING_WORK: usize = 16 << 10;
 
 /// Pages that were prefetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +55,22 @@ pub(super) struct Prefetch {
     is_on: bool,
     entries: Entries,
     leases: Progress,
+    /// The last applied entry, and when a pass first saw it.
+    applied: Option<(Index, Instant)>,
+    probing_until: Option<Instant>,
 }
 
 impl Prefetch {
+    /// Whether slices are small. `is_applying` says that the entry after `applied` is under way.
+    fn is_probing(&mut self, now: Instant, applied: Index, is_applying: bool) -> bool {
+        let last = self.applied.filter(|(index, _)| *index == applied && !is_applying);
+        if self.applied.is_none() || last.is_some_and(|(_, since)| now >= since + QUIET) {
+            self.probing_until = Some(now + PROBING);
+        }
+        self.applied = last.or(Some((applied, now)));
+        self.probing_until.is_some_and(|until| now < until)
+    }
+
     pub(super) fn is_on(&self) -> bool {
         self.is_on
     }
@@ -120,7 +141,10 @@ impl<W: World> Member<W> {
             Index(u64::MAX)
         };
         self.driver.set_apply_limit(limit);
-        self.driver.set_apply_work(self.settings.bounds.apply_work);
+        let (now, work) = (self.world.now(), self.settings.bounds.apply_work);
+        let is_probing =
+            self.prefetch.is_probing(now, self.driver.applied(), self.driver.is_applying());
+        self.driver.set_apply_work(if is_probing { work.min(PROBING_WORK) } else { work });
     }
 
     /// Prefetches the pages of entries that are not applied yet. Returns whether one needs none, and can be applied.
@@ -187,6 +211,17 @@ impl<W: World> Member<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slices_are_small_after_a_start_and_after_a_quiet_time() {
+        let (mut prefetch, start) = (Prefetch::default(), Instant::now());
+        let mut at = |millis, applied, is_applying| {
+            prefetch.is_probing(start + Duration::from_millis(millis), Index(applied), is_applying)
+        };
+        assert!(at(0, 1, false) && at(49, 2, false) && !at(50, 3, false));
+        assert!(!at(1049, 3, false) && at(1050, 3, false) && at(9000, 3, false));
+        assert!(at(9049, 3, true) && !at(9050, 3, true) && !at(20_000, 3, true), "a long entry");
+    }
 
     #[test]
     fn entries_are_applied_in_order_once_their_pages_are_in_memory() {

@@ -5,13 +5,17 @@
 //! out pages that are needed.
 //!
 //! Memory is short after some major page faults, and for as long as the process reads pages from the disk. Prefetching looks up
-//! the keys of every write a second time, so it is on only while these reads are frequent ([`REVISIONS_PER_READ`]).
+//! the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
+//! Merges and backups read it on other threads, and do not count.
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::resource::{Usage, UsageWho, getrusage};
 
 use crate::ids::Revision;
 use crate::runtime::Pool;
@@ -42,17 +46,24 @@ struct Look {
     faults: u64,
     /// Pages that were read from a disk. Those that were requested ahead cause no fault.
     reads: u64,
+    /// Those of these pages that the log shard has waited for, or that were prefetched.
+    misses: u64,
     revision: u64,
 }
 
 impl Look {
-    /// `None` if the kernel does not report them.
-    fn now(at: Instant, revision: Revision) -> Option<Self> {
+    /// Call it on the log shard. `None` if the kernel does not report them.
+    fn now(at: Instant, revision: Revision, prefetched: u64) -> Option<Self> {
         let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
-        let faults = usage.major_page_faults().cast_unsigned();
-        // Some kernels do not count blocks.
-        let reads = faults.max(usage.block_reads().cast_unsigned() / BLOCKS_PER_PAGE);
-        Some(Self { at, faults, reads, revision: revision.0.cast_unsigned() })
+        let (faults, reads) = (usage.major_page_faults().cast_unsigned(), pages_read(&usage));
+        let own = getrusage(UsageWho::RUSAGE_THREAD).ok()?.major_page_faults().cast_unsigned();
+        Some(Self {
+            at,
+            faults,
+            reads,
+            misses: own + prefetched,
+            revision: revision.0.cast_unsigned(),
+        })
     }
 
     /// The time since `earlier`, and how much the counters have grown.
@@ -61,21 +72,31 @@ impl Look {
             time: self.at.saturating_duration_since(earlier.at),
             faults: self.faults.saturating_sub(earlier.faults),
             reads: self.reads.saturating_sub(earlier.reads),
+            misses: self.misses.saturating_sub(earlier.misses),
             revisions: self.revision.saturating_sub(earlier.revision),
         }
     }
+}
+
+fn pages_read(usage: &Usage) -> u64 {
+    // Some kernels do not count blocks.
+    usage
+        .major_page_faults()
+        .cast_unsigned()
+        .max(usage.block_reads().cast_unsigned() / BLOCKS_PER_PAGE)
 }
 
 struct Growth {
     time: Duration,
     faults: u64,
     reads: u64,
+    misses: u64,
     revisions: u64,
 }
 
 impl Growth {
     fn has_frequent_reads(&self) -> bool {
-        self.reads > self.revisions / REVISIONS_PER_READ
+        self.misses > self.revisions / REVISIONS_PER_READ
     }
 }
 
@@ -125,7 +146,9 @@ impl Pressure {
 pub struct Prefetcher {
     pressure: Cell<Pressure>,
     /// Prefetches for the member.
-    pub pages: Pool,
+    pages: Pool,
+    /// The pages that its threads have read from the disk.
+    prefetched: Arc<AtomicU64>,
     /// Reads for connections.
     pub reads: Rc<Pool>,
 }
@@ -136,8 +159,20 @@ impl Prefetcher {
         Self {
             pressure: Cell::default(),
             pages: Pool::new("urd-warm", PREFETCH_THREADS, cpus.to_vec()),
+            prefetched: Arc::default(),
             reads: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.to_vec())),
         }
+    }
+
+    /// Runs `work`, which reads the pages of an entry, on another thread.
+    pub fn run<F: FnOnce() + Send + 'static>(&self, work: F) -> impl Future<Output = ()> + use<F> {
+        let prefetched = Arc::clone(&self.prefetched);
+        self.pages.run(move || {
+            let read = || getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| pages_read(&usage));
+            let before = read();
+            work();
+            prefetched.fetch_add(read().saturating_sub(before), Relaxed);
+        })
     }
 
     /// Whether memory is short.
@@ -157,7 +192,9 @@ impl Prefetcher {
         if !pressure.is_due(now) {
             return false;
         }
-        let Some(look) = Look::now(now, revision) else { return false };
+        let Some(look) = Look::now(now, revision, self.prefetched.load(Relaxed)) else {
+            return false;
+        };
         pressure.look(look);
         self.pressure.replace(pressure).is_on() != pressure.is_on()
     }
@@ -171,7 +208,13 @@ mod tests {
     fn pressure_begins_with_faults_and_ends_after_a_quiet_while() {
         let start = Instant::now();
         let at = |millis: u64| start + Duration::from_millis(millis);
-        let idle = |millis, faults| Look { at: at(millis), faults, reads: faults, revision: 1 };
+        let idle = |millis, faults| Look {
+            at: at(millis),
+            faults,
+            reads: faults,
+            misses: faults,
+            revision: 1,
+        };
         let mut pressure = Pressure::default();
         assert!(pressure.is_due(start));
         pressure.look(idle(0, 1_000_000));
@@ -197,30 +240,32 @@ mod tests {
 
     #[test]
     fn many_writes_are_prefetched_only_while_reads_are_frequent() {
-        let mut look = Look { at: Instant::now(), faults: 0, reads: 0, revision: 1 };
+        let mut look = Look { at: Instant::now(), faults: 0, reads: 0, misses: 0, revision: 1 };
         let mut pressure = Pressure::default();
-        // Four seconds with 50,000 writes, and so many faults and reads in each.
-        let mut after = |faults: u64, reads: u64| {
+        // Four seconds with 50,000 writes, and so many faults, reads and misses in each.
+        let mut after = |faults: u64, reads: u64, misses: u64| {
             for _ in 0..40 {
                 look.at += Duration::from_millis(100);
                 look.faults += faults / 10;
                 look.reads += reads / 10;
+                look.misses += misses / 10;
                 look.revision += 5000;
                 pressure.look(look);
             }
             (pressure.is_on(), pressure.is_worth_prefetching())
         };
-        assert_eq!(after(0, 1000), (false, false), "reads of other files");
-        assert_eq!(after(20, 20), (true, false));
-        assert_eq!(after(1000, 1000), (true, true));
-        assert_eq!(after(0, 1000), (true, true), "prefetching prevents the faults");
-        assert_eq!(after(20, 20), (true, false));
-        assert_eq!(after(0, 0), (false, false));
+        assert_eq!(after(0, 1000, 0), (false, false), "reads of other files");
+        assert_eq!(after(20, 20, 20), (true, false));
+        assert_eq!(after(20, 50_000, 20), (true, false), "a merge reads its files");
+        assert_eq!(after(1000, 1000, 1000), (true, true));
+        assert_eq!(after(0, 1000, 1000), (true, true), "prefetching prevents the faults");
+        assert_eq!(after(20, 20, 20), (true, false));
+        assert_eq!(after(0, 0, 0), (false, false));
     }
 
     #[test]
     fn the_kernel_reports_the_counters() {
-        let look = || Look::now(Instant::now(), Revision(1)).unwrap();
+        let look = || Look::now(Instant::now(), Revision(1), 0).unwrap();
         let (first, second) = (look(), look());
         assert!(second.faults >= first.faults && second.reads >= second.faults);
     }

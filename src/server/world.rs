@@ -143,7 +143,7 @@ impl World for ServerWorld {
     }
 
     fn prefetch(&self, job: Prefetched, work: impl FnOnce() + Send + 'static) {
-        let done = self.inbox.prefetcher.pages.run(work);
+        let done = self.inbox.prefetcher.run(work);
         self.spawn(async move {
             done.await;
             Event::Prefetched(job)
