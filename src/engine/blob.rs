@@ -207,25 +207,36 @@ pub(crate) struct Sealer {
 }
 
 impl Sealer {
-    /// Takes the whole pages of `body`. If these are its last bytes, takes all of them and adds the rest of the file.
-    pub(crate) fn piece(&mut self, body: &mut Vec<u8>, is_last: bool) -> Vec<u8> {
-        let taken = if is_last { body.len() } else { body.len() / PAGE_BYTES * PAGE_BYTES };
-        let mut rest = Vec::with_capacity(if is_last { 0 } else { body.len() + 2 * PAGE_BYTES });
-        rest.extend(body.drain(taken..));
-        let mut piece = std::mem::replace(body, rest);
-        for page in piece.chunks(PAGE_BYTES) {
-            self.checksums.extend_from_slice(&crc32fast::hash(page).to_le_bytes());
+    /// Takes the whole units of `body`. A unit is a multiple of the page.
+    pub(crate) fn take(&mut self, body: &mut Vec<u8>, unit: usize) -> Vec<u8> {
+        if body.len() < unit {
+            return Vec::new();
         }
-        if is_last {
-            let (before, body_bytes) = (self.offset as usize, self.offset as usize + taken);
-            self.fingerprint = crc32fast::hash(&self.checksums);
-            piece.extend_from_slice(&self.checksums);
-            piece.resize(file_bytes(body_bytes) - TRAILER_BYTES - before, 0);
-            piece.extend_from_slice(&(body_bytes as u64).to_le_bytes());
-            piece.extend_from_slice(&self.fingerprint.to_le_bytes());
-            piece.extend_from_slice(&MAGIC);
-        }
-        self.offset += piece.len() as u64;
-        piece
+        let rest = body.split_off(body.len() / unit * unit);
+        self.add(body);
+        std::mem::replace(body, rest)
+    }
+
+    /// Appends the rest of the file to the last bytes of its body.
+    pub(crate) fn finish(&mut self, mut last: Vec<u8>) -> Vec<u8> {
+        let before = self.offset as usize;
+        self.add(&last);
+        let body_bytes = self.offset as usize;
+        self.fingerprint = crc32fast::hash(&self.checksums);
+        last.extend_from_slice(&self.checksums);
+        last.resize(file_bytes(body_bytes) - TRAILER_BYTES - before, 0);
+        last.extend_from_slice(&self.offset.to_le_bytes());
+        last.extend_from_slice(&self.fingerprint.to_le_bytes());
+        last.extend_from_slice(&MAGIC);
+        self.offset = (before + last.len()) as u64;
+        last
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        assert!(self.offset.is_multiple_of(PAGE_BYTES as u64), "invariant: pieces are whole pages");
+        let checksums =
+            bytes.chunks(PAGE_BYTES).flat_map(|page| crc32fast::hash(page).to_le_bytes());
+        self.checksums.extend(checksums);
+        self.offset += bytes.len() as u64;
     }
 }

@@ -19,8 +19,9 @@ use crate::output::{Output, Role};
 
 /// The name of the manifest.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
-/// Bytes that are made, written and flushed at a time. A write to the log waits for no more than these.
-const PIECE_BYTES: usize = if cfg!(test) { 3000 } else { 1 << 20 };
+/// Bytes that are made, written and flushed at a time. A write to the log waits for no more than these. The page cache can keep
+/// an aligned write of this size as one huge page, which spares a look-up most of its misses in the TLB.
+const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
 /// Pieces that a thread writes before it returns to the job.
 const PIECES_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
 

@@ -124,24 +124,47 @@ impl Engine {
         self.set(key, None)
     }
 
+    /// Inserts a record without a value that the tables do not have, or removes one that they have. It needs no look-up.
+    pub fn flip(&mut self, key: &[u8], is_live: bool) {
+        debug_assert_eq!(
+            self.get(key),
+            (!is_live).then_some(&[][..]),
+            "the caller knows the record"
+        );
+        let position = self.data.tables.position_of(key, ChangeId::MAX);
+        self.replace(position, key, (!is_live).then_some(0), is_live.then_some(&[]));
+    }
+
     /// Returns whether there was a record.
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let Reader { tables, table_bytes, .. } = &mut self.data;
-        let (entry, position) = tables.find(key, ChangeId::MAX);
+        let (entry, position) = self.data.tables.find(key, ChangeId::MAX);
         let before = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
-        let (was_live, is_live) = (before.is_some(), value.is_some());
-        if before == value {
-            return was_live;
+        let length = before.map(<[u8]>::len);
+        if before != value {
+            self.replace(position, key, length, value);
         }
-        let bytes = |value: &[u8]| (key.len() + value.len()) as u64 + RECORD_BYTES;
-        *table_bytes = *table_bytes + value.map_or(0, bytes) - before.map_or(0, bytes);
+        length.is_some()
+    }
+
+    /// `before` is the length of the record's value until now.
+    fn replace(
+        &mut self,
+        position: usize,
+        key: &[u8],
+        before: Option<usize>,
+        value: Option<&[u8]>,
+    ) {
+        let Reader { tables, table_bytes, .. } = &mut self.data;
+        let (was_live, is_live) = (before.is_some(), value.is_some());
+        let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
         let payload = value.unwrap_or_default();
-        self.plan.unwritten_bytes += bytes(payload);
+        *table_bytes =
+            *table_bytes + u64::from(is_live) * bytes(payload.len()) - before.map_or(0, bytes);
+        self.plan.unwritten_bytes += bytes(payload.len());
         let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
         if tables.insert(position, &entry) {
             tables.seal(&mut self.table_merges, ALL_FOLDED);
         }
-        was_live
     }
 
     /// Puts all pending changes into runs and segments.

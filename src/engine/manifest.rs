@@ -74,7 +74,7 @@ impl Manifest {
             );
             put_numbers(&mut body, bits);
         }
-        Sealer::default().piece(&mut body, true)
+        Sealer::default().finish(body)
     }
 
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {

@@ -1,4 +1,5 @@
-//! Files that are mapped into memory for reading. It is the only file of the engine with `unsafe` code.
+//! Files that are mapped into memory for reading, and hints for the CPU's cache. It is the only file of the engine with `unsafe`
+//! code.
 
 use std::fs::File;
 use std::io;
@@ -57,6 +58,26 @@ impl Drop for Map {
     fn drop(&mut self) {
         if let Some(map) = self.0.take().filter(|map| map.len() >= LARGE_BYTES) {
             UNMAPPER.send(map).ok();
+        }
+    }
+}
+
+/// Lets the CPU load the first `lines` cache lines of `bytes` while it does other work. A page that is not in memory is skipped.
+#[inline(always)]
+#[allow(unsafe_code)]
+pub(crate) fn load_ahead(bytes: &[u8], lines: usize) {
+    for byte in bytes.iter().step_by(64).take(lines) {
+        let address = std::ptr::from_ref(byte);
+        // SAFETY: every such CPU has this instruction. It is a hint that changes nothing, and does not fault.
+        #[cfg(target_arch = "x86_64")]
+        unsafe {
+            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+            _mm_prefetch::<_MM_HINT_T0>(address.cast());
+        }
+        // SAFETY: every such CPU has this instruction. It is a hint that changes nothing, and does not fault.
+        #[cfg(target_arch = "aarch64")]
+        unsafe {
+            std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::blob::{Blob, Checked, FileId, Sealer};
+use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Sealer};
 use crate::history::{Part, Rewrite, Segment};
 use crate::run::{Merge, Run};
 
@@ -71,11 +71,15 @@ impl Output {
         Self::new(Role::History, number, Source::Rewrite(Rewrite::new(parts)), estimate)
     }
 
-    /// The next whole pages of the file with their offset, made from about `bytes`. There may be none yet. `None` at the end.
-    pub(crate) fn next_piece(&mut self, bytes: usize) -> Checked<Option<(u64, Vec<u8>)>> {
+    /// The next bytes of the file with their offset: a multiple of `unit`, or all the rest. It reads about one unit, so there
+    /// may be none yet. `None` at the end.
+    pub(crate) fn next_piece(&mut self, unit: usize) -> Checked<Option<(u64, Vec<u8>)>> {
         if self.is_complete {
             return Ok(None);
         }
+        // Little more than is missing, since the bytes beyond the unit are moved to the next one.
+        let bytes = unit - self.body.len() + unit / 16;
+        self.body.reserve(bytes + 2 * PAGE_BYTES);
         self.is_complete = match &mut self.source {
             Source::Merge(merge) => merge.step(bytes, &mut self.body)?,
             Source::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,
@@ -88,7 +92,11 @@ impl Output {
             }
         };
         let offset = self.sealer.offset;
-        Ok(Some((offset, self.sealer.piece(&mut self.body, self.is_complete))))
+        let piece = match self.is_complete {
+            true => self.sealer.finish(std::mem::take(&mut self.body)),
+            false => self.sealer.take(&mut self.body, unit),
+        };
+        Ok(Some((offset, piece)))
     }
 
     /// `None` until the last piece is made.

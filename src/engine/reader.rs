@@ -93,6 +93,7 @@ impl Reader {
     /// The newest change of `key` up to `until`. A deletion up to the compacted revision may be missing.
     #[inline]
     pub fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+        self.keys.load_filters(key);
         self.keys.find(key, until).0
     }
 
@@ -170,15 +171,15 @@ impl Reader {
 
 /// Hints for the CPU and the kernel. They change no result.
 impl Reader {
-    /// Loads the beginnings of some records into the CPU's cache, all at the same time. While reads are scattered, it first
-    /// requests them from the disk.
-    pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId>) {
-        let places = ids.filter_map(|id| self.history.find(id));
-        let places: Vec<_> = places.map(|(it, index)| (it, insist(it.range(index)))).collect();
-        if self.expects_scattered_reads() {
-            places.iter().for_each(|(records, range)| records.request(range.clone()));
+    /// Loads the beginnings of some records into the CPU's cache, all at the same time. While reads are scattered, it
+    /// requests them from the disk instead.
+    pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
+        ids.clone().for_each(|id| self.history.load_slot(id));
+        let is_scattered = self.expects_scattered_reads();
+        for (records, index) in ids.filter_map(|id| self.history.find(id)) {
+            let range = insist(records.range(index));
+            if is_scattered { records.request(range) } else { records.load_record(range) }
         }
-        std::hint::black_box(places.into_iter().fold(0, |sum, (it, range)| sum ^ it.touch(range)));
     }
 
     /// Loads what the look-ups of some dozens of keys read into the CPU's cache, all at the same time.

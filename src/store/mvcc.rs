@@ -137,8 +137,8 @@ impl<'a> Writer<'a> {
         append(self.engine, (place, at), key, record, &mut self.scratch.head);
         let lease = record.map_or(0, |record| record.lease);
         if lease != lease_before {
-            self.detach(LeaseId(lease_before), key);
-            self.attach(LeaseId(lease), key);
+            self.set_attached(LeaseId(lease_before), key, false);
+            self.set_attached(LeaseId(lease), key, true);
         }
     }
 
@@ -192,18 +192,11 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn attach(&mut self, lease: LeaseId, user_key: &[u8]) {
+    /// The key's head says to which lease it is attached, so the record needs no look-up.
+    fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
-            self.engine.insert(&self.scratch.key, &[]);
-        }
-    }
-
-    fn detach(&mut self, lease: LeaseId, user_key: &[u8]) {
-        if lease != Lease::NONE {
-            keys::attached(&mut self.scratch.key, lease, user_key);
-            let found = self.engine.remove(&self.scratch.key);
-            assert!(found, "invariant: a live key with a lease is attached to it");
+            self.engine.flip(&self.scratch.key, is_attached);
         }
     }
 

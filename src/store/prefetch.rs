@@ -15,10 +15,9 @@ use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::command::Command;
 use super::lease::{Lease, walk_attached};
-use super::record::Live;
+use super::v2;
 use super::view::View;
 use super::walk::{Bounds, newest, walk_newest};
-use super::{keys, v2};
 use crate::ids::LeaseId;
 
 /// Cost of a lookup in the budget.
@@ -26,7 +25,7 @@ const LOOKUP_COST_BYTES: usize = 64;
 
 /// Reads the pages that applying `command` would read, for about `budget` bytes.
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
-    Prefetch { view, budget, key: Vec::new() }.command(command);
+    Prefetch { view, budget }.command(command);
 }
 
 /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
@@ -68,15 +67,13 @@ impl View {
 struct Prefetch<'a> {
     view: &'a View,
     budget: usize,
-    /// Reused.
-    key: Vec<u8>,
 }
 
 impl Prefetch<'_> {
     fn command(&mut self, command: &Command) {
         match command {
             Command::Put(request) | Command::CompressedPut(request) => self.put(request),
-            Command::DeleteRange(request) => self.deletion(&request.key, &request.range_end),
+            Command::DeleteRange(request) => self.walk(&request.key, &request.range_end, false),
             Command::Txn(request) | Command::CompressedTxn(request) => self.txn(request),
             Command::LeaseGrant(request) => self.lease(LeaseId(request.id)),
             Command::LeaseRevoke(request) => self.revocation(LeaseId(request.id)),
@@ -115,46 +112,29 @@ impl Prefetch<'_> {
     }
 
     fn put(&mut self, request: &PutRequest) {
-        let before = self.newest(&request.key, request.ignore_value);
+        self.newest(&request.key, request.ignore_value);
         self.lease(LeaseId(request.lease));
-        self.attached(LeaseId(request.lease), &request.key);
-        if let Some(before) = before {
-            self.attached(before, &request.key);
-        }
     }
 
-    /// Reads the newest version of a key. Returns its lease.
-    fn newest(&mut self, user_key: &[u8], whole: bool) -> Option<LeaseId> {
-        if !self.spend(LOOKUP_COST_BYTES) {
-            return None;
+    /// Reads the newest version of a key.
+    fn newest(&mut self, user_key: &[u8], whole: bool) {
+        if self.spend(LOOKUP_COST_BYTES) {
+            let live = black_box(newest(self.view.snapshot(), user_key));
+            black_box(live.filter(|_| whole).map(|live| live.record.value.stored_bytes()));
         }
-        let live = newest(self.view.snapshot(), user_key)?;
-        if whole {
-            black_box(live.record.value.stored_bytes());
-        }
-        Some(LeaseId(live.record.lease))
-    }
-
-    fn deletion(&mut self, key: &[u8], range_end: &[u8]) {
-        self.walk(key, range_end, false, |prefetch, live| {
-            let lease = LeaseId(live.record.lease);
-            if lease != Lease::NONE {
-                prefetch.attached(lease, live.key);
-            }
-        });
     }
 
     fn txn(&mut self, request: &TxnRequest) {
         for compare in &request.compare {
             let whole = compare.target == CompareTarget::Value as i32;
-            self.walk(&compare.key, &compare.range_end, whole, |_, _| {});
+            self.walk(&compare.key, &compare.range_end, whole);
         }
         // The branch depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
                 Some(Request::RequestPut(put)) => self.put(put),
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.deletion(&delete.key, &delete.range_end);
+                    self.walk(&delete.key, &delete.range_end, false);
                 }
                 Some(Request::RequestTxn(nested)) => self.txn(nested),
                 Some(Request::RequestRange(_)) | None => {}
@@ -163,18 +143,11 @@ impl Prefetch<'_> {
     }
 
     /// Reads the keys of a range.
-    fn walk(
-        &mut self,
-        key: &[u8],
-        range_end: &[u8],
-        whole: bool,
-        mut show: impl FnMut(&mut Self, &Live<'_>),
-    ) {
+    fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) {
         let (reader, mut budget) = (self.view.snapshot(), self.budget);
         // Keys beyond the budget are read when the request is applied.
         _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };
-            show(self, &live);
             if self.spend(LOOKUP_COST_BYTES + value.len()) {
                 ControlFlow::Continue(LOOKUP_COST_BYTES + value.len())
             } else {
@@ -187,14 +160,6 @@ impl Prefetch<'_> {
     fn lease(&mut self, id: LeaseId) {
         if id != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
             black_box(self.view.lease(id));
-        }
-    }
-
-    /// Reads the record that attaches a key to a lease, or its place.
-    fn attached(&mut self, lease: LeaseId, user_key: &[u8]) {
-        if lease != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
-            keys::attached(&mut self.key, lease, user_key);
-            black_box(self.view.snapshot().get(&self.key));
         }
     }
 

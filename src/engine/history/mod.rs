@@ -185,13 +185,24 @@ impl History {
         }
     }
 
+    /// The last segment that does not begin after `id`, or the first one.
+    #[inline]
+    fn segment_of(&self, id: ChangeId) -> usize {
+        let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
+        let is_pending = !self.pending.data.is_empty() && self.pending.slots.first <= id;
+        (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
+    }
+
+    /// Lets the CPU load the slot of a record.
+    #[inline]
+    pub(crate) fn load_slot(&self, id: ChangeId) {
+        self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));
+    }
+
     /// The segment and the index of the first record that is not before `id`. The index may be the segment's end.
     #[inline]
     fn locate(&self, id: ChangeId) -> Checked<(usize, usize)> {
-        let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
-        let is_pending = !self.pending.data.is_empty() && self.pending.slots.first <= id;
-        let number = begun(&self.sealed) + begun(&self.young) + usize::from(is_pending);
-        let number = number.saturating_sub(1);
+        let number = self.segment_of(id);
         let index =
             self.get(number).map_or(Ok(0), |(records, _, last)| records.before(id, last))?;
         Ok((number, index))

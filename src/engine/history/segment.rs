@@ -5,6 +5,7 @@ use std::ops::Range;
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::Damage;
+use crate::map::load_ahead;
 use crate::numbers::{Input, put_numbers, put_varint};
 
 /// A slot of the directory: the revision after the segment's first, the number in it, and the end of the record.
@@ -142,11 +143,24 @@ impl<'a> Records<'a> {
         self.read(index)
     }
 
-    /// Reads the first and the last byte of a record, so that the CPU loads them while it does other work.
+    /// Lets the CPU load the beginning of a record.
     #[inline]
-    pub(crate) fn touch(&self, range: Range<usize>) -> u8 {
-        let record = self.data.get(range).unwrap_or_default();
-        record.iter().step_by(64).take(6).fold(0, |sum, byte| sum ^ byte)
+    pub(crate) fn load_record(&self, range: Range<usize>) {
+        load_ahead(self.data.get(range).unwrap_or_default(), 8);
+    }
+
+    /// Lets the CPU load the slot at which a search for `id` begins.
+    #[inline]
+    pub(crate) fn load_slot(&self, id: ChangeId, last: ChangeId) {
+        let guess = id.revision.saturating_sub(self.base) as f64 * self.density(last);
+        let slots = self.slots.get((guess as usize).saturating_sub(1)..).unwrap_or_default();
+        load_ahead(slots.as_flattened(), 2);
+    }
+
+    /// Records for each revision.
+    #[inline]
+    fn density(&self, last: ChangeId) -> f64 {
+        self.len() as f64 / (last.revision - self.base + 1) as f64
     }
 
     pub(crate) fn request(&self, range: Range<usize>) {
@@ -159,7 +173,7 @@ impl<'a> Records<'a> {
         if id > last || id.revision < self.base {
             return Ok(if id > last { self.len() } else { 0 });
         }
-        let density = self.len() as f64 / (last.revision - self.base + 1) as f64;
+        let density = self.density(last);
         let (mut low, mut high) = (0, self.len());
         let (mut guess, mut probes) = ((id.revision - self.base) as f64 * density, 0);
         while low < high {

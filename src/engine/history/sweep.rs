@@ -13,6 +13,8 @@ use crate::change::ChangeId;
 
 /// A sweep ends with the revision of this many changes, so that a checkpoint does not wait long for it.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
+/// The CPU loads the slots of so many versions while one is marked.
+const SLOTS_AHEAD: usize = 8;
 
 pub(crate) struct Sweep {
     /// All its segments are sealed.
@@ -43,11 +45,12 @@ impl Sweep {
         let mut swept = Swept { marks, changes: 0, cost: 0, swept: target + 1 };
         let (first, mut begin) =
             history.locate(ChangeId::first_of(history.swept.saturating_sub(1)))?;
-        for (number, part) in history.sealed.iter().enumerate().skip(first) {
+        let mut replaced = Vec::new();
+        'changes: for (number, part) in history.sealed.iter().enumerate().skip(first) {
             let records = part.segment.records();
             for index in std::mem::take(&mut begin)..records.len() {
                 if records.id(index)?.revision > target {
-                    return Ok(swept);
+                    break 'changes;
                 }
                 if part.is_dead(index) {
                     continue;
@@ -59,17 +62,14 @@ impl Sweep {
                 if let Some(previous) = change.previous
                     && change.id.revision >= history.swept
                 {
-                    let place = history.locate(previous)?;
-                    let found = history.sealed[place.0].segment.records();
-                    let is_there = place.1 < found.len() && found.id(place.1)? == previous;
-                    assert!(
-                        is_there,
-                        "invariant: {previous:?} is kept until its successor is swept"
-                    );
-                    swept.mark(history, place, change.key.len())?;
+                    replaced.push((previous, change.key.len()));
+                }
+                if replaced.len() == CHANGES_MAX {
+                    swept.mark_all(history, &mut replaced)?;
                 }
             }
         }
+        swept.mark_all(history, &mut replaced)?;
         Ok(swept)
     }
 
@@ -89,6 +89,26 @@ impl Sweep {
 }
 
 impl Swept {
+    /// Marks these versions, which come with the lengths of their keys, and empties the list. In their order they are found
+    /// with few misses in the caches, and few seeks of a disk.
+    fn mark_all(
+        &mut self,
+        history: &History,
+        versions: &mut Vec<(ChangeId, usize)>,
+    ) -> Checked<()> {
+        versions.sort_unstable_by_key(|(id, _)| id.revision);
+        for (position, &(id, key_bytes)) in versions.iter().enumerate() {
+            versions.get(position + SLOTS_AHEAD).inspect(|(id, _)| history.load_slot(*id));
+            let place = history.locate(id)?;
+            let found = history.sealed[place.0].segment.records();
+            let is_there = place.1 < found.len() && found.id(place.1)? == id;
+            assert!(is_there, "invariant: {id:?} is kept until its successor is swept");
+            self.mark(history, place, key_bytes)?;
+        }
+        versions.clear();
+        Ok(())
+    }
+
     fn mark(
         &mut self,
         history: &History,

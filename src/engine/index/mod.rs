@@ -47,11 +47,16 @@ impl Index {
         self.runs.partition_point(|run| run.blob.file().is_some())
     }
 
+    /// The number of pending entries before `(key, id)`.
+    #[inline]
+    pub(crate) fn position_of(&self, key: &[u8], id: ChangeId) -> usize {
+        self.pending().before(key, id)
+    }
+
     /// The newest entry of `key` up to `until`, and the position of the pending entries of that key.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
-        let pending = self.pending();
-        let position = pending.before(key, until);
+        let (pending, position) = (self.pending(), self.position_of(key, until));
         let entry = (position < pending.len()).then(|| pending.entry(position));
         let entry = entry.filter(|entry| entry.key == key).or_else(|| {
             let hash = Hash::of(key);
@@ -61,6 +66,13 @@ impl Index {
             runs.find_map(|run| run.find(key, until))
         });
         (entry, position)
+    }
+
+    /// Lets the CPU load the filter blocks of `key` in all runs at the same time.
+    #[inline]
+    pub(crate) fn load_filters(&self, key: &[u8]) {
+        let hash = Hash::of(key);
+        self.runs.iter().rev().for_each(|run| run.load_filter(hash));
     }
 
     /// Requests the leaf that has the newest entry of `key` from the disk.

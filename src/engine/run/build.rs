@@ -1,10 +1,21 @@
 //! Builds a run from sorted entries. The same entries give the same bytes.
 
 use super::filter::{self, Hash};
-use super::node::{NODE_BYTES, NodeBuilder, common_bytes};
+use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
 use super::{Child, Entry, Footer};
+use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
+use crate::map::load_ahead;
 use crate::numbers::{Input, put_numbers};
+
+/// A leaf ends early if at most this is left of its page.
+const PADDING_MAX: usize = 256;
+
+/// Where a leaf that begins at `offset` should end. Most leaves are one page, so a look-up reads one page from the disk.
+#[inline]
+pub(super) fn leaf_end(offset: usize) -> usize {
+    (offset + PAGE_BYTES / 2).next_multiple_of(PAGE_BYTES)
+}
 
 /// The last node of a level.
 struct Level {
@@ -25,6 +36,8 @@ pub(super) struct Builder {
     /// The last key of the leaf before. `None` in the first leaf.
     last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
+    /// The keys of the last leaf. They enter the filter at its end, when the CPU has loaded their blocks.
+    hashes: Vec<Hash>,
     footer: Footer,
 }
 
@@ -33,15 +46,16 @@ impl Builder {
         let (oldest, filter) = (u64::MAX, vec![0; filter_bytes]);
         let footer =
             Footer { oldest, folded, filter_bytes: filter_bytes as u64, ..Footer::default() };
-        Self { levels: vec![Level::default()], last_key: None, filter, footer }
+        Self { levels: vec![Level::default()], last_key: None, filter, hashes: Vec::new(), footer }
     }
 
-    /// Adds the next entry, and appends complete nodes to `out`.
-    #[inline]
-    pub(super) fn push(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) {
+    /// Adds the next entry, and appends complete nodes to `out`. `cell` has the entry's bytes, if they are known.
+    #[inline(always)]
+    pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
         let (Level { node, sums }, footer) = (&mut self.levels[0], &mut self.footer);
         let revision = entry.id.revision;
-        node.push(entry);
+        let before = node.bytes();
+        node.push(entry, cell);
         footer.entries += 1;
         (footer.oldest, footer.newest) = (footer.oldest.min(revision), footer.newest.max(revision));
         if entry.weight() != 0 {
@@ -51,14 +65,21 @@ impl Builder {
             (sums.oldest, sums.newest) = (sums.oldest.min(revision), sums.newest.max(revision));
         }
         if !self.filter.is_empty() {
-            Hash::of(entry.key).add_to(&mut self.filter);
+            let hash = Hash::of(entry.key);
+            load_ahead(&self.filter[hash.block(self.filter.len())..], 1);
+            self.hashes.push(hash);
         }
-        if node.bytes() >= NODE_BYTES {
+        let room = leaf_end(footer.end as usize) - footer.end as usize;
+        // The next cell is expected to be about as long as this one.
+        let next = (node.bytes() - before + 16).min(PADDING_MAX);
+        if node.bytes() + next > room {
+            node.pad(room.max(node.bytes()));
             self.end_node(0, out);
         }
     }
 
     /// Writes the node of a level, and adds it to its parent.
+    #[inline(never)]
     fn end_node(&mut self, level: usize, out: &mut Vec<u8>) {
         if self.levels.len() == level + 1 {
             self.levels.push(Level::default());
@@ -66,6 +87,7 @@ impl Builder {
         let [own, parent, ..] = &mut self.levels[level..] else { unreachable!("it was added") };
         let (mut first, sums) = (own.node.entry(0), std::mem::replace(&mut own.sums, Child::EMPTY));
         if level == 0 {
+            self.hashes.drain(..).for_each(|hash| hash.add_to(&mut self.filter));
             // The separator is the shortest key after the leaf before, unless the entries of one key go on.
             let common = self.last_key.as_ref().map(|last| common_bytes(last, first.key));
             if common != Some(first.key.len()) {
@@ -84,10 +106,12 @@ impl Builder {
         let mut payload = Vec::with_capacity(32);
         let through = total.through.cast_unsigned();
         put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);
-        parent.node.push(&Entry { is_live: false, was_live: false, payload: &payload, ..first });
+        parent
+            .node
+            .push(&Entry { is_live: false, was_live: false, payload: &payload, ..first }, None);
         self.footer.end += own.node.bytes() as u64;
         own.node.finish(level > 0, out);
-        if parent.node.bytes() >= NODE_BYTES && parent.node.len() >= 2 {
+        if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
             self.end_node(level + 1, out);
         }
     }

@@ -27,13 +27,14 @@ struct Scan<'a> {
     offset: usize,
     next: usize,
     index: usize,
-    entry: Option<Entry<'a>>,
+    /// The entry at `index`, and its bytes.
+    cell: Option<(Entry<'a>, &'a [u8])>,
 }
 
 impl<'a> Scan<'a> {
     fn at(run: &'a Run, (offset, index): (usize, usize)) -> Checked<Self> {
         let node = Node::default();
-        let mut scan = Self { run: Some(run), node, offset, next: offset, index, entry: None };
+        let mut scan = Self { run: Some(run), node, offset, next: offset, index, cell: None };
         scan.next_leaf(index)?;
         scan.load().map(|()| scan)
     }
@@ -58,12 +59,12 @@ impl<'a> Scan<'a> {
         if self.index >= self.node.len() {
             self.next_leaf(0)?;
             if self.node.len() == 0 {
-                self.entry = None;
+                self.cell = None;
                 return Ok(());
             }
         }
-        self.entry = self.node.try_entry(self.index);
-        match (&self.entry, self.run) {
+        self.cell = self.node.try_cell(self.index);
+        match (&self.cell, self.run) {
             (None, Some(run)) => Err(run.blob.damage(self.offset, "an invalid cell")),
             _ => Ok(()),
         }
@@ -97,7 +98,7 @@ impl Merge {
     pub(crate) fn at_once(runs: &[Arc<Run>], leaf: Node<'_>, folded: u64) -> Checked<Vec<u8>> {
         let mut scans =
             runs.iter().map(|run| Scan::at(run, (0, 0))).collect::<Checked<Vec<_>>>()?;
-        let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, entry: None };
+        let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, cell: None };
         scan.load()?;
         scans.push(scan);
         let entries = runs.iter().map(|run| run.footer.entries).sum::<u64>() + leaf.len() as u64;
@@ -109,18 +110,33 @@ impl Merge {
     }
 }
 
-/// The first key of the scans, with its newest entry. Inputs are few, so all of them are compared.
-#[inline(always)]
-fn first<'a>(scans: &[Scan<'a>]) -> Option<(usize, Entry<'a>)> {
-    let mut first: Option<(usize, &[u8])> = None;
-    for (number, scan) in scans.iter().enumerate() {
-        if let Some(entry) = &scan.entry
-            && first.is_none_or(|(_, key)| entry.key <= key)
+/// The scans that are not at their end, sorted by their keys. The last one has the first key, and its newest entry.
+struct Order<'a>(Vec<(&'a [u8], usize)>);
+
+impl<'a> Order<'a> {
+    /// Inserts a scan. A large run often stays the last one, and that takes one comparison.
+    #[inline(always)]
+    fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
+        let Some((Entry { key, .. }, _)) = scans[number].cell else { return };
+        let mut position = self.0.len();
+        self.0.push((key, number));
+        while let Some(before) = position.checked_sub(1)
+            && key.cmp(self.0[before].0).then(self.0[before].1.cmp(&number)).is_gt()
         {
-            first = Some((number, entry.key));
+            self.0.swap(before, position);
+            position = before;
         }
     }
-    first.and_then(|(number, _)| Some((number, scans[number].entry?)))
+
+    /// Takes the next cell from its scan.
+    #[inline(always)]
+    fn take(&mut self, scans: &mut [Scan<'a>]) -> Checked<Option<(Entry<'a>, &'a [u8])>> {
+        let Some((_, number)) = self.0.pop() else { return Ok(None) };
+        let cell = scans[number].cell;
+        scans[number].step()?;
+        self.insert(scans, number);
+        Ok(cell)
+    }
 }
 
 fn merge(
@@ -130,30 +146,30 @@ fn merge(
     builder: &mut Builder,
     out: &mut Vec<u8>,
 ) -> Checked<bool> {
-    let mut next = first(scans);
-    while let Some((number, mut entry)) = next {
-        if bytes == 0 {
-            return Ok(false);
-        }
-        let size = entry.key.len() + entry.payload.len() + 8;
-        bytes = bytes.saturating_sub(size);
-        scans[number].step()?;
-        next = first(scans);
+    let mut order = Order(Vec::with_capacity(scans.len()));
+    (0..scans.len()).for_each(|number| order.insert(scans, number));
+    while bytes > 0
+        && let Some((mut entry, cell)) = order.take(scans)?
+    {
+        let was_live = entry.was_live;
+        bytes = bytes.saturating_sub(cell.len());
         if entry.id.revision < folded {
-            while let Some((number, older)) = next.filter(|(_, older)| older.key == entry.key) {
+            while order.0.last().is_some_and(|(key, _)| *key == entry.key)
+                && let Some((older, cell)) = order.take(scans)?
+            {
                 entry.was_live = older.was_live;
-                bytes = bytes.saturating_sub(size);
-                scans[number].step()?;
-                next = first(scans);
+                bytes = bytes.saturating_sub(cell.len());
             }
             if !entry.is_live && !entry.was_live {
                 continue;
             }
         }
-        builder.push(&entry, out);
+        builder.push(&entry, Some(cell).filter(|_| entry.was_live == was_live), out);
     }
-    builder.finish(out);
-    Ok(true)
+    if order.0.is_empty() {
+        builder.finish(out);
+    }
+    Ok(order.0.is_empty())
 }
 
 impl Run {
@@ -170,12 +186,12 @@ impl Run {
             Ok(offset)
         };
         let mut last: Option<Entry<'_>> = None;
-        while let Some(entry) = scan.entry {
+        while let Some((entry, _)) = scan.cell {
             let is_next = last.is_none_or(|last| last.order(entry.key, entry.id).is_lt());
             if !is_next || entry.id >= ChangeId::first_of(1 << 63) {
                 return Err(self.blob.damage(scan.offset, "an entry is out of order"));
             }
-            builder.push(&entry, &mut out);
+            builder.push(&entry, None, &mut out);
             if !out.is_empty() {
                 compare(&mut out)?;
             }

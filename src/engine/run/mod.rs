@@ -146,7 +146,9 @@ impl Run {
     fn leaf_of(&self, key: &[u8], id: ChangeId) -> usize {
         (0..self.footer.height).fold(self.footer.root as usize, |offset, _| {
             let (branch, _) = self.node(offset);
-            Child::of(&branch, branch.covering(key, id)).offset as usize
+            let child = Child::of(&branch, branch.covering(key, id)).offset as usize;
+            self.load_slots(child);
+            child
         })
     }
 
@@ -177,7 +179,7 @@ impl Run {
     pub(crate) fn request(&self, key: &[u8]) {
         if self.blob.file().is_some() {
             let leaf = self.leaf_of(key, ChangeId::MAX);
-            self.blob.request(leaf..leaf + node::NODE_BYTES + 256);
+            self.blob.request(leaf..build::leaf_end(leaf));
         }
     }
 

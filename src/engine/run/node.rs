@@ -1,12 +1,14 @@
 //! The nodes of a run, and their cells.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use crate::change::ChangeId;
+use crate::map::load_ahead;
 use crate::numbers::{Input, put_varint};
 
-/// A node ends with the cell that brings it to this size. A branch has at least two cells.
-pub(super) const NODE_BYTES: usize = 4096;
+/// A branch ends with the cell that brings it to this size, and has at least two cells.
+pub(super) const BRANCH_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
 
@@ -54,8 +56,7 @@ impl<'a> Entry<'a> {
     }
 
     #[inline(always)]
-    fn decode(cell: &'a [u8]) -> Option<Self> {
-        let mut input = Input(cell);
+    fn decode(input: &mut Input<'a>) -> Option<Self> {
         let (tag, key_bytes) = (input.varint()?, input.varint()?);
         let key = input.bytes(key_bytes)?;
         let id = ChangeId { revision: input.varint()?, sub: input.varint()?.try_into().ok()? };
@@ -103,30 +104,30 @@ impl<'a> Node<'a> {
         self.slots.len()
     }
 
-    /// The head of a cell's key, and its offset.
+    /// The offset of a cell.
     #[inline(always)]
-    fn slot(&self, index: usize) -> (u16, usize) {
+    fn offset(&self, index: usize) -> usize {
         let slot = u32::from_le_bytes(self.slots[index]);
-        match self.flags & IS_WIDE {
-            0 => ((slot >> 16) as u16, (slot & 0xffff) as usize),
-            _ => (0, slot as usize),
-        }
+        (if self.flags & IS_WIDE == 0 { slot & 0xffff } else { slot }) as usize
     }
 
+    /// An entry, and the bytes that encode it.
     #[inline(always)]
-    pub(super) fn try_entry(&self, index: usize) -> Option<Entry<'a>> {
-        Entry::decode(self.cells.get(self.slot(index).1..)?)
+    pub(super) fn try_cell(&self, index: usize) -> Option<(Entry<'a>, &'a [u8])> {
+        let bytes = self.cells.get(self.offset(index)..)?;
+        let mut rest = Input(bytes);
+        Some((Entry::decode(&mut rest)?, &bytes[..bytes.len() - rest.0.len()]))
     }
 
     #[inline(always)]
     pub(crate) fn entry(&self, index: usize) -> Entry<'a> {
-        self.try_entry(index).expect("invariant: a node with a valid checksum has valid cells")
+        self.try_cell(index).expect("invariant: a node with a valid checksum has valid cells").0
     }
 
     /// The weight of a cell, which is in its first byte.
     #[inline]
     pub(super) fn weight(&self, index: usize) -> i64 {
-        let tag = u64::from(self.cells[self.slot(index).1]);
+        let tag = u64::from(self.cells[self.offset(index)]);
         i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0)
     }
 
@@ -142,25 +143,32 @@ impl<'a> Node<'a> {
         self.search(key, id, Ordering::is_le).saturating_sub(1)
     }
 
-    /// Reads a byte of the cells at which a search for `key` probably ends. It compares heads only, so it waits for no cell.
+    /// Lets the CPU load the cells at which a search for `key` probably ends. It compares heads only, so it waits for no cell.
     #[inline]
-    pub(super) fn touch_near(&self, key: &[u8]) -> u8 {
+    pub(super) fn load_near(&self, key: &[u8]) {
+        let offset = self.offset(self.with_head_of(key).start.saturating_sub(1));
+        load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
+    }
+
+    /// The cells that the slots cannot tell from `key`, if it has the node's prefix.
+    #[inline(always)]
+    fn with_head_of(&self, key: &[u8]) -> Range<usize> {
+        if self.flags & IS_WIDE != 0 {
+            return 0..self.len();
+        }
         let wanted = head(key, self.prefix.into());
-        let index =
-            self.slots.partition_point(|slot| ((u32::from_le_bytes(*slot) >> 16) as u16) < wanted);
-        let offset = self.slot(index.saturating_sub(1)).1;
-        self.cells.iter().skip(offset).step_by(64).take(3).fold(0, |sum, byte| sum ^ byte)
+        let head = |slot: &[u8; SLOT_BYTES]| u16::from_le_bytes([slot[2], slot[3]]);
+        let first = self.slots.partition_point(|slot| head(slot) < wanted);
+        first..first + self.slots[first..].iter().take_while(|slot| head(slot) == wanted).count()
     }
 
     #[inline(always)]
     fn search(&self, key: &[u8], id: ChangeId, is_before: impl Fn(Ordering) -> bool) -> usize {
         let prefix = usize::from(self.prefix);
-        let wanted = if self.flags & IS_WIDE == 0 { head(key, prefix) } else { 0 };
-        let (mut low, mut high) = (0, self.len());
+        let Range { start: mut low, end: mut high } = self.with_head_of(key);
         while low < high {
             let middle = (low + high) / 2;
-            let order = self.slot(middle).0.cmp(&wanted);
-            if is_before(order.then_with(|| self.entry(middle).order(key, id))) {
+            if is_before(self.entry(middle).order(key, id)) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -198,10 +206,14 @@ pub(super) struct NodeBuilder {
 }
 
 impl NodeBuilder {
-    #[inline]
-    pub(super) fn push(&mut self, entry: &Entry<'_>) {
+    /// Adds an entry. `cell` has its bytes, if they are known.
+    #[inline(always)]
+    pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>) {
         self.offsets.push(self.cells.len().try_into().expect("invariant: a node is small"));
-        entry.encode(&mut self.cells);
+        match cell {
+            Some(cell) => self.cells.extend_from_slice(cell),
+            None => entry.encode(&mut self.cells),
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -213,8 +225,13 @@ impl NodeBuilder {
         HEADER_BYTES + self.offsets.len() * SLOT_BYTES + self.cells.len()
     }
 
+    /// Appends zeros until the node has this size.
+    pub(super) fn pad(&mut self, bytes: usize) {
+        self.cells.resize(self.cells.len() + bytes - self.bytes(), 0);
+    }
+
     pub(super) fn entry(&self, index: usize) -> Entry<'_> {
-        let cell = Entry::decode(&self.cells[self.offsets[index] as usize..]);
+        let cell = Entry::decode(&mut Input(&self.cells[self.offsets[index] as usize..]));
         cell.expect("invariant: the cell was encoded here")
     }
 

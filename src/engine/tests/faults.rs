@@ -52,6 +52,10 @@ fn a_power_cut_at_any_step_leaves_a_checkpoint() {
         disk.crash_at(step);
         let (models, _) = until_crash(&disk, 9);
         let survival = Survival::ALL[step as usize % Survival::ALL.len()];
+        // Any subset of the names that are not synced may survive.
+        for seed in 0..16 {
+            block_on(crate::read(&disk.after_crash(Survival::Pieces, step << 8 | seed))).unwrap();
+        }
         // A start after a kill deletes files, and the power is cut after that.
         let killed = disk.after_kill(step);
         block_on(crate::open(&killed)).unwrap();
@@ -164,7 +168,7 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         let near_end = body.len().saturating_sub(200) * random.usize(..2);
         let offset = random.usize(near_end..body.len());
         body[offset] = [0, 255, random.u8(..), body[offset] ^ 1][random.usize(..4)];
-        let mut file = Sealer::default().piece(&mut body, true);
+        let mut file = Sealer::default().finish(body);
         file.splice(file.len() - 16.., trailer.iter().copied());
         forged.put(name, file);
         let Ok(mut engine) = block_on(crate::open(&forged)) else { continue };

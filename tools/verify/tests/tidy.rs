@@ -286,7 +286,7 @@ const PROGRAMS_WITHOUT_TESTS: [&str; 3] =
 /// Files that may have `unsafe` code, and why.
 const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
-    "src/engine/map.rs",                 // the mapped files of the store
+    "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
     "src/tree/map.rs",                   // the mapped checkpoint of an earlier release
     "src/runtime/polled.rs",             // descriptors registered with tokio
     "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
