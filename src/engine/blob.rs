@@ -125,6 +125,13 @@ impl Blob {
         Ok(bytes)
     }
 
+    /// Whether [`Blob::get`] has read the page of this offset.
+    pub(crate) fn was_read(&self, offset: usize) -> bool {
+        let page = offset / PAGE_BYTES;
+        let word = self.file.as_ref().and_then(|file| file.verified.get(page / 64));
+        word.is_none_or(|word| word.load(Relaxed) >> (page % 64) & 1 != 0)
+    }
+
     /// Bytes of the body that are about to be copied. Their pages are verified even if they were read before.
     pub(crate) fn verified(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.unverified(range.clone())?;

@@ -11,7 +11,7 @@ use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History};
 use crate::index::{Count, Cursor, Index, Keys};
-use crate::run::{Entry, RunCursor, prefetch};
+use crate::run::{Entry, Medium, RunCursor, prefetch};
 
 /// About the bytes that a record of the tables takes besides its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
@@ -184,12 +184,17 @@ impl Reader {
 
     /// Loads what the look-ups of some dozens of keys read into the CPU's cache, all at the same time.
     pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        prefetch(&self.keys.runs, keys);
+        prefetch(&self.keys.runs, keys, Medium::Memory);
     }
 
-    /// Requests the leaf with the newest change of `key` from the disk, without waiting for it.
-    pub fn request_key(&self, key: &[u8]) {
-        self.keys.request(key);
+    /// Requests the leaves with the newest changes of some keys from the disk, without waiting for them.
+    pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        prefetch(&self.keys.runs, keys, Medium::Disk);
+    }
+
+    /// Requests the filters of all keys from the disk, without waiting for them. They are about a thirtieth of the index.
+    pub fn request_filters(&self) {
+        self.keys.runs.iter().for_each(|run| run.request_filter());
     }
 
     /// Whether the kernel reads only the pages that are used or requested.

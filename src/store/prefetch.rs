@@ -31,7 +31,7 @@ pub fn prefetch(view: &View, command: &Command, budget: usize) {
 /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
 /// [`prefetch`] waits for the first one only.
 pub(super) fn request_leaves(reader: &Reader, commands: &[Command]) {
-    put_keys(commands).for_each(|key| reader.request_key(key));
+    reader.request_keys(put_keys(commands));
 }
 
 /// The keys that `commands` put, if their transactions succeed.

@@ -28,6 +28,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The load before the kill.
 const LAST_LOAD: Duration = Duration::from_secs(7);
+/// Puts in a transaction of the first load.
+const FILL_PUTS: u64 = 100;
 const MEGABYTE: f64 = 1e6;
 
 /// Runs random puts of 32 + 64 bytes by 1,000 clients, and prints each minute's figures and the restart after a kill.
@@ -119,9 +121,7 @@ struct Run<'a> {
 impl Run<'_> {
     /// Prints the table of one server, and returns its puts per second.
     fn measure(mut self) -> io::Result<f64> {
-        let fill =
-            self.arguments(&["--sequential-keys".into(), format!("--total={}", self.cli.keys)])?;
-        generate(self.benchmark, &fill, LOAD_TIMEOUT)?;
+        generate(self.benchmark, &self.fill()?, LOAD_TIMEOUT)?;
         let heading = [
             "minute",
             "puts/s",
@@ -202,6 +202,24 @@ impl Run<'_> {
         let begin = Instant::now();
         self.cluster.restart(0)?;
         Ok(begin.elapsed())
+    }
+
+    /// The arguments that create all keys. Transactions do that much faster, but `txn-put` has no leases.
+    fn fill(&self) -> io::Result<Vec<String>> {
+        let keys = self.cli.keys;
+        if self.cli.leases {
+            return self.arguments(&["--sequential-keys".into(), format!("--total={keys}")]);
+        }
+        let puts = keys.min(FILL_PUTS);
+        let fill = format!(
+            "--conns=4 --clients=32 --output=json txn-put --key-size=32 --val-size=64 --key-space-size={keys} --txn-ops={puts} \
+             --total={}",
+            keys.div_ceil(puts)
+        );
+        Ok(server_flags(&self.cluster)
+            .into_iter()
+            .chain(fill.split(' ').map(String::from))
+            .collect())
     }
 
     /// The load generator's arguments. With `--leases` each call grants a lease.

@@ -74,12 +74,4 @@ impl Index {
         let hash = Hash::of(key);
         self.runs.iter().rev().for_each(|run| run.load_filter(hash));
     }
-
-    /// Requests the leaf that has the newest entry of `key` from the disk.
-    pub(crate) fn request(&self, key: &[u8]) {
-        let hash = Hash::of(key);
-        if let Some(run) = self.runs.iter().rev().find(|run| run.may_have(hash)) {
-            run.request(key);
-        }
-    }
 }

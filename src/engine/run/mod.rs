@@ -13,7 +13,7 @@ use self::filter::Hash;
 pub(crate) use self::merge::Merge;
 pub use self::node::Entry;
 pub(crate) use self::node::Node;
-pub(crate) use self::prefetch::prefetch;
+pub(crate) use self::prefetch::{Medium, prefetch};
 pub(crate) use self::sum::Sum;
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
@@ -173,14 +173,6 @@ impl Run {
         let mut cursor = RunCursor::new(self);
         cursor.seek(key, until);
         cursor.entry.filter(|entry| entry.key == key)
-    }
-
-    /// Requests the leaf of `key` from the disk.
-    pub(crate) fn request(&self, key: &[u8]) {
-        if self.blob.file().is_some() {
-            let leaf = self.leaf_of(key, ChangeId::MAX);
-            self.blob.request(leaf..build::leaf_end(leaf));
-        }
     }
 
     /// The last entry before `key`, or the last one of all.

@@ -111,6 +111,7 @@ pub fn replay_all<D: ReadDisk>(
 /// larger than the memory, they would push out those that are needed.
 pub(super) fn without_read_ahead<T>(store: &mut Store, replay: impl FnOnce(&mut Store) -> T) -> T {
     store.view().expect_scattered_reads(true);
+    store.engine().request_filters();
     let result = replay(store);
     store.view().expect_scattered_reads(false);
     result
