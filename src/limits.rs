@@ -114,7 +114,7 @@ pub const APPENDS_IN_FLIGHT: usize = 64;
 /// Default of `--quota-backend-bytes`: etcd's 2 GiB.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
 /// Log bytes after which a checkpoint begins. A restart replays so many, and those of one checkpoint that was under way.
-pub const CHECKPOINT_LOG_BYTES: usize = 32 * MIB;
+pub const CHECKPOINT_LOG_BYTES: usize = 24 * MIB;
 /// Time after which a checkpoint begins even if it is small.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Memory of unwritten changes after which a checkpoint begins.

@@ -37,5 +37,5 @@ pub use self::disk::{Disk, DiskThreads, open_disk};
 pub use self::executor::Executor;
 pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
-pub use self::threads::{Pool, make_background, place};
+pub use self::threads::{Pool, make_background, place, unpinned};
 pub use self::timer::{Timer, sleep};

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use rustix::process::{getpriority_process, setpriority_process};
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
 
 /// Added to the nice value of a background thread, which then gets a third of a processor that a shard keeps busy.
@@ -155,6 +155,16 @@ pub fn place(cpus: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
+/// Runs `work` on any of `cpus`, so that threads which it starts do not share the caller's processor. Then the caller returns there.
+pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
+    let before = sched_getaffinity(None).ok().filter(|_| place(cpus).is_ok());
+    let result = work();
+    if let Some(Err(error)) = before.map(|before| sched_setaffinity(None, &before)) {
+        tracing::warn!("cannot pin a thread to its processor again: {error}");
+    }
+    result
+}
+
 /// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the processor of
 /// the executor that started it. After an error the thread still works.
 pub fn make_background(cpus: &[usize]) -> io::Result<()> {
@@ -167,9 +177,16 @@ pub fn make_background(cpus: &[usize]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use rustix::thread::sched_getaffinity;
-
     use super::*;
+
+    #[test]
+    fn a_thread_returns_to_its_processor() {
+        let own = || sched_getaffinity(None).unwrap();
+        let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| own().is_set(*cpu)).collect();
+        place(&allowed[..1]).unwrap();
+        let inherited = unpinned(&allowed, || std::thread::spawn(own).join().unwrap());
+        assert_eq!((inherited.count() as usize, own().count()), (allowed.len(), 1));
+    }
 
     #[test]
     fn a_background_thread_runs_anywhere_with_a_lower_priority() {

@@ -64,8 +64,8 @@ impl Data {
         );
         bootstrap::begin(&mut store, stored, &log.entries());
         let observer = archive.map(|queue| Box::new(queue) as Box<dyn ApplyObserver>);
-        let driver = Driver::open_with_observer(options, log, &recovered, store, observer);
-        let driver = driver.map_err(RunError::Replay)?;
+        let open = || Driver::open_with_observer(options, log, &recovered, store, observer);
+        let driver = runtime::unpinned(cpus, open).map_err(RunError::Replay)?;
         let mut data = Self { driver, disk };
         if let Some(own) = alone {
             data.force_new_cluster(&own).await?;

@@ -8,7 +8,6 @@
 use std::hint::black_box;
 use std::ops::ControlFlow;
 
-use urd_engine::Reader;
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -28,12 +27,6 @@ pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget }.command(command);
 }
 
-/// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
-/// [`prefetch`] waits for the first one only.
-pub(super) fn request_leaves(reader: &Reader, commands: &[Command]) {
-    reader.request_keys(put_keys(commands));
-}
-
 /// The keys that `commands` put, if their transactions succeed.
 pub(super) fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
     commands.iter().flat_map(|command| {
@@ -51,9 +44,10 @@ pub(super) fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl View {
-    /// See [`request_leaves`].
+    /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
+    /// [`prefetch`] waits for the first one only.
     pub(crate) fn request_leaves(&self, commands: &[Command]) {
-        request_leaves(self.snapshot(), commands);
+        self.snapshot().request_keys(put_keys(commands));
     }
 
     /// Reads the leases, and up to `keys_max` attached keys of each.

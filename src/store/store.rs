@@ -9,7 +9,6 @@ use super::alarm::Raised;
 use super::apply::Application;
 use super::auth;
 use super::check::check;
-use super::command::Batch;
 use super::compressed;
 use super::encoding::header;
 use super::fault::Fault;
@@ -19,7 +18,6 @@ use super::members;
 use super::meta::Meta;
 use super::mirror;
 use super::mvcc::Scratch;
-use super::prefetch::request_leaves;
 use super::v2;
 use super::view::{Compaction, Parts, State, View};
 use crate::error::Rejected;
@@ -204,11 +202,6 @@ impl Store {
     /// Begins a defragmentation, or gives it up.
     pub fn set_defragmenting(&mut self, is_so: bool) {
         self.engine.set_defragmenting(is_so);
-    }
-
-    /// Requests the leaves that the puts of `batch` read from the kernel, so that the disk reads them side by side.
-    pub(crate) fn request_leaves(&self, batch: &Batch) {
-        request_leaves(&self.engine, batch.commands());
     }
 
     /// Makes all applied changes visible to readers.

@@ -81,17 +81,16 @@ fn replay_log<D: Disk>(
     if let Some(observer) = observer {
         replay::observe_applied(entries, store, observer.as_mut())?;
     }
-    replay::for_each_entry(entries, store.applied().0 + 1, entries.last(), |entry| {
+    replay::replay(entries, entries.last(), store, |store, entry| {
         bytes += entry.data.len();
         window.append(std::slice::from_ref(&entry));
         if entry.index <= committed {
-            replay::request_pages(store, &entry);
             replay::apply(store, entry.clone())?;
             replay::observe(store, &entry, observer);
             // Some applied entries stay for lagging followers.
             window.shrink(store.applied().0, window_entries, WINDOW_BYTES_MAX);
         }
-        Ok::<_, Fatal>(())
+        Ok(())
     })?;
     Ok(bytes)
 }
@@ -130,9 +129,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let mut window = Window::new(checkpoint);
         let limits = (hard_state.commit, options.window_entries);
-        let bytes = replay::without_read_ahead(&mut store, |store| {
-            replay_log(&entries, limits, &mut window, store, &mut observer)
-        })?;
+        let bytes = replay_log(&entries, limits, &mut window, &mut store, &mut observer)?;
         let log_size = LogSize { entries: last.saturating_sub(checkpoint.0), bytes };
         let mut changes = ClusterChanges::default();
         changes.append(&window.after(store.applied().0));

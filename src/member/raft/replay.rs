@@ -4,6 +4,8 @@
 //! ([`Driver::open`](super::Driver::open)). A tool has no raft group. It applies all durable entries if the log's member is
 //! the only voter ([`replay_all`]).
 
+use std::thread;
+
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use urd_wal::Entries;
@@ -16,7 +18,10 @@ use crate::ids::{Index, MemberId, Revision, Term};
 use crate::limits;
 use crate::store::command::Batch;
 use crate::store::members::FIRST_INDEX;
-use crate::store::{Outcome, Store};
+use crate::store::{Outcome, Store, View};
+
+/// Bytes of the entries whose pages are requested together. Those of small puts take some 20 MB.
+const LOT_BYTES: usize = 512 << 10;
 
 /// Whether the log continues the store: it contains the store's last entry, or ends with it.
 ///
@@ -91,12 +96,7 @@ pub fn replay_all<D: ReadDisk>(
 ) -> Result<(), Fatal> {
     if follows(entries, store)? {
         let apply_to = |store: &mut Store, last: u64| {
-            without_read_ahead(store, |store| {
-                for_each_entry(entries, store.applied().0 + 1, last, |entry| {
-                    request_pages(store, &entry);
-                    apply(store, entry).map(drop)
-                })
-            })
+            replay(entries, last, store, |store, entry| apply(store, entry).map(drop))
         };
         apply_to(store, commit.min(entries.last()))?;
         if store.members().conf().0.iter().all(|voter| *voter == own) {
@@ -107,20 +107,50 @@ pub fn replay_all<D: ReadDisk>(
     Ok(())
 }
 
-/// Runs `replay`, which calls [`request_pages`] for each entry. Meanwhile the kernel reads no other pages ahead: if the file is
-/// larger than the memory, they would push out those that are needed.
-pub(super) fn without_read_ahead<T>(store: &mut Store, replay: impl FnOnce(&mut Store) -> T) -> T {
-    store.view().expect_scattered_reads(true);
+/// Passes the entries after the store's last one, up to `last`, to `take`.
+///
+/// While `take` gets one lot of entries, another thread requests the pages of the next lot from the disk. The kernel reads no
+/// other pages ahead meanwhile: if the files are larger than the memory, they would push out those that are needed.
+pub(super) fn replay<D: ReadDisk>(
+    entries: &Entries<'_, D>,
+    last: u64,
+    store: &mut Store,
+    mut take: impl FnMut(&mut Store, Entry) -> Result<(), Fatal>,
+) -> Result<(), Fatal> {
+    let (view, first) = (store.view(), store.applied().0 + 1);
+    view.expect_scattered_reads(true);
     store.engine().request_filters();
-    let result = replay(store);
-    store.view().expect_scattered_reads(false);
-    result
+    let (mut requested, mut next, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut advance = |next: Vec<Entry>| {
+        let lot = std::mem::replace(&mut requested, next);
+        let request = || request_pages(&view, &requested);
+        thread::scope(|scope| {
+            let is_alone = lot.is_empty() || requested.is_empty();
+            if is_alone || thread::Builder::new().spawn_scoped(scope, request).is_err() {
+                request();
+            }
+            lot.into_iter().try_for_each(|entry| take(store, entry))
+        })
+    };
+    for_each_entry(entries, first, last, |entry| {
+        bytes += entry.data.len();
+        next.push(entry);
+        if bytes < LOT_BYTES {
+            return Ok(());
+        }
+        bytes = 0;
+        advance(std::mem::take(&mut next))
+    })?;
+    advance(next)?;
+    advance(Vec::new())?;
+    view.expect_scattered_reads(false);
+    Ok(())
 }
 
-/// Requests the pages of an entry from the disk, all at once. An invalid entry fails when it is applied.
-pub(super) fn request_pages(store: &mut Store, entry: &Entry) {
-    if let Ok(batch) = Batch::decode(batch_bytes(entry.clone())) {
-        store.request_leaves(&batch);
+/// An invalid entry fails when it is applied.
+fn request_pages(view: &View, entries: &[Entry]) {
+    for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry.clone())).ok()) {
+        view.request_leaves(batch.commands());
     }
 }
 
