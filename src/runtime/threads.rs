@@ -155,7 +155,7 @@ pub fn place(cpus: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Runs `work` on any of `cpus`, so that threads which it starts do not share the caller's processor. Then the caller returns there.
+/// Runs `work` on any of `cpus`, so that threads which it starts do not share the processor to which the caller is pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     let before = sched_getaffinity(None).ok().filter(|_| place(cpus).is_ok());
     let result = work();
