@@ -1,4 +1,6 @@
 //! The receiving end of a snapshot transfer. If the connection breaks, it waits for the sender's next one and continues there.
+//!
+//! Another transfer ends the one before, because the former leader may hang, and the cluster may need this member for its majority.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -41,8 +43,7 @@ pub(super) async fn accept(
     match (kind, body.split_first_chunk()) {
         (Kind::Header, _) => {
             let (sender, links) = mpsc::channel(1);
-            // The reader of an earlier transfer stops waiting for its sender.
-            shared.resumable.0.replace(peer.can_resume().then(|| (peer.id, body.clone(), sender)));
+            shared.resumable.0.replace(Some((peer.id, body.clone(), sender)));
             let statistics = Rc::clone(&peer.statistics);
             let transfer = Transfer::begin(&statistics, |counted| &counted.snapshots_received);
             let link = Link { reader, writer, next: 0 };
@@ -50,6 +51,7 @@ pub(super) async fn accept(
             let reader = SnapshotReader {
                 link,
                 links,
+                can_resume: peer.can_resume(),
                 statistics,
                 transfer,
                 received,
@@ -98,8 +100,9 @@ impl Link {
 /// The receiving end of a transfer. If it is dropped without [`finish`](Self::finish), the transfer fails.
 pub struct SnapshotReader {
     link: Link,
-    /// Later connections of the sender. The channel is closed if there will be none.
+    /// Later connections of the sender. The channel is closed when another transfer begins.
     links: mpsc::Receiver<Link>,
+    can_resume: bool,
     statistics: Rc<Statistics>,
     transfer: Transfer,
     /// The number of chunks that [`next`](Self::next) has returned.
@@ -140,22 +143,26 @@ impl SnapshotReader {
     }
 
     /// The next frame on the newest connection. The sender may notice first that a connection is dead.
-    async fn frame(&mut self) -> Result<(Kind, Bytes), Broken> {
-        let Self { link, links, owes_ack, .. } = self;
+    async fn frame(&mut self) -> Result<(Kind, Bytes), SnapshotError> {
+        let Self { link, links, owes_ack, can_resume, received, .. } = self;
         loop {
+            let replaced = async { Err(links.recv().await) };
             let read = async { Ok(link.frame(std::mem::take(owes_ack)).await) };
-            let replaced = async {
-                let Some(link) = links.recv().await else { return std::future::pending().await };
-                Err(link)
-            };
-            *link = match or(read, replaced).await {
+            let next = match or(replaced, read).await {
                 Ok(Ok(frame)) => return Ok(frame),
+                Ok(Err(broken)) if !*can_resume => return Err(broken.into()),
                 Ok(Err(broken)) => {
-                    let resumed = async { links.recv().await.ok_or(()) };
-                    within(limits::PEER_SNAPSHOT_RESUME_MAX, (), resumed).await.or(Err(broken))?
+                    tracing::info!(
+                        chunks = *received,
+                        "a snapshot broke off, waiting for its sender: {broken}"
+                    );
+                    let resumed = async { Ok(links.recv().await) };
+                    within(limits::PEER_SNAPSHOT_RESUME_MAX, not_resumed(&broken), resumed).await?
                 }
-                Err(link) => link,
+                Err(next) => next,
             };
+            *link =
+                next.ok_or_else(|| SnapshotError::Broken("another one has begun".to_owned()))?;
         }
     }
 
@@ -170,6 +177,11 @@ impl SnapshotReader {
         }
         Ok(written?)
     }
+}
+
+pub(super) fn not_resumed(broken: &Broken) -> SnapshotError {
+    let time = limits::PEER_SNAPSHOT_RESUME_MAX;
+    SnapshotError::Broken(format!("{broken}, and there was no other connection for {time:?}"))
 }
 
 impl From<Broken> for SnapshotError {

@@ -13,6 +13,7 @@ use super::frame::{self, Kind, Purpose};
 use super::outgoing::Ended;
 use super::remote::Remote;
 use super::shared::Shared;
+use super::snapshot_reader::not_resumed;
 use super::statistics::{Transfer, add};
 use crate::{limits, runtime};
 
@@ -58,10 +59,17 @@ impl Sender<'_> {
                 Ok(_) => return Err(Broken::unexpected_frame().into()),
                 Err(broken) => written.err().unwrap_or(broken),
             };
+            if !self.peer.can_resume() {
+                return Err(broken.into());
+            }
+            let (to, chunks) = (self.peer.id, self.acknowledged);
+            tracing::info!(%to, chunks, "a snapshot broke off, connecting again to continue it: {broken}");
             let give_up = *give_up.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
             loop {
-                let is_over = Instant::now() >= give_up || self.shared.is_stopping.get();
-                if is_over || !self.peer.can_resume() || self.peer.is_leaving.get() {
+                if Instant::now() >= give_up {
+                    return Err(not_resumed(&broken));
+                }
+                if self.peer.is_leaving.get() || self.shared.is_stopping.get() {
                     return Err(broken.into());
                 }
                 runtime::sleep(pause).await;
@@ -72,8 +80,6 @@ impl Sender<'_> {
                     Err(refused) => return Err(refused.into()),
                 }
             }
-            let (to, chunks) = (self.peer.id, self.acknowledged);
-            tracing::info!(%to, chunks, "continuing a snapshot on a new connection: {broken}");
         }
     }
 

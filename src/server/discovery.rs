@@ -78,7 +78,11 @@ pub fn await_members(
         && others(config).next().is_some()
     {
         if Instant::now() >= warn_at {
-            tracing::warn!("this member has no data yet, and waits for another one: {error}");
+            let reason = match error {
+                RunError::NothingToJoin { reasons } => reasons.clone(),
+                error => error.to_string(),
+            };
+            tracing::warn!("this member has no data yet, and waits for another one: {reason}");
             warn_at = Instant::now() + WARNING_INTERVAL;
         }
         stop.retry(RETRY_INTERVAL, || None::<()>)?;

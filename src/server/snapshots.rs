@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use urd_wal::disk::Disk;
 
 use super::inbox::Inbox;
@@ -44,24 +44,9 @@ const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX
 /// Receives snapshots, one at a time.
 pub struct Receiver {
     disk: runtime::Disk,
-    is_busy: Cell<bool>,
+    /// Held while a snapshot has files. A later one ends its transfer, and waits until they are removed or installed.
+    turn: Mutex<()>,
     shared: Arc<Shared>,
-}
-
-/// The right to write to the snapshot's file. Dropping it gives it back.
-struct Permit<'a>(&'a Cell<bool>);
-
-impl<'a> Permit<'a> {
-    fn take(is_busy: &'a Cell<bool>) -> Option<Self> {
-        // Lazily: dropping a second permit would give back the first one.
-        (!is_busy.replace(true)).then(|| Self(is_busy))
-    }
-}
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        self.0.set(false);
-    }
 }
 
 /// How fast a snapshot is sent.
@@ -85,7 +70,7 @@ impl Pace {
 impl Receiver {
     /// `disk` is the directory of the checkpoint.
     pub fn new(disk: runtime::Disk, shared: Arc<Shared>) -> Rc<Self> {
-        Rc::new(Self { disk, is_busy: Cell::new(false), shared })
+        Rc::new(Self { disk, turn: Mutex::new(()), shared })
     }
 
     /// Receives a snapshot, which `header` announces, and reports to the sender what became of it.
@@ -98,14 +83,14 @@ impl Receiver {
     ) {
         let message = snapshot_message(header, from, own);
         runtime::spawn_local(async move {
-            let permit = Permit::take(&self.is_busy);
-            let received = match (message, &permit) {
-                (_, None) => Err("another snapshot is being received".to_owned()),
-                (Err(malformed), _) => Err(format!("malformed announcement: {malformed}")),
-                (Ok(message), Some(_)) => self.hand_over(&inbox, message, &mut reader).await,
+            let (turn, begun) = (self.turn.lock().await, Instant::now());
+            let received = match message {
+                Err(malformed) => Err(format!("malformed announcement: {malformed}")),
+                Ok(message) => self.hand_over(&inbox, message, &mut reader).await,
             };
+            drop(turn);
             match &received {
-                Ok(()) => tracing::info!(%from, "installed a snapshot"),
+                Ok(()) => tracing::info!(%from, took = ?begun.elapsed(), "installed a snapshot"),
                 Err(reason) => tracing::warn!(%from, "did not install a snapshot: {reason}"),
             }
             // The sender may have disconnected. It will send another one.
@@ -211,17 +196,6 @@ async fn stream(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_its_holder_gives_a_permit_back() {
-        let is_busy = Cell::new(false);
-        let permit = Permit::take(&is_busy);
-        assert!(permit.is_some());
-        assert!(Permit::take(&is_busy).is_none());
-        assert!(Permit::take(&is_busy).is_none(), "the refused attempt has given it back");
-        drop(permit);
-        assert!(Permit::take(&is_busy).is_some());
-    }
 
     #[test]
     fn a_snapshot_gives_way_to_writes_unless_entries_pile_up() {

@@ -83,7 +83,11 @@ fn a_snapshot_continues_where_its_connection_broke() {
 }
 
 #[test]
-fn a_later_snapshot_ends_one_that_waits_for_its_sender() {
+fn a_later_snapshot_ends_one_whose_sender_is_dead_or_hangs() {
+    [false, true].into_iter().for_each(end_by_later_snapshot);
+}
+
+fn end_by_later_snapshot(is_killed: bool) {
     run(async {
         let (one, two) = pair();
         let asked = Cell::new(0);
@@ -94,8 +98,10 @@ fn a_later_snapshot_ends_one_that_waits_for_its_sender() {
                 std::future::pending().await
             }
         });
-        let killed = until("a chunk has arrived", || asked.get() == 2);
-        futures_lite::future::or(async { drop(abandoned.await) }, killed).await;
+        let mut abandoned = Box::pin(abandoned);
+        let arrived = until("a chunk has arrived", || asked.get() == 2);
+        futures_lite::future::or(async { drop(abandoned.as_mut().await) }, arrived).await;
+        let _hanging = (!is_killed).then_some(abandoned);
         let later = one.transport.send_snapshot(MemberId(2), "second".into(), async || Ok(None));
         assert_eq!(later.await, Ok(()));
         until("both have ended", || two.recorder.snapshots.borrow().len() == 2).await;
