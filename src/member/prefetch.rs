@@ -6,7 +6,7 @@
 //! - The pages of an entry are read while the entry is written to the log, and it is not applied before that is done.
 //! - Expired leases are revoked when their pages have been read.
 //!
-//! Only page faults show that memory is short. So after a start or a quiet time, entries are applied in small slices for a moment.
+//! Only page faults show that memory is short. So after a start or a quiet time, the first slices of work are small.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -11,8 +11,10 @@
 //! 3. When no write to the log and no job of the engine is under way, they replace the checkpoint in one step.
 //! 4. The driver installs store and message. Only then the sender is informed.
 //!
-//! A transfer survives a broken connection. One that fails leaves nothing behind, and raft requests another one. Views of the former
-//! data stay readable. Watchers continue from the new data by revision, or get the error that their revision was compacted.
+//! A transfer survives a broken connection. One that fails leaves nothing behind, and raft requests another one.
+//!
+//! Views of the former data stay readable. Watchers continue from the new data by revision, or get the error that their revision
+//! was compacted.
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
