@@ -1,6 +1,6 @@
 //! The receiving end of a snapshot transfer. If the connection breaks, it waits for the sender's next one and continues there.
 //!
-//! Another transfer ends the one before, because the former leader may hang, and the cluster may need this member for its majority.
+//! Another transfer ends the one before: the former leader may hang, and the majority may need this member.
 
 use std::cell::RefCell;
 use std::rc::Rc;
