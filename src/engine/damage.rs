@@ -16,5 +16,13 @@ pub struct Damage {
 /// The value of a read that has no way to report damage.
 #[track_caller]
 pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
-    read.unwrap_or_else(|damage| panic!("{damage}; {REMEDY}"))
+    read.unwrap_or_else(|damage| damage.abort())
+}
+
+impl Damage {
+    #[cold]
+    #[track_caller]
+    pub(crate) fn abort(&self) -> ! {
+        panic!("{self}; {REMEDY}")
+    }
 }

@@ -22,8 +22,8 @@ pub const CHECKPOINT_FILE: &str = "checkpoint";
 /// Bytes that are made, written and flushed at a time. A write to the log waits for no more than these. The page cache can keep
 /// an aligned write of this size as one huge page, which spares a look-up most of its misses in the TLB.
 const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
-/// Pieces that a thread writes before it returns to the job.
-const PIECES_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
+/// Steps that a thread makes before it returns to the job. They read some 32 MiB.
+const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
 
 #[derive(Debug, Error)]
 pub enum Failure {
@@ -181,7 +181,16 @@ pub(crate) async fn remove_if<D: Disk>(
 
 /// Removes a file, if it exists.
 pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
-    match disk.remove(name).await {
+    absent(disk, name, disk.remove(name).await)
+}
+
+/// Removes a run or a segment, if it exists, while the log is being written.
+pub(crate) async fn retire<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
+    absent(disk, name, disk.remove_gradually(name).await)
+}
+
+fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), Failure> {
+    match removal {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Failure::of(disk, "remove", name)(error))
         }
@@ -235,7 +244,7 @@ async fn fill<D: Disk>(
             let piece = state.as_mut().ok()?.next_piece(PIECE_BYTES);
             piece.map_err(|damage| *state = Err(damage)).ok()?
         });
-        let pieces = pieces.take(PIECES_AT_ONCE).filter(|(_, piece)| !piece.is_empty());
+        let pieces = pieces.take(STEPS_AT_ONCE).filter(|(_, piece)| !piece.is_empty());
         file.write_pieces(pieces, PIECE_BYTES / 2).await.map_err(|(_, source)| io(source))?;
     }
     let taken = Blob::in_memory(Vec::new()).damage(0, "taken");

@@ -89,7 +89,7 @@ impl Job {
                     directory::write_draft(disk, &draft, manifest).await?;
                     directory::commit(disk, &draft, name).await?;
                     for (role, id) in obsolete {
-                        directory::remove(disk, &role.file_name(id.number)).await?;
+                        directory::retire(disk, &role.file_name(id.number)).await?;
                     }
                 }
             }
@@ -113,6 +113,11 @@ impl Job {
         };
         Done { kind, number, files: Vec::new(), swept, result }
     }
+}
+
+/// Lets a thread run that waits for this CPU. Otherwise a shard would wait for the scheduler's next tick, up to 10 ms.
+pub(crate) fn give_way() {
+    std::thread::yield_now();
 }
 
 impl Done {

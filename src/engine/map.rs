@@ -27,9 +27,10 @@ impl Map {
     #[allow(unsafe_code)]
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
+        urd_wal::disk::gradual::protect(&file);
         // SAFETY: the bytes must not change, and the file must not shrink. The engine maps only complete files, never writes
-        // them again, and its owner locks the directory. If another process writes regardless, a checksum fails: the bytes are
-        // read as `u8`, which has no invalid values.
+        // them again, and shortens none that is protected. Its owner locks the directory. If another process writes regardless,
+        // a checksum fails: the bytes are read as `u8`, which has no invalid values.
         let map = unsafe { Mmap::map(&file) };
         map.map(|map| Self(Some(map))).map_err(|error| match error.kind() {
             io::ErrorKind::OutOfMemory => io::Error::other(format!(

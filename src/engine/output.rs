@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Sealer};
 use crate::history::{Part, Rewrite, Segment};
+use crate::job::give_way;
 use crate::run::{Merge, Run};
+
+/// Bytes that a job reads between two calls of [`give_way`]. They take some 300 us.
+const STEP_BYTES: usize = 64 << 10;
 
 /// The roles of files. They are in the manifest in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,15 +75,17 @@ impl Output {
         Self::new(Role::History, number, Source::Rewrite(Rewrite::new(parts)), estimate)
     }
 
-    /// The next bytes of the file with their offset: a multiple of `unit`, or all the rest. It reads about one unit, so there
+    /// The next bytes of the file with their offset: a multiple of `unit`, or all the rest. It makes one short step, so there
     /// may be none yet. `None` at the end.
     pub(crate) fn next_piece(&mut self, unit: usize) -> Checked<Option<(u64, Vec<u8>)>> {
         if self.is_complete {
             return Ok(None);
         }
         // Little more than is missing, since the bytes beyond the unit are moved to the next one.
-        let bytes = unit - self.body.len() + unit / 16;
-        self.body.reserve(bytes + 2 * PAGE_BYTES);
+        let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
+        self.body.reserve(missing + 2 * PAGE_BYTES);
+        let bytes = missing.min(STEP_BYTES);
+        give_way();
         self.is_complete = match &mut self.source {
             Source::Merge(merge) => merge.step(bytes, &mut self.body)?,
             Source::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,

@@ -13,12 +13,14 @@ pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<Part>,
     /// The input and the index of the next record.
     next: (usize, usize),
+    /// The end of the last record that was read from that input.
+    read: usize,
     slots: Slots,
 }
 
 impl Rewrite {
     pub(crate) fn new(inputs: &[Part]) -> Self {
-        Self { inputs: inputs.to_vec(), next: (0, 0), slots: Slots::default() }
+        Self { inputs: inputs.to_vec(), next: (0, 0), read: 0, slots: Slots::default() }
     }
 
     /// How many of the first parts fit into one segment. At least one, if there is any.
@@ -37,20 +39,19 @@ impl Rewrite {
         let end = out.len().saturating_add(bytes);
         while let Some(part) = self.inputs.get(self.next.0) {
             let records = part.segment.records();
-            if self.next.1 == 0 {
-                // The disk reads the dead records in between faster than it seeks.
-                part.segment.blob.request(0..part.segment.blob.len());
-            }
             for index in (self.next.1..records.len()).filter(|index| !part.is_dead(*index)) {
                 if out.len() >= end {
                     self.next.1 = index;
                     return Ok(false);
                 }
+                // The disk reads the dead records in between faster than it seeks.
+                let until = records.range(index)?.end;
+                part.segment.blob.read_ahead(std::mem::replace(&mut self.read, until), until);
                 let (change, record) = records.read(index)?;
                 out.extend_from_slice(record);
                 self.slots.push(change.id, record.len());
             }
-            self.next = (self.next.0 + 1, 0);
+            (self.next, self.read) = ((self.next.0 + 1, 0), 0);
         }
         self.slots.finish(out);
         Ok(true)

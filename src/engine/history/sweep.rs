@@ -10,11 +10,14 @@ use super::segment::{SLOT_BYTES, cost};
 use super::{History, Marks, Part};
 use crate::blob::Checked;
 use crate::change::ChangeId;
+use crate::job::give_way;
 
 /// A sweep ends with the revision of this many changes, so that a checkpoint does not wait long for it.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
 /// The CPU loads the slots of so many versions while one is marked.
 const SLOTS_AHEAD: usize = 8;
+/// Changes between two calls of [`give_way`].
+const STEP: usize = 4096;
 
 pub(crate) struct Sweep {
     /// All its segments are sealed.
@@ -52,6 +55,7 @@ impl Sweep {
                 if records.id(index)?.revision > target {
                     break 'changes;
                 }
+                (index % STEP == STEP - 1).then(give_way);
                 if part.is_dead(index) {
                     continue;
                 }
@@ -99,6 +103,7 @@ impl Swept {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
         for (position, &(id, key_bytes)) in versions.iter().enumerate() {
             versions.get(position + SLOTS_AHEAD).inspect(|(id, _)| history.load_slot(*id));
+            (position % STEP == STEP - 1).then(give_way);
             let place = history.locate(id)?;
             let found = history.sealed[place.0].segment.records();
             let is_there = place.1 < found.len() && found.id(place.1)? == id;

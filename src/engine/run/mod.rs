@@ -86,7 +86,7 @@ impl Child {
     #[inline]
     fn of(branch: &Node<'_>, index: usize) -> Self {
         let numbers = Input(branch.entry(index).payload).numbers();
-        let [offset, through, oldest, newest] = numbers.expect("invariant: a cell names a child");
+        let [offset, through, oldest, newest] = numbers.unwrap_or_else(|| branch.damaged());
         Self { offset, through: through.cast_signed(), oldest, newest }
     }
 }
@@ -132,7 +132,7 @@ impl Run {
     ) -> Checked<(Node<'a>, usize)> {
         // The checksum of the node covers its length.
         let length = Node::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
-        let node = Node::parse(get(&self.blob, offset..offset + length)?);
+        let node = Node::parse(&self.blob, get(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::map::load_ahead;
 use crate::numbers::{Input, put_varint};
@@ -73,6 +74,8 @@ pub(crate) struct Node<'a> {
     flags: u8,
     /// Bytes that all keys have in common.
     prefix: u8,
+    /// `None` for a lone leaf.
+    blob: Option<&'a Blob>,
 }
 
 impl<'a> Node<'a> {
@@ -83,16 +86,17 @@ impl<'a> Node<'a> {
     }
 
     #[inline]
-    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub(super) fn parse(blob: &'a Blob, bytes: &'a [u8]) -> Option<Self> {
         let (&[_, _, _, _, low, high, flags, prefix], rest) = bytes.split_first_chunk()?;
         let count = usize::from(u16::from_le_bytes([low, high]));
         let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
-        (count > 0).then_some(Self { slots: slots.as_chunks().0, cells, flags, prefix })
+        let slots = slots.as_chunks().0;
+        (count > 0).then_some(Self { slots, cells, flags, prefix, blob: Some(blob) })
     }
 
     /// A leaf whose slots are offsets.
     pub(crate) fn of(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
-        Self { slots, cells, flags: IS_WIDE, prefix: 0 }
+        Self { slots, cells, flags: IS_WIDE, prefix: 0, blob: None }
     }
 
     pub(super) fn is_branch(&self) -> bool {
@@ -121,13 +125,21 @@ impl<'a> Node<'a> {
 
     #[inline(always)]
     pub(crate) fn entry(&self, index: usize) -> Entry<'a> {
-        self.try_cell(index).expect("invariant: a node with a valid checksum has valid cells").0
+        self.try_cell(index).unwrap_or_else(|| self.damaged()).0
+    }
+
+    /// The kernel may read a page from the disk again after its checksum was verified, so any cell may be invalid.
+    #[cold]
+    pub(super) fn damaged(&self) -> ! {
+        let blob = self.blob.expect("invariant: a lone leaf was encoded by this process");
+        let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.all().as_ptr().addr();
+        blob.damage(offset, "an invalid cell").abort()
     }
 
     /// The weight of a cell, which is in its first byte.
     #[inline]
     pub(super) fn weight(&self, index: usize) -> i64 {
-        let tag = u64::from(self.cells[self.offset(index)]);
+        let tag = u64::from(*self.cells.get(self.offset(index)).unwrap_or_else(|| self.damaged()));
         i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0)
     }
 
@@ -179,7 +191,8 @@ impl<'a> Node<'a> {
         }
         // So far `key` was assumed to have the prefix. It is compared with a cell near the result, which saves a cache miss.
         let near = low.saturating_sub(usize::from(self.is_branch())).min(self.len() - 1);
-        match key[..key.len().min(prefix)].cmp(&self.entry(near).key[..prefix]) {
+        let common = self.entry(near).key.get(..prefix).unwrap_or_else(|| self.damaged());
+        match key[..key.len().min(prefix)].cmp(common) {
             Ordering::Less => 0,
             Ordering::Equal => low,
             Ordering::Greater => self.len(),
@@ -259,5 +272,23 @@ impl NodeBuilder {
         out.extend_from_slice(&self.cells);
         self.cells.clear();
         self.offsets.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "damaged at offset 3: an invalid cell; restore the member")]
+    fn a_cell_that_changes_after_its_checksum_was_verified_is_damage() {
+        let (mut builder, mut bytes) = (NodeBuilder::default(), vec![0; 3]);
+        let id = ChangeId::default();
+        builder.push(&Entry { key: b"k", id, is_live: true, was_live: false, payload: b"" }, None);
+        builder.finish(false, &mut bytes);
+        // The length of the key.
+        bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
+        let blob = Blob::in_memory(bytes);
+        Node::parse(&blob, &blob.all()[3..]).unwrap().entry(0);
     }
 }

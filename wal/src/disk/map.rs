@@ -18,6 +18,7 @@ pub struct Mapped(Option<Mmap>);
 impl Mapped {
     pub(super) fn open(path: &Path, range: Range<u64>) -> io::Result<Mapped> {
         let file = File::open(path)?;
+        super::gradual::protect(&file);
         let bytes = file.metadata()?.len();
         if range.start > range.end || range.end > bytes {
             return Err(io::Error::new(

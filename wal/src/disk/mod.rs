@@ -12,6 +12,7 @@
 //! - a name that was created, changed or removed is durable once a later [`Disk::sync_directory`]
 //!   has returned; before, any subset of the changes may be.
 
+pub mod gradual;
 mod map;
 pub mod memory;
 mod pieces;
@@ -81,6 +82,11 @@ pub trait Disk: ReadDisk + Clone + 'static {
     fn rename(&self, from: &str, to: &str) -> impl Future<Output = io::Result<()>>;
 
     fn remove(&self, name: &str) -> impl Future<Output = io::Result<()>>;
+
+    /// Like [`Disk::remove`], but the space may become free a little later; see [`gradual`].
+    fn remove_gradually(&self, name: &str) -> impl Future<Output = io::Result<()>> {
+        self.remove(name)
+    }
 
     fn sync_directory(&self) -> impl Future<Output = io::Result<()>>;
 

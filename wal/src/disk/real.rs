@@ -24,7 +24,7 @@ use std::sync::Arc;
 use rustix::fs::OFlags;
 
 use super::probe::{self, Capabilities, MEMORY_ALIGNMENT};
-use super::{Disk, File, make_directory, pieces, plain, read_only, uring};
+use super::{Disk, File, gradual, make_directory, pieces, plain, read_only, uring};
 
 /// Runs blocking calls away from the executor.
 pub trait Threads: 'static {
@@ -251,6 +251,11 @@ impl<T: Threads> Disk for RealDisk<T> {
     async fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.0.path.join(name);
         self.0.threads.run_in_order(move || fs::remove_file(path)).await
+    }
+
+    async fn remove_gradually(&self, name: &str) -> io::Result<()> {
+        let path = self.0.path.join(name);
+        self.0.threads.run_in_order(move || gradual::remove(&path)).await
     }
 
     fn compute<R: Send + 'static>(

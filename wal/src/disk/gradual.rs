@@ -1,0 +1,125 @@
+//! Removes large files without stalling the log.
+//!
+//! A file system frees all blocks of a file in one call. If it also tells the device (`discard`), every other write waits for
+//! that: 40 ms for 64 MiB on a virtual disk. So the name goes at once, and a thread then shortens the file in steps.
+//!
+//! A reader of a mapping gets SIGBUS where the file has been cut. So whoever maps such a file calls [`protect`] first.
+
+use std::collections::VecDeque;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::{LazyLock, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::fs::OFlags;
+
+const STEP_BYTES: u64 = 2 << 20;
+/// Files that wait for their readers. Each takes a descriptor. Further ones are freed at once by their last reader.
+const WAITING_MAX: usize = 64;
+const RETRY: Duration = Duration::from_millis(20);
+
+static REMOVED: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
+    let (sender, files) = mpsc::sync_channel(WAITING_MAX);
+    // Without the thread, sending fails and closes the file.
+    thread::Builder::new().name("urd-free".to_owned()).spawn(move || free_all(&files)).ok();
+    sender
+});
+
+/// Keeps all bytes of `file` for as long as it is open or mapped, also against other processes.
+pub fn protect(file: &File) {
+    // The exclusive lock is taken only on files without a name. Without locks, no file is shortened.
+    file.lock_shared().ok();
+}
+
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    let file = File::options().write(true).custom_flags(flags).open(path);
+    fs::remove_file(path)?;
+    if let Some(file) = file.ok().filter(|file| bytes_to_free(file) > STEP_BYTES) {
+        REMOVED.try_send(file).ok();
+    }
+    Ok(())
+}
+
+/// Zero for a file that has another name, such as a hard link in a backup.
+fn bytes_to_free(file: &File) -> u64 {
+    file.metadata().ok().filter(|metadata| metadata.nlink() == 0).map_or(0, |it| it.len())
+}
+
+fn free_all(removed: &mpsc::Receiver<File>) {
+    let mut waiting = VecDeque::new();
+    loop {
+        if waiting.is_empty() {
+            waiting.extend(removed.recv());
+        }
+        waiting.extend(removed.try_iter());
+        waiting.retain(|file| !try_free(file));
+        waiting.truncate(WAITING_MAX);
+        if !waiting.is_empty() {
+            thread::sleep(RETRY);
+        }
+    }
+}
+
+/// Returns false if the file still has a reader. After an error, closing the file frees the rest.
+fn try_free(file: &File) -> bool {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => return false,
+        Err(TryLockError::Error(_)) => return true,
+        Ok(()) => {}
+    }
+    for step in (0..bytes_to_free(file).div_ceil(STEP_BYTES)).rev() {
+        let begun = Instant::now();
+        if file.set_len(step * STEP_BYTES).is_err() {
+            break;
+        }
+        // Others get the disk for half of the time.
+        thread::sleep(begun.elapsed());
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: u64 = 3 * STEP_BYTES + 1;
+
+    /// Creates a file, and opens it without protection.
+    fn create(path: &Path) -> File {
+        fs::write(path, vec![7; BYTES as usize]).unwrap();
+        File::open(path).unwrap()
+    }
+
+    fn wait_until_empty(file: &File) {
+        let begun = Instant::now();
+        while file.metadata().unwrap().len() > 0 {
+            assert!(begun.elapsed() < Duration::from_secs(60), "the file is not freed");
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn a_file_stays_whole_while_it_is_mapped_or_has_another_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let [mapped, linked, link, plain] =
+            ["mapped", "linked", "link", "plain"].map(|name| directory.path().join(name));
+        let [of_mapped, of_linked, of_plain] = [&mapped, &linked, &plain].map(|path| create(path));
+        let map = super::super::map::Mapped::open(&mapped, 0..BYTES).unwrap();
+        fs::hard_link(&linked, &link).unwrap();
+        for path in [&mapped, &linked, &plain] {
+            remove(path).unwrap();
+            assert!(!path.exists());
+        }
+        // The thread takes the files in their order.
+        wait_until_empty(&of_plain);
+        assert_eq!([&of_mapped, &of_linked].map(|file| file.metadata().unwrap().len()), [BYTES; 2]);
+        assert_eq!(map.as_ref().last(), Some(&7));
+        drop(map);
+        wait_until_empty(&of_mapped);
+        assert_eq!(remove(&plain).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+}
