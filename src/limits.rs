@@ -224,6 +224,13 @@ pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
 /// Longest pause between attempts to reconnect.
 pub const PEER_RETRY_MAX: Duration = Duration::from_secs(1);
 
+/// Whether a member has so many shards that its log shard is the limit of writes. Then that shard leaves connections to the
+/// others, and other threads decode its entries and look up their keys.
+#[must_use]
+pub const fn is_log_shard_dedicated(shards: usize) -> bool {
+    shards >= 4
+}
+
 /// Size of a log segment.
 pub const SEGMENT_BYTES: u32 = 64 << 20;
 

@@ -66,7 +66,9 @@ impl Data {
         let keys: Vec<_> = numbers.map(key).collect();
         for (index, key) in keys.iter().enumerate() {
             if index.is_multiple_of(PREFETCHED) {
-                engine.prefetch_keys(keys[index..].iter().take(PREFETCHED).map(|key| &key[..]));
+                let found =
+                    engine.look_up(keys[index..].iter().take(PREFETCHED).map(|key| &key[..]));
+                engine.adopt(found);
             }
             self.revision += 1;
             let place = engine.place(key).0;

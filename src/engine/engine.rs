@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::change::ChangeId;
 use crate::history::{Change, History};
-use crate::index::{Index, Merges};
+use crate::index::{Found, Index, Merges};
 use crate::plan::Plan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
@@ -62,6 +62,11 @@ impl Engine {
         engine.count_files();
         engine.publish();
         engine
+    }
+
+    /// Speeds up the look-ups of these keys, until the next call or publication. `found` may be from any snapshot.
+    pub fn adopt(&mut self, found: Found) {
+        self.data.keys.adopt(found, self.data.history.swept);
     }
 
     /// Finds the place of a key's next change, and its newest version if it is live.
@@ -178,6 +183,7 @@ impl Engine {
     /// Makes all changes, and the results of all finished jobs, visible to readers.
     pub fn publish(&mut self) -> Snapshot {
         self.seal();
+        self.data.keys.found = None;
         let data = &self.data;
         self.published = Snapshot(Arc::new(Reader {
             keys: data.keys.share(),

@@ -334,6 +334,8 @@ impl Engine {
         }
         if let Some(swept) = swept.filter(|_| !job.is_stale) {
             finished.removed = swept.changes;
+            // Merges may now remove deletions that the look-ups have not seen.
+            self.data.keys.found = None;
             for part in swept.install(&mut self.data.history) {
                 self.plan.retire(Role::History, &part.segment.blob);
             }

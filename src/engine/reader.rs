@@ -10,8 +10,8 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History};
-use crate::index::{Count, Cursor, Index, Keys};
-use crate::run::{Entry, Medium, RunCursor, prefetch};
+use crate::index::{Count, Cursor, Found, Index, Keys};
+use crate::run::{Entry, Medium, RunCursor, descend};
 
 /// About the bytes that a record of the tables takes besides its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
@@ -182,14 +182,14 @@ impl Reader {
         }
     }
 
-    /// Loads what the look-ups of some dozens of keys read into the CPU's cache, all at the same time.
-    pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        prefetch(&self.keys.runs, keys, Medium::Memory);
+    /// Looks up some dozens of keys at the same time, for [`Engine::adopt`](crate::Engine::adopt).
+    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Found {
+        self.keys.look_up(keys)
     }
 
     /// Requests the leaves with the newest changes of some keys from the disk, without waiting for them.
     pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        prefetch(&self.keys.runs, keys, Medium::Disk);
+        descend(&self.keys.runs, keys, Medium::Disk);
     }
 
     /// Requests the filters of all keys from the disk, without waiting for them. They are about a thirtieth of the index.

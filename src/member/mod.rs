@@ -21,8 +21,8 @@
 //! The rule that gives the order: an entry is durable on a quorum before it is applied, applied before it is published, and
 //! published before anybody has a response that depends on it.
 //!
-//! A pass applies a bounded amount of work ([`Bounds::apply_work`]), so a long entry takes many passes. These send heartbeats
-//! and write entries as usual, but publish no data, and leave out the work on the store in step 7.
+//! A pass applies a bounded amount of work ([`Bounds::apply_work`]) for a bounded time, so a long entry takes many passes. These
+//! send heartbeats and write entries as usual, but publish no data, and leave out the work on the store in step 7.
 
 mod applied;
 pub(crate) mod checkpoints;
@@ -86,6 +86,9 @@ use crate::published::Published;
 use crate::storage;
 use crate::version::Version;
 
+/// A pass begins no turn of applying entries after this long.
+const TURNS_TIME: Duration = Duration::from_millis(5);
+
 /// Settings, which do not change while a member runs.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -123,6 +126,8 @@ pub struct Bounds {
     pub apply_work: usize,
     /// Memory of unwritten changes after which a checkpoint begins.
     pub heap_bytes: u64,
+    /// The size from which an entry is worth waking another thread to [prepare](prefetch) it.
+    pub prepared_bytes: usize,
 }
 
 impl Default for Bounds {
@@ -132,6 +137,7 @@ impl Default for Bounds {
             entry_requests: limits::BATCH_REQUESTS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
+            prepared_bytes: 8 << 10,
         }
     }
 }
@@ -243,7 +249,7 @@ impl<W: World> Member<W> {
                 self.install(*installed.map_err(Failure::Install)?)?;
             }
             Event::SnapshotDiscarded => self.snapshot_discarded(),
-            Event::Prefetched(job) => self.prefetch.done(job),
+            Event::Prefetched(job) => self.prefetched(job),
         }
         Ok(())
     }
@@ -279,6 +285,8 @@ impl<W: World> Member<W> {
         self.timings.has_served_reads = self.world.has_served_reads();
         next.is_now |= self.step_messages()?;
         self.limit_apply();
+        self.timings.turns_until = self.world.now() + TURNS_TIME;
+        self.driver.set_apply_work(self.settings.bounds.apply_work);
         let mut applied = Applied::default();
         let waiting = if self.is_lone_append() { Waiting::Thread } else { Waiting::Task };
         self.drive(waiting, &mut applied)?;
@@ -364,6 +372,9 @@ impl<W: World> Member<W> {
             if self.driver.committed() > self.driver.applied() {
                 self.timings.commit.begin(|| self.world.now());
             }
+            if self.driver.wants_turn() && self.world.now() < self.timings.turns_until {
+                self.driver.grant_turn();
+            }
             let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
             // These do not depend on this member's disk. Most are a leader's new entries.
             let messages = self.notices.hold_back(ready.messages, self.world.now());
@@ -426,7 +437,7 @@ impl<W: World> Member<W> {
 
     /// Measures how long the applied entries have waited to be published. Returns when they were, and the duration.
     fn measure(&mut self, applied: &Applied) -> (Instant, Duration) {
-        let may_wait = self.prefetch.is_on() || self.driver.is_applying();
+        let may_wait = self.prefetch.holds_entries() || self.driver.is_applying();
         let now = self.world.now();
         let took = self.timings.commit.end(now, self.driver.applied(), may_wait);
         if took.is_published {

@@ -1,20 +1,21 @@
-//! Prefetching: pages that are not in memory are read on other threads before the member's thread needs them.
+//! Work that other threads do before the member's thread needs it.
 //!
-//! The engine's files are mapped, and the kernel keeps in memory what there is room for. A thread that touches another page
-//! waits for the disk. So while memory is short ([`World::is_short_of_memory`]):
+//! They *prepare* an entry while it is written and replicated: they decode it, and look up the keys of its puts in the published
+//! view. The entry is not applied before that is done. It happens in two cases:
 //!
-//! - The pages of an entry are read while the entry is written to the log, and it is not applied before that is done.
-//! - Expired leases are revoked when their pages have been read.
-//!
-//! Only page faults show that memory is short. So after a start or a quiet time, the first slices of work are small.
+//! - The log shard is [dedicated](limits::is_log_shard_dedicated), and the entry is large.
+//! - Memory is short ([`World::is_short_of_memory`]). The engine's files are mapped, so a thread that touches a missing page waits
+//!   for the disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use raft::eraftpb::Entry;
 
 use super::Member;
+use super::raft::Prepared;
+use super::raft::replay::decode_batch;
 use super::world::{Measurement, World};
 use crate::ids::{Index, Term};
 use crate::limits;
@@ -25,17 +26,14 @@ use crate::store::{self, View};
 const PARTS_MAX: usize = 16;
 /// Puts for one thread. It requests their pages together, which costs less than to wake a thread for each page.
 const PUTS_PER_PART: usize = 128;
-/// After this long without entries, their pages may have left the memory unnoticed.
-const QUIET: Duration = Duration::from_secs(1);
-/// Then each pass applies only some 25 puts, until a shortage of memory would have been noticed.
-const PROBING: Duration = Duration::from_millis(50);
-const PROBING_WORK: usize = 16 << 10;
+/// Entries that are prepared and not applied, at most. Older look-ups save less, and all take memory.
+const ENTRIES_MAX: usize = 64;
 
-/// Pages that were prefetched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The result of another thread.
+#[derive(Debug)]
 pub enum Prefetched {
-    /// A part of an entry.
-    Entry { index: Index, term: Term },
+    /// A part of an entry. Nothing is prepared for an invalid entry: it fails when it is applied.
+    Entry { index: Index, term: Term, prepared: Option<Prepared> },
     /// The leases that expire next.
     Leases,
 }
@@ -55,22 +53,10 @@ pub(super) struct Prefetch {
     is_on: bool,
     entries: Entries,
     leases: Progress,
-    /// The last applied entry, and when a pass first saw it.
-    applied: Option<(Index, Instant)>,
-    probing_until: Option<Instant>,
 }
 
 impl Prefetch {
-    /// Whether slices are small. `is_applying` says that the entry after `applied` is under way.
-    fn is_probing(&mut self, now: Instant, applied: Index, is_applying: bool) -> bool {
-        let last = self.applied.filter(|(index, _)| *index == applied && !is_applying);
-        if self.applied.is_none() || last.is_some_and(|(_, since)| now >= since + QUIET) {
-            self.probing_until = Some(now + PROBING);
-        }
-        self.applied = last.or(Some((applied, now)));
-        self.probing_until.is_some_and(|until| now < until)
-    }
-
+    /// Whether memory is short.
     pub(super) fn is_on(&self) -> bool {
         self.is_on
     }
@@ -80,11 +66,9 @@ impl Prefetch {
         self.leases == Progress::UnderWay
     }
 
-    pub(super) fn done(&mut self, job: Prefetched) {
-        match job {
-            Prefetched::Entry { index, term } => self.entries.done(index, term),
-            Prefetched::Leases => self.leases = Progress::Done,
-        }
+    /// Whether committed entries may be waiting for other threads.
+    pub(super) fn holds_entries(&self) -> bool {
+        self.is_on || self.entries.first_unready().is_some()
     }
 }
 
@@ -104,17 +88,18 @@ struct Begun {
 }
 
 impl Entries {
-    fn knows(&self, index: Index, term: Term) -> bool {
-        self.begun.iter().any(|begun| begun.index == index && begun.term == term)
+    /// Forgets the entries that are applied, or that another leader has replaced. `term_at` knows all others.
+    fn follow(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
+        let is_gone = |begun: &mut Begun| term_at(begun.index) != Some(begun.term);
+        while self.begun.pop_back_if(is_gone).is_some() {}
+        while self.begun.pop_front_if(is_gone).is_some() {}
     }
 
-    /// Adds an entry. It replaces the one at its index, and those after that.
-    fn begin(&mut self, index: Index, term: Term, parts: usize) {
-        while self.begun.pop_back_if(|begun| begun.index >= index).is_some() {}
-        self.begun.push_back(Begun { index, term, parts });
+    fn next(&self, applied: Index) -> Index {
+        Index(self.begun.back().map_or(applied, |begun| begun.index).0 + 1)
     }
 
-    /// A part of an entry is in memory.
+    /// A part of an entry is prepared.
     fn done(&mut self, index: Index, term: Term) {
         let mut begun = self.begun.iter_mut();
         if let Some(begun) = begun.find(|begun| begun.index == index && begun.term == term) {
@@ -122,11 +107,8 @@ impl Entries {
         }
     }
 
-    /// The last entry after `applied` that may be applied.
-    fn limit(&mut self, applied: Index) -> Index {
-        while self.begun.pop_front_if(|begun| begun.index <= applied).is_some() {}
-        let ready = self.begun.iter().take_while(|begun| begun.parts == 0).last();
-        ready.map_or(applied, |begun| begun.index)
+    fn first_unready(&self) -> Option<Index> {
+        self.begun.iter().find(|begun| begun.parts > 0).map(|begun| begun.index)
     }
 }
 
@@ -134,54 +116,79 @@ impl<W: World> Member<W> {
     /// Sets how far entries may be applied in this pass.
     pub(super) fn limit_apply(&mut self) {
         self.prefetch.is_on = self.world.is_short_of_memory();
-        let limit = if self.prefetch.is_on {
-            self.prefetch.entries.limit(self.driver.applied())
-        } else {
-            self.prefetch.entries.begun.clear();
-            Index(u64::MAX)
-        };
-        self.driver.set_apply_limit(limit);
-        let (now, work) = (self.world.now(), self.settings.bounds.apply_work);
-        let is_probing =
-            self.prefetch.is_probing(now, self.driver.applied(), self.driver.is_applying());
-        self.driver.set_apply_work(if is_probing { work.min(PROBING_WORK) } else { work });
+        self.follow_entries();
+        let Prefetch { is_on, entries, .. } = &self.prefetch;
+        let unseen = is_on.then(|| entries.next(self.driver.applied()));
+        let held = entries.first_unready().or(unseen);
+        self.driver.set_apply_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Prefetches the pages of entries that are not applied yet. Returns whether one needs none, and can be applied.
+    fn follow_entries(&mut self) {
+        let term_at = |index| self.driver.unapplied_entry(index).map(|entry| Term(entry.term));
+        self.prefetch.entries.follow(term_at);
+    }
+
+    /// Has other threads prepare the entries that are not applied yet. Returns whether one that was held back needs nothing.
     pub(super) fn prefetch_entries(&mut self) -> bool {
-        let mut needs_none = false;
-        if self.prefetch.is_on {
-            for (index, term, batch) in self.driver.unapplied() {
-                if !self.prefetch.entries.knows(index, term) {
-                    needs_none |= self.prefetch_entry(index, term, batch) == 0;
-                }
-            }
+        let (is_on, mut needs_none) = (self.prefetch.is_on, false);
+        self.follow_entries();
+        while (is_on || limits::is_log_shard_dedicated(self.settings.shards))
+            && self.prefetch.entries.begun.len() < ENTRIES_MAX
+            && let index = self.prefetch.entries.next(self.driver.applied())
+            && let Some(entry) = self.driver.unapplied_entry(index)
+        {
+            let parts = if is_on { self.read_pages(entry) } else { self.prepare(entry) };
+            self.prefetch.entries.begun.push_back(Begun { index, term: Term(entry.term), parts });
+            needs_none |= is_on && parts == 0;
         }
         needs_none
     }
 
+    /// Returns the number of parts.
+    fn prepare(&self, entry: &Entry) -> usize {
+        if entry.data.len() < self.settings.bounds.prepared_bytes {
+            return 0;
+        }
+        let (view, entry) = (self.driver.published().clone(), entry.clone());
+        self.world.prefetch(move || {
+            let (index, term) = (Index(entry.index), Term(entry.term));
+            let prepared = decode_batch(entry).ok().map(|batch| Prepared {
+                look_ups: view.look_up(&batch, 0..batch.len()),
+                batch: Arc::new(batch),
+            });
+            Prefetched::Entry { index, term, prepared }
+        });
+        1
+    }
+
     /// Returns the number of parts that are read at the same time.
-    fn prefetch_entry(&mut self, index: Index, term: Term, batch: Bytes) -> usize {
-        // An entry of another kind has no pages to read. A damaged one fails when it is applied.
-        let batch = Arc::new(Batch::decode(batch).unwrap_or_default());
+    fn read_pages(&self, entry: &Entry) -> usize {
+        let (index, term) = (Index(entry.index), Term(entry.term));
+        let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
         let is_put = |command: &&Command| matches!(command, Command::Put(_));
         let puts = batch.commands().iter().filter(is_put).count();
         let threads = (puts.div_ceil(PUTS_PER_PART) + batch.len() - puts).min(PARTS_MAX);
         let part_len = batch.len().div_ceil(threads.max(1)).max(1);
-        let parts = batch.len().div_ceil(part_len);
         self.world.measure(Measurement::EntryPrefetched);
-        self.prefetch.entries.begin(index, term, parts);
-        for part in 0..parts {
+        for first in (0..batch.len()).step_by(part_len) {
             let (view, batch) = (self.driver.published().clone(), Arc::clone(&batch));
-            self.world.prefetch(Prefetched::Entry { index, term }, move || {
-                let commands = batch.commands().chunks(part_len).nth(part).unwrap_or_default();
-                view.request_leaves(commands);
-                for command in commands {
-                    store::prefetch(&view, command, limits::PREFETCH_BYTES_PER_COMMAND);
-                }
-            });
+            let part = first..batch.len().min(first + part_len);
+            let prepared = move || Some(read_part(&view, batch, part));
+            self.world.prefetch(move || Prefetched::Entry { index, term, prepared: prepared() });
         }
-        parts
+        batch.len().div_ceil(part_len)
+    }
+
+    pub(super) fn prefetched(&mut self, result: Prefetched) {
+        let Prefetched::Entry { index, term, prepared } = result else {
+            self.prefetch.leases = Progress::Done;
+            return;
+        };
+        self.prefetch.entries.done(index, term);
+        let is_needed = self.driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
+        if let Some(prepared) = prepared.filter(|_| is_needed) {
+            self.driver.add_prepared(index, term, prepared);
+        }
     }
 
     /// Whether the pages of the leases that expire next are in memory. If not, starts `read`, which reads them. A pass
@@ -201,11 +208,23 @@ impl<W: World> Member<W> {
             Progress::Idle => {
                 *progress = Progress::UnderWay;
                 let view = self.driver.published().clone();
-                self.world.prefetch(Prefetched::Leases, move || read(&view));
+                self.world.prefetch(move || {
+                    read(&view);
+                    Prefetched::Leases
+                });
                 false
             }
         }
     }
+}
+
+fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
+    let commands = &batch.commands()[part.clone()];
+    view.request_leaves(commands);
+    for command in commands {
+        store::prefetch(view, command, limits::PREFETCH_BYTES_PER_COMMAND);
+    }
+    Prepared { look_ups: view.look_up(&batch, part), batch }
 }
 
 #[cfg(test)]
@@ -213,42 +232,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_are_small_after_a_start_and_after_a_quiet_time() {
-        let (mut prefetch, start) = (Prefetch::default(), Instant::now());
-        let mut at = |millis, applied, is_applying| {
-            prefetch.is_probing(start + Duration::from_millis(millis), Index(applied), is_applying)
-        };
-        assert!(at(0, 1, false) && at(49, 2, false) && !at(50, 3, false));
-        assert!(!at(1049, 3, false) && at(1050, 3, false) && at(9000, 3, false));
-        assert!(at(9049, 3, true) && !at(9050, 3, true) && !at(20_000, 3, true), "a long entry");
-    }
-
-    #[test]
-    fn entries_are_applied_in_order_once_their_pages_are_in_memory() {
-        let mut entries = Entries::default();
-        let (term, next) = (Term(1), Term(2));
-        assert_eq!(entries.limit(Index(7)), Index(7));
-        entries.begin(Index(8), term, 2);
-        entries.begin(Index(9), term, 1);
-        assert!(entries.knows(Index(8), term) && !entries.knows(Index(8), next));
+    fn entries_wait_in_order_until_all_their_parts_are_done() {
+        let (mut entries, term, next) = (Entries::default(), Term(1), Term(2));
+        assert_eq!((entries.next(Index(7)), entries.first_unready()), (Index(8), None));
+        for (index, parts) in [(8, 2), (9, 1), (10, 1)] {
+            entries.begun.push_back(Begun { index: Index(index), term, parts });
+        }
         entries.done(Index(9), term);
-        assert_eq!(entries.limit(Index(7)), Index(7), "9 is in memory, but 8 is not");
         entries.done(Index(8), term);
-        assert_eq!(entries.limit(Index(7)), Index(7), "half of 8 is not");
+        assert_eq!(entries.first_unready(), Some(Index(8)), "half of it is not done");
         entries.done(Index(8), term);
-        assert_eq!(entries.limit(Index(7)), Index(9));
+        assert_eq!(entries.first_unready(), Some(Index(10)));
 
-        // Another leader replaces 9, after 8 was applied.
-        entries.begin(Index(10), term, 1);
-        entries.begin(Index(9), next, 1);
-        assert!(!entries.knows(Index(10), term));
-        entries.done(Index(9), term);
+        // Another leader replaces 10, after 8 was applied.
+        entries.follow(|index| [None, Some(term), Some(next)][index.0 as usize - 8]);
+        assert_eq!((entries.next(Index(8)), entries.begun.len()), (Index(10), 1));
+        entries.begun.push_back(Begun { index: Index(10), term: next, parts: 1 });
         entries.done(Index(10), term);
-        assert_eq!(entries.limit(Index(8)), Index(8));
-        entries.done(Index(9), next);
-        assert_eq!(entries.limit(Index(8)), Index(9));
-        // An entry without commands needs no pages.
-        entries.begin(Index(10), next, 0);
-        assert_eq!(entries.limit(Index(9)), Index(10));
+        assert_eq!(entries.first_unready(), Some(Index(10)));
+        entries.done(Index(10), next);
+        assert_eq!(entries.first_unready(), None);
     }
 }

@@ -11,12 +11,14 @@ pub(super) struct Timings {
     pub(super) commit: Commit,
     /// The member's thread has served reads between the last two passes.
     pub(super) has_served_reads: bool,
+    /// This pass begins no turn of applying entries after it.
+    pub(super) turns_until: Instant,
 }
 
 impl Timings {
     pub(super) fn new(now: Instant) -> Self {
         let (writes, commit) = (WriteTimes::new(now), Commit::default());
-        Self { writes, commit, has_served_reads: false }
+        Self { writes, commit, has_served_reads: false, turns_until: now }
     }
 }
 

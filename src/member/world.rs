@@ -207,8 +207,8 @@ pub trait World: 'static {
 
     /// Whether pages of the store have to be read from disk now. Then the member prefetches them.
     fn is_short_of_memory(&self) -> bool;
-    /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows for each call.
-    fn prefetch(&self, job: Prefetched, work: impl FnOnce() + Send + 'static);
+    /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows with its result.
+    fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);
     /// Whether the member's thread has served reads since the last call.
     fn has_served_reads(&self) -> bool;
 

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Usage, UsageWho, getrusage};
 
 use crate::ids::Revision;
+use crate::limits;
 use crate::runtime::Pool;
 
 /// How often to look at most.
@@ -154,24 +155,29 @@ pub struct Prefetcher {
 }
 
 impl Prefetcher {
-    /// Its threads may run on these processors.
+    /// `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
+        let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
         Self {
             pressure: Cell::default(),
-            pages: Pool::new("urd-warm", PREFETCH_THREADS, cpus.to_vec()),
+            pages: Pool::new("urd-warm", PREFETCH_THREADS, others.to_vec()),
             prefetched: Arc::default(),
             reads: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.to_vec())),
         }
     }
 
     /// Runs `work`, which reads the pages of an entry, on another thread.
-    pub fn run<F: FnOnce() + Send + 'static>(&self, work: F) -> impl Future<Output = ()> + use<F> {
+    pub fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = T> + use<T, F> {
         let prefetched = Arc::clone(&self.prefetched);
         self.pages.run(move || {
             let read = || getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| pages_read(&usage));
             let before = read();
-            work();
+            let result = work();
             prefetched.fetch_add(read().saturating_sub(before), Relaxed);
+            result
         })
     }
 

@@ -1,10 +1,13 @@
 //! Chooses the shard for a new connection.
 //!
 //! A put on the log shard needs no message between threads, so a few connections are faster there. More connections are spread
-//! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store.
+//! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store. Among many
+//! shards it gets no more.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use crate::limits;
 
 /// The first connections, which all go to the log shard.
 const FEW_CONNECTIONS: usize = 4;
@@ -40,6 +43,7 @@ fn choose(open: &[usize]) -> usize {
     let weight = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT_QUARTERS } else { 4 };
     open.iter()
         .enumerate()
+        .skip(usize::from(limits::is_log_shard_dedicated(open.len())))
         .min_by_key(|(shard, open)| (*open + 1) * weight(*shard))
         .map_or(0, |(shard, _)| shard)
 }
@@ -55,6 +59,14 @@ mod tests {
             assert_eq!(placement.place(), 0);
         }
         assert_ne!(placement.place(), 0);
+    }
+
+    #[test]
+    fn a_log_shard_among_many_gets_no_more() {
+        let open: Vec<Arc<AtomicUsize>> = (0..4).map(|_| Arc::default()).collect();
+        let placement = Placement::new(open.clone());
+        (0..100).for_each(|_| _ = placement.place());
+        assert!(open.iter().map(|open| open.load(Relaxed)).eq([4, 32, 32, 32]));
     }
 
     #[test]

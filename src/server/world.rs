@@ -142,12 +142,9 @@ impl World for ServerWorld {
         prefetcher.is_worth_prefetching()
     }
 
-    fn prefetch(&self, job: Prefetched, work: impl FnOnce() + Send + 'static) {
+    fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static) {
         let done = self.inbox.prefetcher.run(work);
-        self.spawn(async move {
-            done.await;
-            Event::Prefetched(job)
-        });
+        self.spawn(async move { Event::Prefetched(done.await) });
     }
 
     fn has_served_reads(&self) -> bool {

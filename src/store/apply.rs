@@ -4,6 +4,7 @@
 //! the member responds to its peers. Nothing is published and no other entry is applied until its last slice, so the result does
 //! not depend on where the slices end.
 
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use urd_proto::etcdserverpb::response_op::Response as Operation;
@@ -18,7 +19,7 @@ use super::lease_requests::Leases;
 use super::meta::Meta;
 use super::mvcc::{Writer, check_put};
 use super::outcome::{Outcome, Response};
-use super::prefetch::put_keys;
+use super::prefetch::LookUp;
 use super::store::Store;
 use super::work::{self, at_once, spend};
 use super::{mirror, txn, v2};
@@ -26,15 +27,16 @@ use crate::error::Rejected;
 use crate::ids::{Index, LeaseId, Revision, Term};
 use crate::version::Feature;
 
-/// Commands whose keys are looked up together, before the first of them is applied.
-const PREFETCHED_COMMANDS: usize = 32;
-
 /// The state of applying, between two calls.
 #[derive(Debug, Default)]
 pub(super) struct Application {
     paused: Option<Box<Paused>>,
     /// Whether the current entry is [from etcd's log](super::command::FromEtcd).
     is_from_etcd: bool,
+    /// Look-ups that other threads have made for the current entry, in the order of its commands.
+    look_ups: VecDeque<LookUp>,
+    /// The keys of the commands before this one are looked up.
+    looked_up: usize,
 }
 
 /// An entry that is applied in part.
@@ -84,11 +86,8 @@ impl Store {
             (Vec::with_capacity(batch.len()), Progress::default())
         };
         for (command, caller) in batch.requests().skip(outcomes.len()) {
-            let group = batch.commands()[outcomes.len()..].chunks(PREFETCHED_COMMANDS).next();
-            if let Some(group @ [_, _, ..]) = group
-                && outcomes.len().is_multiple_of(PREFETCHED_COMMANDS)
-            {
-                self.engine.prefetch_keys(put_keys(group).take(4 * PREFETCHED_COMMANDS));
+            if outcomes.len() >= self.application.looked_up && batch.len() > 1 {
+                self.look_up(batch, outcomes.len());
             }
             let outcome = match *work {
                 0 => Poll::Pending,
@@ -103,6 +102,21 @@ impl Store {
         }
         self.end_entry(index, term);
         Poll::Ready(outcomes)
+    }
+
+    /// Takes look-ups for the next entry. They save time, and change no outcome.
+    pub(crate) fn offer(&mut self, mut look_ups: Vec<LookUp>) {
+        look_ups.sort_unstable_by_key(|it| it.commands.start);
+        self.application.look_ups = look_ups.into();
+    }
+
+    /// Gives the engine the look-ups for the commands from `first` on. Makes them if no other thread has.
+    fn look_up(&mut self, batch: &Batch, first: usize) {
+        let offered = self.application.look_ups.pop_front_if(|it| it.commands.start == first);
+        let LookUp { commands, found } =
+            offered.unwrap_or_else(|| LookUp::of(&self.engine, batch, first..batch.len()));
+        self.application.looked_up = commands.end;
+        self.engine.adopt(found);
     }
 
     /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
@@ -147,6 +161,7 @@ impl Store {
     }
 
     fn end_entry(&mut self, index: Index, term: Term) {
+        (self.application.look_ups, self.application.looked_up) = (VecDeque::new(), 0);
         self.state.meta.applied = index;
         self.state.meta.term = term;
         self.state.meta.check();

@@ -81,7 +81,7 @@ pub use fault::Fault;
 pub use hash::{HashKv, HashScan, TreeHash};
 pub use large::{LargeRead, Message};
 pub use outcome::{Outcome, Response};
-pub use prefetch::prefetch;
+pub use prefetch::{LookUp, prefetch};
 pub use range_scan::{Begun, RangeScan, RangeTail, Step};
 pub use record::Record;
 pub use store::Store;

@@ -1,18 +1,20 @@
 //! Prefetching: another thread reads the pages that the writer is going to need, so that the writer finds them in memory.
 //!
-//! It does the same walks and lookups as the writer's work, on a published view, and drops the results. The view is a little
-//! older than the state that the writer will see; pages that changed meanwhile are mostly in memory.
+//! It does the same walks and lookups as the writer's work, on a published view. The view is a little older than the state that
+//! the writer will see; pages that changed meanwhile are mostly in memory. The writer gets the results for the keys of puts
+//! ([`LookUp`]), and repeats all others.
 //!
 //! Each prefetch has a budget in bytes. It never affects an outcome.
 
 use std::hint::black_box;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
+use urd_engine::{Found, Reader};
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
-use super::command::Command;
+use super::command::{Batch, Command};
 use super::lease::{Lease, walk_attached};
 use super::v2;
 use super::view::View;
@@ -22,13 +24,33 @@ use crate::ids::LeaseId;
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Reads the pages that applying `command` would read, for about `budget` bytes.
+/// Commands whose keys are looked up together, and the most keys.
+const COMMANDS_TOGETHER: usize = 32;
+const KEYS_TOGETHER: usize = 128;
+
+/// The newest versions of the keys that some commands of an entry put.
+#[derive(Debug)]
+pub struct LookUp {
+    pub(super) commands: Range<usize>,
+    pub(super) found: Found,
+}
+
+impl LookUp {
+    /// Looks up the keys of the first of `commands`.
+    pub(super) fn of(reader: &Reader, batch: &Batch, commands: Range<usize>) -> Self {
+        let commands = commands.start..commands.end.min(commands.start + COMMANDS_TOGETHER);
+        let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_TOGETHER);
+        Self { found: reader.look_up(keys), commands }
+    }
+}
+
+/// Reads the pages that applying `command` would read after its [`LookUp`], for about `budget` bytes.
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget }.command(command);
 }
 
 /// The keys that `commands` put, if their transactions succeed.
-pub(super) fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
+fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
     commands.iter().flat_map(|command| {
         let (put, ops) = match command {
             Command::Put(put) | Command::CompressedPut(put) => (Some(put), &[][..]),
@@ -44,6 +66,12 @@ pub(super) fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl View {
+    /// Looks up the keys that these commands of an entry put.
+    pub(crate) fn look_up(&self, batch: &Batch, commands: Range<usize>) -> Vec<LookUp> {
+        let firsts = commands.clone().step_by(COMMANDS_TOGETHER);
+        firsts.map(|first| LookUp::of(self.snapshot(), batch, first..commands.end)).collect()
+    }
+
     /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
     /// [`prefetch`] waits for the first one only.
     pub(crate) fn request_leaves(&self, commands: &[Command]) {
@@ -66,6 +94,9 @@ struct Prefetch<'a> {
 impl Prefetch<'_> {
     fn command(&mut self, command: &Command) {
         match command {
+            Command::Put(request) | Command::CompressedPut(request) if !request.ignore_value => {
+                self.lease(LeaseId(request.lease));
+            }
             Command::Put(request) | Command::CompressedPut(request) => self.put(request),
             Command::DeleteRange(request) => self.walk(&request.key, &request.range_end, false),
             Command::Txn(request) | Command::CompressedTxn(request) => self.txn(request),

@@ -3,12 +3,14 @@
 //! The runs in files come first. The newest entry of a key hides the older ones.
 
 mod count;
+mod found;
 mod keys;
 mod writer;
 
 use std::sync::Arc;
 
 pub use self::count::Count;
+pub use self::found::Found;
 pub use self::keys::{Cursor, Direction, Keys};
 pub(crate) use self::writer::{Merges, tier};
 use crate::change::ChangeId;
@@ -23,6 +25,9 @@ pub(crate) struct Index {
     cells: Vec<u8>,
     /// The number of live keys.
     pub(crate) live: u64,
+    /// Only the writer and its snapshots share it.
+    lineage: Arc<()>,
+    pub(crate) found: Option<Found>,
 }
 
 impl Index {
@@ -35,7 +40,8 @@ impl Index {
     /// A copy for readers. No entry may be pending.
     pub(crate) fn share(&self) -> Self {
         assert!(self.slots.is_empty(), "invariant: pending entries are sealed first");
-        Self { runs: self.runs.clone(), live: self.live, ..Self::default() }
+        let (runs, lineage) = (self.runs.clone(), Arc::clone(&self.lineage));
+        Self { runs, slots: Vec::new(), cells: Vec::new(), live: self.live, lineage, found: None }
     }
 
     fn pending(&self) -> Node<'_> {
@@ -60,10 +66,13 @@ impl Index {
         let entry = (position < pending.len()).then(|| pending.entry(position));
         let entry = entry.filter(|entry| entry.key == key).or_else(|| {
             let hash = Hash::of(key);
-            let runs = self.runs.iter().rev();
+            let found = self.found.as_ref().filter(|_| until == ChangeId::MAX);
+            let found = found.and_then(|found| Some((found.since, found.get(key, hash)?)));
+            let (since, older) = found.unwrap_or((0, None));
+            let runs = self.runs.iter().rev().take_while(|run| run.footer.newest >= since);
             let mut runs =
                 runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
-            runs.find_map(|run| run.find(key, until))
+            runs.find_map(|run| run.find(key, until)).or(older)
         });
         (entry, position)
     }
@@ -71,7 +80,9 @@ impl Index {
     /// Lets the CPU load the filter blocks of `key` in all runs at the same time.
     #[inline]
     pub(crate) fn load_filters(&self, key: &[u8]) {
-        let hash = Hash::of(key);
-        self.runs.iter().rev().for_each(|run| run.load_filter(hash));
+        if self.found.is_none() {
+            let hash = Hash::of(key);
+            self.runs.iter().rev().for_each(|run| run.load_filter(hash));
+        }
     }
 }

@@ -16,7 +16,7 @@ const MULTIPLIERS: [u32; 8] = [
 ];
 
 /// The hash of a key.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Hash(u64);
 
 impl Hash {

@@ -13,7 +13,7 @@ use self::filter::Hash;
 pub(crate) use self::merge::Merge;
 pub use self::node::Entry;
 pub(crate) use self::node::Node;
-pub(crate) use self::prefetch::{Medium, prefetch};
+pub(crate) use self::prefetch::{Medium, descend};
 pub(crate) use self::sum::Sum;
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;

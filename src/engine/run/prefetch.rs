@@ -1,4 +1,4 @@
-//! Loads what the look-ups of many keys read, into the CPU's cache or from the disk.
+//! Looks up many keys at the same time.
 //!
 //! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss waits for the one before. Here
 //! all keys take each step together, so their misses overlap.
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use super::build::leaf_end;
 use super::filter::Hash;
 use super::node::BRANCH_BYTES;
-use super::{Child, Run};
+use super::{Child, Entry, Run};
 use crate::change::ChangeId;
 use crate::map::load_ahead;
 
-/// Smaller runs are in the cache anyway.
-const RUN_BYTES_MIN: usize = if cfg!(test) { 100 } else { 256 << 10 };
+/// The filters of smaller runs are in the cache anyway.
+const RUN_BYTES_MIN: usize = 256 << 10;
 /// Cache lines with the header and the slots of a usual node.
 const SLOT_LINES: usize = 6;
 
@@ -25,38 +25,85 @@ pub(crate) enum Medium {
     Disk,
 }
 
-/// `runs` has the oldest one first.
-pub(crate) fn prefetch<'a>(runs: &[Arc<Run>], keys: impl Iterator<Item = &'a [u8]>, from: Medium) {
-    let large = runs.iter().rposition(|run| run.blob.len() >= RUN_BYTES_MIN);
-    let Some(runs) = large.map(|last| &runs[..=last]) else { return };
-    let keys: Vec<_> = keys.map(|key| (key, Hash::of(key))).collect();
-    for (_, hash) in &keys {
-        runs.iter().for_each(|run| run.load_filter(*hash));
+/// The way of one key from a root to a leaf.
+pub(crate) struct Descent<'r, 'k> {
+    pub(crate) key: &'k [u8],
+    pub(crate) hash: Hash,
+    /// The runs up to the newest one that may have the key. The way is in that one.
+    runs: &'r [Arc<Run>],
+    offset: usize,
+    height: u64,
+}
+
+impl<'r> Descent<'r, '_> {
+    #[inline]
+    fn load_cells(&self) {
+        self.runs.last().inspect(|run| run.node(self.offset).0.load_near(self.key));
     }
-    let descents = keys.iter().filter_map(|(key, hash)| {
-        let run = runs.iter().rev().find(|run| run.may_have(*hash))?;
-        Some((*key, &**run, run.footer.root as usize, run.footer.height))
-    });
-    let mut descents: Vec<_> = descents.collect();
-    while !descents.is_empty() {
-        descents.iter().for_each(|(key, run, offset, _)| run.node(*offset).0.load_near(key));
-        descents.retain_mut(|(key, run, offset, height)| {
-            let Some(below) = height.checked_sub(1) else { return false };
-            let (branch, _) = run.node(*offset);
-            *offset = Child::of(&branch, branch.covering(key, ChangeId::MAX)).offset as usize;
-            *height = below;
-            if from == Medium::Disk && below == 0 {
-                run.blob.request(*offset..leaf_end(*offset));
-                return false;
-            }
+
+    #[inline]
+    fn step(&mut self, from: Medium) {
+        let run = self.runs.last().expect("invariant: a way with a height is in a run");
+        let (branch, _) = run.node(self.offset);
+        let offset = Child::of(&branch, branch.covering(self.key, ChangeId::MAX)).offset as usize;
+        (self.offset, self.height) = (offset, self.height - 1);
+        match from {
+            Medium::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
             // Branches are read so often that they stay in memory.
-            if from == Medium::Disk && !run.blob.was_read(*offset) {
-                run.blob.request(*offset..*offset + BRANCH_BYTES);
+            Medium::Disk if !run.blob.was_read(offset) => {
+                run.blob.request(offset..offset + BRANCH_BYTES);
             }
-            run.load_slots(*offset);
-            true
+            _ => run.load_slots(offset),
+        }
+    }
+
+    /// The newest entry of the key.
+    #[inline]
+    pub(crate) fn entry(&self) -> Option<Entry<'r>> {
+        let (leaf, _) = self.runs.last()?.node(self.offset);
+        let index = leaf.before(self.key, ChangeId::MAX);
+        let entry = (index < leaf.len()).then(|| leaf.entry(index));
+        entry.filter(|entry| entry.key == self.key).or_else(|| {
+            // The filter was wrong, or the key begins the next leaf.
+            let runs = &self.runs[..self.runs.len() - usize::from(index < leaf.len())];
+            let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
+            runs.find_map(|run| run.find(self.key, ChangeId::MAX))
+        })
+    }
+}
+
+/// Finds the leaf of each key. `runs` has the oldest one first.
+pub(crate) fn descend<'r, 'k>(
+    runs: &'r [Arc<Run>],
+    keys: impl Iterator<Item = &'k [u8]>,
+    from: Medium,
+) -> Vec<Descent<'r, 'k>> {
+    let begin = |key| Descent { key, hash: Hash::of(key), runs: &[], offset: 0, height: 0 };
+    let mut descents = Vec::with_capacity(32);
+    descents.extend(keys.map(begin));
+    let mut open: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
+    // A key that a newer run may have does not read the filters of the older ones.
+    for (number, run) in runs.iter().enumerate().rev() {
+        if run.blob.len() >= RUN_BYTES_MIN {
+            open.iter().for_each(|it| run.load_filter(it.hash));
+        }
+        open.retain_mut(|it| {
+            let may_have = run.may_have(it.hash);
+            if may_have {
+                (it.runs, it.offset, it.height) =
+                    (&runs[..=number], run.footer.root as usize, run.footer.height);
+            }
+            !may_have
         });
     }
+    while descents.iter().any(|it| it.height > 0) {
+        descents.iter().filter(|it| it.height > 0).for_each(Descent::load_cells);
+        descents.iter_mut().filter(|it| it.height > 0).for_each(|it| it.step(from));
+    }
+    if from == Medium::Memory {
+        descents.iter().for_each(Descent::load_cells);
+    }
+    descents
 }
 
 impl Run {

@@ -163,6 +163,7 @@ fn run(seed: u64) {
     let (random, keys) = (&mut random, [3, 40, 600][seed as usize % 3]);
     let (mut engine, mut model, mut jobs) = (Engine::new(), Model::default(), Vec::new());
     let mut held = (engine.publish(), model.clone());
+    let mut earlier = engine.publish();
     for _ in 0..1500 {
         model.change(&mut engine, random, keys);
         match random.u16(..400) {
@@ -197,6 +198,12 @@ fn run(seed: u64) {
             133 if random.u8(..4) == 0 => {
                 engine.clear_keys();
                 model = Model { tables: model.tables, ..Model::default() };
+            }
+            140..143 => earlier = engine.publish(),
+            150..190 => {
+                let some: Vec<_> = (0..40).map(|_| key(random, keys)).collect();
+                let reader: &Reader = [&*earlier, &*held.0, &*engine][random.usize(..3)];
+                engine.adopt(reader.look_up(some.iter().map(Vec::as_slice)));
             }
             _ => {}
         }

@@ -79,3 +79,20 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
         assert_eq!(visible.count(), usize::from(number).min(9) + 2);
     }
 }
+
+#[test]
+fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
+    for is_adopted_first in [true, false] {
+        let (mut engine, mut revision) = (Engine::new(), 0);
+        write(&mut engine, &mut revision, b"a", Some(b"1"));
+        let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter()));
+        write(&mut engine, &mut revision, b"a", None);
+        write(&mut engine, &mut revision, b"b", Some(b"2"));
+        found.take_if(|_| is_adopted_first).into_iter().for_each(|found| engine.adopt(found));
+        engine.set_defragmenting(true);
+        let wanted = Wanted { checkpoint: false, compacted: Some(revision), merges: true };
+        block_on(engine.settle(&MemoryDisk::new(512), wanted)).unwrap();
+        found.into_iter().for_each(|found| engine.adopt(found));
+        assert_eq!(engine.place(b"a").1, None);
+    }
+}

@@ -18,6 +18,7 @@ use raft::eraftpb::{Entry, Message};
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, Completed, Entries, Log, Recovered, Waiting};
 
+pub use self::applying::Prepared;
 pub use self::checkpoints::LogSize;
 pub use self::elections::Follower;
 

@@ -76,7 +76,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use driver::{Driver, Follower, LogSize};
+pub use driver::{Driver, Follower, LogSize, Prepared};
 pub use fatal::{Fatal, InvalidEntry};
 pub use options::{Flow, Options};
 pub use output::{Output, Write};

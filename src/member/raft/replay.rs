@@ -163,10 +163,16 @@ pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<Vec<Outcome>, Fat
 
 /// Decodes the entry that `store` applies next.
 pub(crate) fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
+    check_next(store, &entry)?;
+    decode_batch(entry)
+}
+
+/// Checks that `entry` may follow the last one of `store`.
+pub(super) fn check_next(store: &Store, entry: &Entry) -> Result<(), Fatal> {
     if Term(entry.term) < store.term() {
         return Err(Fatal::InvalidEntry { index: entry.index, source: InvalidEntry::Term });
     }
-    decode_batch(entry)
+    Ok(())
 }
 
 /// Receives all applied entries, for the archive.

@@ -79,6 +79,10 @@ impl Window {
         self.entries.range(skip.min(self.entries.len())..).cloned().collect()
     }
 
+    pub(super) fn get(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(usize::try_from(index.checked_sub(self.base.0 + 1)?).ok()?)
+    }
+
     /// Sets what raft-rs reads when it starts.
     pub(super) fn set_initial_state(&mut self, hard_state: HardState, conf_state: ConfState) {
         self.initial = RaftState::new(hard_state, conf_state);

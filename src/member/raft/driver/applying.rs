@@ -2,8 +2,12 @@
 //!
 //! An entry that may take more than the rest of the pass's work begins only when all entries before it are published. It may
 //! then pause, and continue in later passes. Nothing is published meanwhile, so no response must be waiting for that.
+//!
+//! Work takes a hundred times as long if its pages are not in memory. So a pass spends it in *turns*, and the caller looks at the
+//! clock between them. The first turn is small, and each later one is a multiple of the work that the pass has done.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::task::Poll;
 
 use raft::eraftpb::Entry;
@@ -12,11 +16,22 @@ use urd_wal::disk::Disk;
 use super::super::fatal::Fatal;
 use super::super::replay;
 use super::{Driver, Output};
-use crate::ids::Index;
+use crate::ids::{Index, Term};
 use crate::limits;
-use crate::store::Outcome;
 use crate::store::command::Batch;
 use crate::store::members::Members;
+use crate::store::{LookUp, Outcome};
+
+/// The work of the first turn: some 25 puts.
+const FIRST_TURN: usize = 16 << 10;
+const TURN_GROWTH: usize = 3;
+
+/// The work on an entry that any thread can do before it is applied.
+#[derive(Debug)]
+pub struct Prepared {
+    pub(crate) batch: Arc<Batch>,
+    pub(crate) look_ups: Vec<LookUp>,
+}
 
 /// Committed entries that are not applied.
 pub(super) struct ApplyQueue {
@@ -24,13 +39,17 @@ pub(super) struct ApplyQueue {
     /// Bytes of data in them.
     bytes: usize,
     /// The requests of the first one, if it has paused or waits for a publication.
-    first: Option<Batch>,
+    first: Option<Prepared>,
+    prepared: BTreeMap<Index, (Term, Prepared)>,
     /// Whether the slices of the first one have changed the table of members.
     has_changed_members: bool,
     /// See [`Driver::set_apply_limit`].
     limit: Index,
     /// Units of work that this pass may still spend on entries; see [`Driver::set_apply_work`].
     work: usize,
+    /// The work that this pass has done, and the rest of its turn.
+    spent: usize,
+    turn: usize,
     /// Term and index of the log's last entry at the start. Tokens from before the start are not valid any more, so logins
     /// up to this entry are not reported.
     last_at_start: (u64, u64),
@@ -42,9 +61,12 @@ impl ApplyQueue {
             entries: VecDeque::new(),
             bytes: 0,
             first: None,
+            prepared: BTreeMap::new(),
             has_changed_members: false,
             limit: Index(u64::MAX),
             work: usize::MAX,
+            spent: usize::MAX,
+            turn: usize::MAX,
             last_at_start,
         }
     }
@@ -56,7 +78,29 @@ impl ApplyQueue {
 
     pub(super) fn clear(&mut self) {
         self.entries.clear();
+        self.prepared.clear();
         (self.bytes, self.first) = (0, None);
+    }
+
+    /// The most work that this pass may do without a look at the clock.
+    fn turn_max(&self) -> usize {
+        self.spent.saturating_mul(TURN_GROWTH).max(FIRST_TURN).min(self.work)
+    }
+
+    fn spend(&mut self, work: usize) {
+        (self.work, self.turn) = (self.work.saturating_sub(work), self.turn.saturating_sub(work));
+        self.spent = self.spent.saturating_add(work);
+    }
+
+    /// Takes what was prepared for this entry, and drops what was prepared for earlier ones.
+    fn take_prepared(&mut self, entry: &Entry) -> Option<Prepared> {
+        loop {
+            let first = self.prepared.first_entry().filter(|first| first.key().0 <= entry.index)?;
+            let (index, (term, prepared)) = first.remove_entry();
+            if (index.0, term.0) == (entry.index, entry.term) {
+                return Some(prepared);
+            }
+        }
     }
 }
 
@@ -70,7 +114,30 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Sets how much [work](crate::limits::APPLY_WORK_PER_PASS) may be spent on entries until the next call. At first there is
     /// no limit.
     pub(crate) fn set_apply_work(&mut self, work: usize) {
-        self.queue.work = work;
+        (self.queue.work, self.queue.spent) = (work, 0);
+        self.grant_turn();
+    }
+
+    /// Whether [`Driver::advance`] applies nothing only because its turn is over.
+    pub(crate) fn wants_turn(&self) -> bool {
+        self.queue.turn == 0 && self.queue.work > 0 && self.has_entry_to_apply()
+    }
+
+    pub(crate) fn grant_turn(&mut self) {
+        self.queue.turn = self.queue.turn_max();
+    }
+
+    /// An entry of the log that is not applied yet.
+    pub(crate) fn unapplied_entry(&self, index: Index) -> Option<&Entry> {
+        self.node.store().get(index.0).filter(|_| index > self.applied())
+    }
+
+    /// Takes work that was done ahead for an entry. It is dropped if another entry takes that index.
+    pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: Prepared) {
+        match self.queue.prepared.get_mut(&index) {
+            Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
+            _ => drop(self.queue.prepared.insert(index, (term, new))),
+        }
     }
 
     /// Whether an entry is applied in part. Until its end the store must be left alone.
@@ -92,7 +159,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     pub(super) fn can_apply(&self) -> bool {
-        self.queue.work > 0 && self.has_entry_to_apply()
+        self.queue.turn > 0 && self.queue.work > 0 && self.has_entry_to_apply()
     }
 
     /// Applies queued entries.
@@ -102,10 +169,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         {
             match self.apply_slice(&entry)? {
                 Poll::Ready(outcomes) => self.end_entry(&entry, outcomes, output)?,
-                Poll::Pending => {
-                    self.queue.entries.push_front(entry);
-                    self.queue.work = 0;
-                }
+                Poll::Pending => self.queue.entries.push_front(entry),
             }
         }
         if !self.has_stopped() {
@@ -115,23 +179,29 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     fn apply_slice(&mut self, entry: &Entry) -> Result<Poll<Vec<Outcome>>, Fatal> {
-        let batch = match self.queue.first.take() {
-            Some(batch) => batch,
-            None => replay::decode_next(self.state.store(), entry.clone())?,
+        let mut prepared = match self.queue.first.take() {
+            Some(prepared) => prepared,
+            None => {
+                replay::check_next(self.state.store(), entry)?;
+                let decode = || replay::decode_batch(entry.clone()).map(Arc::new);
+                let unprepared = || decode().map(|batch| Prepared { batch, look_ups: Vec::new() });
+                self.queue.take_prepared(entry).map_or_else(unprepared, Ok)?
+            }
         };
         let members: *const Members = self.members();
-        let outcomes = if self.applied() == self.published().applied() {
-            self.state.apply(entry, &batch, &mut self.queue.work)
-        } else if batch.work_max() <= self.queue.work {
-            let mut left = usize::MAX;
-            let outcomes = self.state.apply(entry, &batch, &mut left);
-            self.queue.work = self.queue.work.saturating_sub(usize::MAX - left);
-            outcomes
+        let given = if self.applied() == self.published().applied() {
+            self.queue.turn
+        } else if prepared.batch.work_max() <= self.queue.turn_max() {
+            usize::MAX
         } else {
-            Poll::Pending
+            (self.queue.first, self.queue.work) = (Some(prepared), 0);
+            return Ok(Poll::Pending);
         };
+        let mut left = given;
+        let outcomes = self.state.apply(entry, &mut prepared, &mut left);
+        self.queue.spend(if outcomes.is_pending() { given } else { given - left });
         self.queue.has_changed_members |= !std::ptr::eq(members, self.members());
-        self.queue.first = outcomes.is_pending().then_some(batch);
+        self.queue.first = outcomes.is_pending().then_some(prepared);
         Ok(outcomes)
     }
 

@@ -8,8 +8,8 @@ use urd_wal::disk::Disk;
 
 use super::super::replay::{self, ApplyObserver};
 use super::Driver;
+use super::applying::Prepared;
 use crate::ids::{Index, Revision, Term};
-use crate::store::command::Batch;
 use crate::store::members::Member;
 use crate::store::{Outcome, Statistics, Store, View};
 
@@ -42,9 +42,13 @@ impl AppliedState {
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
-        batch: &Batch,
+        prepared: &mut Prepared,
         work: &mut usize,
     ) -> Poll<Vec<Outcome>> {
+        let Prepared { batch, look_ups } = prepared;
+        if !look_ups.is_empty() {
+            self.store.offer(std::mem::take(look_ups));
+        }
         let (index, term) = (Index(entry.index), Term(entry.term));
         let outcomes = ready!(self.store.apply_slice(index, term, batch, work));
         self.has_changed = true;

@@ -116,7 +116,7 @@ impl Process {
         let view = published.view.clone();
         let world = SimulatedWorld::new(settings, sites, published, (rng.u64(..), now));
         let defragmentations = Arc::<Requests>::default();
-        let of_member = member_settings(id, settings, sites, understands, rng.usize(1..4));
+        let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
         let shards = Shards::new(id, settings, of_member.shards);
         let member =
             Member::new(world, of_member, driver, disk.clone(), Arc::clone(&defragmentations))?;
@@ -405,6 +405,8 @@ fn member_settings(
             entry_bytes: ENTRY_BYTES,
             entry_requests: if is_one { 1 } else { settings.batch_max },
             apply_work: settings.apply_work(),
+            // Entries that other threads prepare alternate with smaller ones.
+            prepared_bytes: 48,
             ..member::Bounds::default()
         },
     }

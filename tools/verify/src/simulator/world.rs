@@ -261,12 +261,11 @@ impl World for SimulatedWorld {
         is_short
     }
 
-    fn prefetch(&self, job: Prefetched, work: impl FnOnce() + Send + 'static) {
+    fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static) {
         let polls = self.rng.borrow_mut().u64(..PREFETCH_POLLS);
         self.effects.borrow_mut().jobs.push(Job::new(async move {
             wait(polls).await;
-            work();
-            Event::Prefetched(job)
+            Event::Prefetched(work())
         }));
     }
 

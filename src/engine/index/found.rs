@@ -1,0 +1,77 @@
+//! Look-ups that were made ahead, perhaps in a snapshot on another thread.
+//!
+//! With them, the writer asks only the runs that have newer changes. These are small, and in the CPU's cache.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::Index;
+use crate::change::ChangeId;
+use crate::run::filter::Hash;
+use crate::run::{Entry, Medium, descend};
+
+/// The newest entries that some keys had at one time. It never changes the result of a look-up.
+pub struct Found {
+    lineage: Arc<()>,
+    /// The runs had all changes before this revision.
+    pub(super) since: u64,
+    hashes: Vec<Hash>,
+    keys: Vec<Key>,
+    /// Each key, and the payload of its entry.
+    bytes: Vec<u8>,
+}
+
+struct Key {
+    key: Range<usize>,
+    end: usize,
+    /// The entry's id, `is_live` and `was_live`.
+    entry: Option<(ChangeId, bool, bool)>,
+}
+
+impl fmt::Debug for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Found").field("since", &self.since).finish_non_exhaustive()
+    }
+}
+
+impl Found {
+    /// `None` if the key was not looked up.
+    #[inline]
+    pub(super) fn get(&self, key: &[u8], hash: Hash) -> Option<Option<Entry<'_>>> {
+        let found = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
+        let (own, payload) =
+            (&self.bytes[found.key.clone()], &self.bytes[found.key.end..found.end]);
+        let entry = |(id, is_live, was_live)| Entry { key: own, id, is_live, was_live, payload };
+        (own == key).then(|| found.entry.map(entry))
+    }
+}
+
+impl Index {
+    /// Looks up some dozens of keys in the runs.
+    pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Found {
+        let descents = descend(&self.runs, keys, Medium::Memory);
+        let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
+        let keys = descents.iter().map(|descent| {
+            let (entry, begin) = (descent.entry(), bytes.len());
+            bytes.extend_from_slice(descent.key);
+            let key = begin..bytes.len();
+            bytes.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
+            Key { key, end: bytes.len(), entry: entry.map(|it| (it.id, it.is_live, it.was_live)) }
+        });
+        Found {
+            lineage: Arc::clone(&self.lineage),
+            since: self.runs.last().map_or(0, |run| run.footer.newest),
+            hashes: descents.iter().map(|it| it.hash).collect(),
+            keys: keys.collect(),
+            bytes,
+        }
+    }
+
+    /// Uses `found` from now on, if it is of this index, and if no merge can have removed a deletion that came after it. Merges
+    /// fold the changes before the revision `folded`.
+    pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
+        let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
+        self.found = is_valid.then_some(found);
+    }
+}
