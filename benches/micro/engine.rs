@@ -66,8 +66,10 @@ impl Data {
         let keys: Vec<_> = numbers.map(key).collect();
         for (index, key) in keys.iter().enumerate() {
             if index.is_multiple_of(PREFETCHED) {
-                let found =
-                    engine.look_up(keys[index..].iter().take(PREFETCHED).map(|key| &key[..]));
+                let found = engine.look_up(
+                    keys[index..].iter().take(PREFETCHED).map(|key| &key[..]),
+                    urd_engine::Medium::Memory,
+                );
                 engine.adopt(found);
             }
             self.revision += 1;

@@ -55,7 +55,7 @@ pub use index::{Count, Cursor, Direction, Found, Keys};
 pub use job::{Done, Job, Kind};
 pub use plan::{Finished, Wanted};
 pub use reader::{Reader, Snapshot, Statistics};
-pub use run::Entry;
+pub use run::{Entry, Medium};
 pub use staging::{Incoming, Staging};
 pub use transfer::{CHUNK_BYTES, Export, Import};
 pub use urd_wal::disk::Disk;

@@ -183,8 +183,8 @@ impl Reader {
     }
 
     /// Looks up some dozens of keys at the same time, for [`Engine::adopt`](crate::Engine::adopt).
-    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Found {
-        self.keys.look_up(keys)
+    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
+        self.keys.look_up(keys, from)
     }
 
     /// Requests the leaves with the newest changes of some keys from the disk, without waiting for them.

@@ -26,9 +26,8 @@ pub const STORAGE_VERSION: &str = "3.6.0";
 
 /// Length limit of a leaf, unless a single entry is longer.
 const LEAF_BYTES: u64 = 64 * 1024;
-/// Leaves are joined to pieces of at least this length.
-const PIECE_BYTES: usize = 256 * 1024;
-/// Longer pieces are divided, because many gRPC clients accept messages of up to 4 MiB.
+/// Leaves are joined to pieces of up to this length, and longer ones are divided.
+/// Many gRPC clients accept messages of up to 4 MiB.
 const PIECE_BYTES_MAX: usize = 1024 * 1024;
 /// Length of the longest key in the bucket `key`.
 const CHANGE_KEY_BYTES: u64 = 18;
@@ -231,9 +230,7 @@ impl Export {
         }
         let mut bytes = 0;
         let mut number = self.next_leaf;
-        while bytes < PIECE_BYTES
-            && let Some((_, leaf)) = self.layout.leaf(number)
-        {
+        while let Some((_, leaf)) = self.layout.leaf(number) {
             let next = leaf.page_bytes() as usize;
             if bytes + next > PIECE_BYTES_MAX {
                 return Some(if bytes == 0 { PIECE_BYTES_MAX } else { bytes });

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use raft::eraftpb::Entry;
+use urd_engine::Medium;
 
 use super::Member;
 use super::raft::Prepared;
@@ -115,7 +116,7 @@ impl Entries {
 impl<W: World> Member<W> {
     /// Sets how far entries may be applied in this pass.
     pub(super) fn limit_apply(&mut self) {
-        self.prefetch.is_on = self.world.is_short_of_memory();
+        self.prefetch.is_on = self.world.is_short_of_memory(self.driver.published());
         self.follow_entries();
         let Prefetch { is_on, entries, .. } = &self.prefetch;
         let unseen = is_on.then(|| entries.next(self.driver.applied()));
@@ -153,7 +154,7 @@ impl<W: World> Member<W> {
         self.world.prefetch(move || {
             let (index, term) = (Index(entry.index), Term(entry.term));
             let prepared = decode_batch(entry).ok().map(|batch| Prepared {
-                look_ups: view.look_up(&batch, 0..batch.len()),
+                look_ups: view.look_up(&batch, 0..batch.len(), Medium::Memory),
                 batch: Arc::new(batch),
             });
             Prefetched::Entry { index, term, prepared }
@@ -219,12 +220,11 @@ impl<W: World> Member<W> {
 }
 
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
-    let commands = &batch.commands()[part.clone()];
-    view.request_leaves(commands);
-    for command in commands {
+    let look_ups = view.look_up(&batch, part.clone(), Medium::Disk);
+    for command in &batch.commands()[part] {
         store::prefetch(view, command, limits::PREFETCH_BYTES_PER_COMMAND);
     }
-    Prepared { look_ups: view.look_up(&batch, part), batch }
+    Prepared { batch, look_ups }
 }
 
 #[cfg(test)]

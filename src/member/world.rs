@@ -205,8 +205,8 @@ pub trait World: 'static {
     /// The future must complete before a checkpoint is written whose data a tree of this format could have.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
 
-    /// Whether pages of the store have to be read from disk now. Then the member prefetches them.
-    fn is_short_of_memory(&self) -> bool;
+    /// Whether pages of the newest view have to be read from disk now. Then the member prefetches them.
+    fn is_short_of_memory(&self, view: &View) -> bool;
     /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows with its result.
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);
     /// Whether the member's thread has served reads since the last call.

@@ -132,12 +132,12 @@ impl World for ServerWorld {
         }
     }
 
-    fn is_short_of_memory(&self) -> bool {
+    fn is_short_of_memory(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
-        if prefetcher.look(Instant::now(), self.last.get().revision) {
+        if prefetcher.look(Instant::now(), view.revision()) {
             let is_on = prefetcher.is_on();
             tracing::debug!(is_on, "prefetching has changed");
-            self.shared.published.load().view.expect_scattered_reads(is_on);
+            view.expect_scattered_reads(is_on);
         }
         prefetcher.is_worth_prefetching()
     }

@@ -9,7 +9,7 @@
 use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 
-use urd_engine::{Found, Reader};
+use urd_engine::{Found, Medium, Reader};
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -24,7 +24,7 @@ use crate::ids::LeaseId;
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Commands whose keys are looked up together, and the most keys.
+/// Commands whose keys are looked up together, and the most keys. From the disk, it is one command for each of these.
 const COMMANDS_TOGETHER: usize = 32;
 const KEYS_TOGETHER: usize = 128;
 
@@ -37,10 +37,11 @@ pub struct LookUp {
 
 impl LookUp {
     /// Looks up the keys of the first of `commands`.
-    pub(super) fn of(reader: &Reader, batch: &Batch, commands: Range<usize>) -> Self {
-        let commands = commands.start..commands.end.min(commands.start + COMMANDS_TOGETHER);
+    pub(super) fn of(reader: &Reader, batch: &Batch, commands: Range<usize>, from: Medium) -> Self {
+        let count = if from == Medium::Disk { KEYS_TOGETHER } else { COMMANDS_TOGETHER };
+        let commands = commands.start..commands.end.min(commands.start + count);
         let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_TOGETHER);
-        Self { found: reader.look_up(keys), commands }
+        Self { found: reader.look_up(keys, from), commands }
     }
 }
 
@@ -67,13 +68,22 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 
 impl View {
     /// Looks up the keys that these commands of an entry put.
-    pub(crate) fn look_up(&self, batch: &Batch, commands: Range<usize>) -> Vec<LookUp> {
-        let firsts = commands.clone().step_by(COMMANDS_TOGETHER);
-        firsts.map(|first| LookUp::of(self.snapshot(), batch, first..commands.end)).collect()
+    pub(crate) fn look_up(
+        &self,
+        batch: &Batch,
+        mut commands: Range<usize>,
+        from: Medium,
+    ) -> Vec<LookUp> {
+        let mut all = Vec::new();
+        while !commands.is_empty() {
+            let next = LookUp::of(self.snapshot(), batch, commands.clone(), from);
+            commands.start = next.commands.end;
+            all.push(next);
+        }
+        all
     }
 
-    /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side, and
-    /// [`prefetch`] waits for the first one only.
+    /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side.
     pub(crate) fn request_leaves(&self, commands: &[Command]) {
         self.snapshot().request_keys(put_keys(commands));
     }

@@ -1,7 +1,7 @@
 //! `Maintenance.Snapshot`: sends this member's data as a database file of etcd.
 //!
-//! Another thread encodes the snapshot from one view. It encodes a piece while the client reads the one before, so a
-//! slow client costs the memory of two pieces and of the view's old data. The call ends if a client reads nothing for
+//! Another thread encodes the snapshot from one view. It is at most two pieces ahead of the one that the client reads, so a
+//! slow client costs the memory of three pieces and of the view's old data. The call ends if a client reads nothing for
 //! [`SNAPSHOT_STALL_MAX`].
 
 use std::future::poll_fn;
@@ -111,13 +111,12 @@ async fn send<N: Tasks>(
     };
     let mut next = Box::pin(make_next(export));
     while let (export, Some(message)) = next.await {
-        // The client has read the previous piece.
+        next = Box::pin(make_next(export));
         if let Some(status) = wait_for_room(node, stream).await? {
             return Ok(status);
         }
         node.state().turns.next(share).await;
         stream.send(message);
-        next = Box::pin(make_next(export));
     }
     Ok(Status::OK)
 }

@@ -139,13 +139,17 @@ impl History {
         {
             (bytes, first) = (bytes + part.segment.blob.len(), first - 1);
         }
-        let joined = self.young[first..].iter().map(|part| part.segment.records());
-        let joined: Vec<_> = joined.chain([self.pending.records()]).collect();
-        let segment = insist(Segment::open(Blob::in_memory(insist(segment::join(&joined)))));
+        let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
+            self.pending.take(PIECE_BYTES + PIECE_BYTES / 8)
+        } else {
+            let joined = self.young[first..].iter().map(|part| part.segment.records());
+            insist(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
+        };
+        let segment = insist(Segment::open(Blob::in_memory(body)));
         self.young.truncate(first);
         self.young.push(Part::new(segment));
         self.pending.data.clear();
-        self.pending.data.shrink_to(4 * PIECE_BYTES);
+        self.pending.data.shrink_to(2 * PIECE_BYTES);
         self.pending.slots.slots.clear();
         if bytes >= PIECE_BYTES {
             self.freeze();

@@ -281,6 +281,13 @@ impl Pending {
         self.data.len() - begin
     }
 
+    /// Makes the body of a segment without copying the records. The next ones get a buffer of `capacity`.
+    pub(crate) fn take(&mut self, capacity: usize) -> Vec<u8> {
+        let mut body = std::mem::replace(&mut self.data, Vec::with_capacity(capacity));
+        self.slots.finish(&mut body);
+        body
+    }
+
     pub(crate) fn records(&self) -> Records<'_> {
         let Slots { slots, first, .. } = &self.slots;
         Records { base: first.revision, data: &self.data, slots, file: None }

@@ -49,8 +49,8 @@ impl Found {
 
 impl Index {
     /// Looks up some dozens of keys in the runs.
-    pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Found {
-        let descents = descend(&self.runs, keys, Medium::Memory);
+    pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
+        let descents = descend(&self.runs, keys, from);
         let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
         let keys = descents.iter().map(|descent| {
             let (entry, begin) = (descent.entry(), bytes.len());

@@ -18,10 +18,10 @@ const RUN_BYTES_MIN: usize = 256 << 10;
 const SLOT_LINES: usize = 6;
 
 /// Where the nodes are expected to be.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Medium {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Medium {
     Memory,
-    /// The leaves are requested, and not waited for.
+    /// All leaves are requested before the first one is read.
     Disk,
 }
 

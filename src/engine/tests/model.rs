@@ -7,7 +7,7 @@ use futures_lite::future::block_on;
 use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
-use crate::{ChangeId, Count, Engine, Export, Import, Job, Reader, Snapshot, Wanted};
+use crate::{ChangeId, Count, Engine, Export, Import, Job, Medium, Reader, Snapshot, Wanted};
 
 /// `None` for a deletion.
 type Version = (ChangeId, Option<Vec<u8>>);
@@ -203,7 +203,7 @@ fn run(seed: u64) {
             150..190 => {
                 let some: Vec<_> = (0..40).map(|_| key(random, keys)).collect();
                 let reader: &Reader = [&*earlier, &*held.0, &*engine][random.usize(..3)];
-                engine.adopt(reader.look_up(some.iter().map(Vec::as_slice)));
+                engine.adopt(reader.look_up(some.iter().map(Vec::as_slice), Medium::Memory));
             }
             _ => {}
         }

@@ -250,7 +250,7 @@ impl World for SimulatedWorld {
         wait(0)
     }
 
-    fn is_short_of_memory(&self) -> bool {
+    fn is_short_of_memory(&self, _: &View) -> bool {
         let (now, (is_short, until)) = (self.now.get(), self.memory.get());
         if now < until {
             return is_short;
