@@ -212,11 +212,17 @@ impl Pairs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RangeArgs {
     /// The key, or the first key of a range
-    #[arg(id = "range-key", value_name = "KEY")]
-    pub(crate) key: String,
+    #[arg(id = "range-key", value_name = "KEY", required_unless_present = "key_space_size")]
+    pub(crate) key: Option<String>,
     /// End of the range, exclusive
     #[arg(value_name = "END")]
     pub(crate) end: Option<String>,
+    /// Get random keys of those that `put` and `txn-put` make with the same two flags
+    #[arg(long, conflicts_with_all = ["range-key", "paginate", "stream"], value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
+    pub(crate) key_space_size: Option<u64>,
+    /// Bytes of such a key
+    #[arg(long, default_value_t = 8, conflicts_with = "range-key", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) key_size: u32,
     #[command(flatten)]
     pub(crate) amount: Amount,
     /// Maximum number of keys in a response (with --paginate, in a page); 0 is no limit

@@ -84,7 +84,9 @@ impl Task {
     pub(crate) fn new(cli: &Cli) -> Result<Task, String> {
         let alike = match &cli.workload {
             WorkloadArgs::Put(put) => Some(Workload::put(put, cli.common.seed)?),
-            WorkloadArgs::Range(range) if cli.workload.is_alike() => Some(Workload::range(range)),
+            WorkloadArgs::Range(range) if cli.workload.is_alike() => {
+                Some(Workload::range(range, cli.common.seed)?)
+            }
             _ => None,
         };
         match alike {

@@ -22,13 +22,22 @@ pub(crate) struct Workload {
     keys: Option<Keys>,
 }
 
-/// How the keys of a put are chosen.
+/// How the keys of the requests are chosen.
 #[derive(Clone, Debug)]
 struct Keys {
     /// Offset of the varint in the message.
     begin: usize,
     space: u64,
     order: Order,
+}
+
+impl Keys {
+    fn new(key_size: u32, space: u64, order: Order) -> Result<Keys, String> {
+        check_key_size(key_size, space)?;
+        // The key is the first field: tag, length, key.
+        let begin = MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_size as usize);
+        Ok(Keys { begin, space, order })
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +49,8 @@ enum Order {
 impl Workload {
     pub(crate) fn put(args: &PutArgs, seed: u64) -> Result<Workload, String> {
         let pairs = &args.pairs;
-        pairs.check()?;
-        let key_bytes = pairs.key_size as usize;
         let request = PutRequest {
-            key: Bytes::from(vec![0; key_bytes]),
+            key: Bytes::from(vec![0; pairs.key_size as usize]),
             value: pairs.value(seed),
             lease: args.lease.unwrap_or(0),
             ..PutRequest::default()
@@ -52,21 +59,20 @@ impl Workload {
             true => Order::Sequential,
             false => Order::Random { seed },
         };
-        // The key is the first field: tag, length, key.
-        let begin = MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_bytes);
         Ok(Workload {
             path: "/etcdserverpb.KV/Put",
             message: framed(&request),
-            keys: Some(Keys { begin, space: pairs.key_space_size, order }),
+            keys: Some(Keys::new(pairs.key_size, pairs.key_space_size, order)?),
         })
     }
 
-    pub(crate) fn range(args: &RangeArgs) -> Workload {
-        Workload {
+    pub(crate) fn range(args: &RangeArgs, seed: u64) -> Result<Workload, String> {
+        let keys = |space| Keys::new(args.key_size, space, Order::Random { seed });
+        Ok(Workload {
             path: "/etcdserverpb.KV/Range",
             message: framed(&range_request(args)),
-            keys: None,
-        }
+            keys: args.key_space_size.map(keys).transpose()?,
+        })
     }
 
     /// The message of request `number`, which depends on nothing else. So a run can be repeated with any timing and
@@ -88,7 +94,7 @@ impl Workload {
 /// The request of `range`.
 pub(crate) fn range_request(args: &RangeArgs) -> RangeRequest {
     RangeRequest {
-        key: Bytes::from(args.key.clone()),
+        key: args.key.clone().map_or_else(|| key(0, args.key_size), Bytes::from),
         range_end: Bytes::from(args.end.clone().unwrap_or_default()),
         limit: args.limit,
         serializable: args.consistency == Consistency::Serializable,
@@ -166,7 +172,7 @@ mod tests {
         let cli = Cli::try_parse_from(format!("benchmark {line}").split_whitespace()).unwrap();
         match &cli.workload {
             WorkloadArgs::Put(put) => Workload::put(put, seed),
-            WorkloadArgs::Range(range) => Ok(Workload::range(range)),
+            WorkloadArgs::Range(range) => Workload::range(range, seed),
             other => panic!("{} has no requests that are all alike", other.name()),
         }
     }
@@ -223,6 +229,19 @@ mod tests {
         assert!(workload("put --key-size=1 --key-space-size=64", 1).is_ok());
         let error = workload("put --key-size=1 --key-space-size=65", 1).unwrap_err();
         assert!(error.contains("--key-size=1"), "{error}");
+    }
+
+    #[test]
+    fn random_gets_have_the_keys_of_puts() {
+        let keys = "--key-size=200 --key-space-size=1000";
+        let [mut put, mut get] =
+            ["put", "range"].map(|it| workload(&format!("{it} {keys}"), 1).unwrap());
+        for number in 0..50 {
+            let put = PutRequest::decode(&put.message(number)[MESSAGE_HEAD_BYTES..]).unwrap();
+            let get = RangeRequest::decode(&get.message(number)[MESSAGE_HEAD_BYTES..]).unwrap();
+            assert_eq!(put.key, get.key);
+        }
+        assert!(workload("range --key-size=1 --key-space-size=65", 1).is_err());
     }
 
     #[test]
