@@ -95,7 +95,11 @@ pub fn etcd(path: &Path) -> io::Result<Program> {
         let advice = "apt-get install etcd-server, or give --etcd PATH";
         io::Error::new(io::ErrorKind::NotFound, format!("there is no etcd at {path}: {advice}"))
     })?;
-    Ok(Program { name: "etcd".into(), path: found, flags: Vec::new() })
+    // Its first line is `etcd Version: 3.7.1`.
+    let output = Command::new(&found).arg("--version").stdin(Stdio::null()).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.lines().next().and_then(|line| line.strip_prefix("etcd Version:"));
+    Ok(Program::new(&format!("etcd{}", version.unwrap_or_default()), found))
 }
 
 /// Urd at `path`, or else built from the working tree.
@@ -104,7 +108,7 @@ pub fn urd(path: Option<&Path>) -> io::Result<Program> {
         Some(path) => path.into(),
         None => build(&repository(), &target_directory(), "urd", "urd")?,
     };
-    Ok(Program { name: "Urd".into(), path, flags: Vec::new() })
+    Ok(Program::new("Urd", path))
 }
 
 #[cfg(test)]

@@ -35,6 +35,36 @@ pub struct Program {
     pub path: PathBuf,
     /// Flags that only this program gets.
     pub flags: Vec<String>,
+    /// A shell command that runs in place of `path`; see [`Program::peer`].
+    pub command: Option<String>,
+}
+
+impl Program {
+    pub fn new(name: &str, path: PathBuf) -> Program {
+        Program { name: name.into(), path, flags: Vec::new(), command: None }
+    }
+
+    /// Reads `NAME=COMMAND`. A command that uses `$PORT` is one server with flags of its own. Any other gets etcd's flags.
+    pub fn peer(text: &str) -> Result<Program, String> {
+        let parts = text.split_once('=').filter(|(name, it)| !name.is_empty() && !it.is_empty());
+        let (name, command) = parts.ok_or("write NAME=COMMAND, such as other=/opt/other/etcd")?;
+        Ok(Program { command: Some(command.into()), ..Program::new(name, name.into()) })
+    }
+
+    /// Whether it is known to have only puts, ranges, compactions and the status.
+    pub fn has_own_flags(&self) -> bool {
+        self.command.as_ref().is_some_and(|it| it.contains("$PORT") || it.contains("${PORT}"))
+    }
+
+    /// See [`Member::through`].
+    fn through(&self, member: &Member) -> Vec<String> {
+        let Some(command) = &self.command else { return Vec::new() };
+        let port = member.client.rsplit(':').next().unwrap_or_default();
+        let (data, flags) =
+            (member.data.display(), if self.has_own_flags() { "" } else { "\"$@\"" });
+        let (port, data) = (format!("PORT={port}"), format!("DATA_DIR={data}"));
+        vec!["env".into(), port, data, "sh".into(), "-c".into(), format!("exec {command} {flags}")]
+    }
 }
 
 /// Whether connections of clients and peers are encrypted.
@@ -87,6 +117,10 @@ impl Cluster {
         for nth in 0..count {
             cluster.launch(nth)?;
         }
+        if cluster.program.has_own_flags() {
+            cluster.wait(LEADER_TIMEOUT, 0, "it has no status", |all| all[0].as_ref().map(drop))?;
+            return Ok(cluster);
+        }
         // `/health` is requested without TLS. There, a leader that all members know is enough.
         if cluster.certificates.is_none() {
             for nth in 0..count {
@@ -99,6 +133,7 @@ impl Cluster {
 
     fn launch(&mut self, nth: usize) -> io::Result<()> {
         let member = &mut self.members[nth];
+        member.through = self.program.through(member);
         let tls =
             self.certificates.as_ref().map_or(Vec::new(), |all| all.member_flags(&member.name));
         member.launch(&self.program.path, &[tls, self.flags.clone()].concat())
@@ -117,6 +152,10 @@ impl Cluster {
 
     fn failure(&self, nth: usize, reason: &str) -> io::Error {
         self.named(&self.members[nth].failure(reason))
+    }
+
+    pub fn program(&self) -> &Program {
+        &self.program
     }
 
     /// The members' URLs for clients.
@@ -143,6 +182,18 @@ impl Cluster {
     /// CPU time of all members since their last start.
     pub fn cpu_time(&self) -> io::Result<Duration> {
         self.each(process::cpu_time)
+    }
+
+    /// Finer than [`Cluster::cpu_time`], which counts ticks of 10 ms, but without threads that have ended.
+    pub fn exact_cpu_time(&self) -> io::Result<Duration> {
+        self.each(|pid| {
+            let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))?.flatten();
+            let texts = tasks.flat_map(|task| fs::read_to_string(task.path().join("schedstat")));
+            let times = texts.filter_map(|text| text.split(' ').next()?.parse().ok());
+            // Some kernels do not count it.
+            let sum: Duration = times.map(Duration::from_nanos).sum();
+            if sum.is_zero() { process::cpu_time(pid) } else { Ok(sum) }
+        })
     }
 
     /// The sum of the members' peaks, which may have been at different times.
@@ -255,10 +306,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_peer_gets_either_etcds_flags_or_a_port() {
+        let root = tempfile::tempdir().unwrap();
+        let member = Member::new(root.path(), 0);
+        let output = |peer: &str| {
+            let through = Program::peer(peer).unwrap().through(&member);
+            let mut command = urd_tools::server::command(Path::new("peer"), &through);
+            String::from_utf8(command.arg("--name=a").output().unwrap().stdout).unwrap()
+        };
+        assert_eq!(output("one=echo --own=1"), "--own=1 --name=a\n");
+        let expected = format!("{} {}\n", member.client, member.data.display());
+        assert_eq!(output("other=echo 127.0.0.1:$PORT $DATA_DIR"), expected);
+        assert!(Program::peer("/bin/echo").is_err());
+    }
+
+    #[test]
     fn program_that_ends_is_shown_with_its_log() {
         let root = tempfile::tempdir().unwrap();
-        let program =
-            Program { name: "not a server".into(), path: "/bin/echo".into(), flags: Vec::new() };
+        let program = Program::new("not a server", "/bin/echo".into());
         let error = Cluster::start(&program, root.path(), 3, &[], Security::Plain)
             .err()
             .unwrap()

@@ -1,102 +1,125 @@
-//! The hardware's minimum for a put: one durable write and one round trip.
+//! The hardware's minimum for one client's put: bare members that only make its writes and round trips.
 //!
-//! The write is the fastest one for a log: 4 KiB with `O_DIRECT | O_DSYNC`, into allocated and zeroed blocks of a file.
-//! The round trip is a small request and response over loopback TCP between two threads that sleep while they wait.
+//! Each member is a thread that sleeps while it waits. The leader sends a request on to its followers, writes, and responds when a
+//! majority has written. A write is the fastest one for a log: 4 KiB with `O_DIRECT | O_DSYNC`, into blocks that hold zeros.
 
 use crate::statistics::median;
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::OFlags;
-use serde::Serialize;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const PAGE_BYTES: usize = 4096;
-const WRITES: usize = 500;
-const ROUND_TRIPS: usize = 2000;
+const PUTS: usize = if cfg!(test) { 20 } else { 2000 };
 /// Approximate size of a put with 8 and 256 bytes, and of its response.
 const REQUEST_BYTES: usize = 300;
-const ANSWER_BYTES: usize = 60;
-/// Timeout of the other thread.
-const PARTNER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES: usize = 60;
 
-/// Medians, in microseconds.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub struct Floor {
-    pub write_us: f64,
-    pub round_trip_us: f64,
+/// The median latency in microseconds. `directory` is on the file system of the servers' data.
+pub fn measure(directory: &Path, members: usize) -> io::Result<f64> {
+    let logs = (0..members).map(|_| Log::create(directory)).collect::<io::Result<Vec<_>>>();
+    let mut logs = logs.map_err(|error| {
+        let of = directory.display();
+        io::Error::new(error.kind(), format!("O_DIRECT | O_DSYNC writes in {of}: {error}"))
+    })?;
+    let own = logs.pop().expect("invariant: a cluster has a member");
+    // A thread that fails closes its sockets, which ends the others.
+    thread::scope(|scope| {
+        let (mut followers, mut threads) = (Vec::new(), Vec::new());
+        for log in logs {
+            let (near, far) = connection()?;
+            followers.push(near);
+            threads.push(scope.spawn(move || serve(far, &log, Vec::new())));
+        }
+        let (client, far) = connection()?;
+        threads.push(scope.spawn(move || serve(far, &own, followers)));
+        let latency = put_all(client);
+        let panicked = || Err(io::Error::other("a member has panicked"));
+        threads.into_iter().try_for_each(|it| it.join().unwrap_or_else(|_| panicked()))?;
+        latency
+    })
 }
 
-impl Floor {
-    /// Measures in `directory`, on the file system of the servers' data.
-    pub fn measure(directory: &Path) -> io::Result<Floor> {
-        let write_us = durable_write_us(directory).map_err(|error| {
-            let of = directory.display();
-            io::Error::new(error.kind(), format!("O_DIRECT | O_DSYNC writes in {of}: {error}"))
-        })?;
-        Ok(Floor { write_us, round_trip_us: round_trip_us()? })
+fn put_all(mut leader: TcpStream) -> io::Result<f64> {
+    let mut times = Vec::with_capacity(PUTS);
+    for _ in 0..PUTS {
+        let begin = Instant::now();
+        leader.write_all(&[1; REQUEST_BYTES])?;
+        leader.read_exact(&mut [0; RESPONSE_BYTES])?;
+        times.push(begin.elapsed().as_secs_f64() * 1e6);
     }
+    Ok(median(&times).unwrap_or_default())
+}
+
+/// A follower is a leader without followers.
+fn serve(mut client: TcpStream, log: &Log, mut followers: Vec<TcpStream>) -> io::Result<()> {
+    let (mut request, mut written) = ([0; REQUEST_BYTES], vec![0; followers.len()]);
+    for number in 0..PUTS {
+        client.read_exact(&mut request)?;
+        followers.iter_mut().try_for_each(|follower| follower.write_all(&request))?;
+        log.write(number)?;
+        while written.iter().filter(|count| **count > number).count() < written.len().div_ceil(2) {
+            receive(&followers, &mut written)?;
+        }
+        client.write_all(&[2; RESPONSE_BYTES])?;
+    }
+    for (follower, count) in followers.iter_mut().zip(written) {
+        (count..PUTS).try_for_each(|_| follower.read_exact(&mut [0; RESPONSE_BYTES]))?;
+    }
+    Ok(())
+}
+
+/// Waits for the next responses, and counts them.
+fn receive(followers: &[TcpStream], written: &mut [usize]) -> io::Result<()> {
+    let waiting = followers.iter().zip(written).filter(|(_, count)| **count < PUTS);
+    let (mut sockets, waiting): (Vec<_>, Vec<_>) =
+        waiting.map(|(it, count)| (PollFd::new(it, PollFlags::IN), (it, count))).unzip();
+    poll(&mut sockets, None)?;
+    for (socket, (mut follower, count)) in sockets.iter().zip(waiting) {
+        if !socket.revents().is_empty() {
+            follower.read_exact(&mut [0; RESPONSE_BYTES])?;
+            *count += 1;
+        }
+    }
+    Ok(())
+}
+
+/// Both ends of a connection on the loopback network.
+fn connection() -> io::Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (near, (far, _)) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?);
+    near.set_nodelay(true)?;
+    far.set_nodelay(true)?;
+    Ok((near, far))
 }
 
 /// Direct I/O requires memory that is aligned like the device's blocks.
 #[repr(align(4096))]
 struct Page([u8; PAGE_BYTES]);
 
-fn durable_write_us(directory: &Path) -> io::Result<f64> {
-    let path = directory.join("floor");
-    {
-        let mut zeroed = File::create(&path)?;
-        zeroed.write_all(&vec![0; WRITES * PAGE_BYTES])?;
-        zeroed.sync_all()?;
-    }
-    let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
-    let file = OpenOptions::new().write(true).custom_flags(flags).open(&path)?;
-    let page = Box::new(Page([0x5a; PAGE_BYTES]));
-    let mut times = Vec::with_capacity(WRITES);
-    for nth in 0..WRITES {
-        let begin = Instant::now();
-        file.write_all_at(&page.0, (nth * PAGE_BYTES) as u64)?;
-        times.push(microseconds(begin.elapsed()));
-    }
-    drop(file);
-    std::fs::remove_file(&path)?;
-    Ok(median(&times).unwrap_or_default())
-}
+struct Log(File, Box<Page>);
 
-fn round_trip_us() -> io::Result<f64> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let mut stream = TcpStream::connect(listener.local_addr()?)?;
-    let partner = thread::spawn(move || answer(&listener));
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PARTNER_TIMEOUT))?;
-    let mut times = Vec::with_capacity(ROUND_TRIPS);
-    for _ in 0..ROUND_TRIPS {
-        let begin = Instant::now();
-        stream.write_all(&[1; REQUEST_BYTES])?;
-        stream.read_exact(&mut [0; ANSWER_BYTES])?;
-        times.push(microseconds(begin.elapsed()));
+impl Log {
+    /// The file has no name afterwards.
+    fn create(directory: &Path) -> io::Result<Log> {
+        let mut zeroed = tempfile::NamedTempFile::new_in(directory)?;
+        zeroed.write_all(&vec![0; PUTS * PAGE_BYTES])?;
+        zeroed.as_file().sync_all()?;
+        let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
+        let file = OpenOptions::new().write(true).custom_flags(flags).open(zeroed.path())?;
+        // Pages in the cache would make the first write of each slower.
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+        Ok(Log(file, Box::new(Page([0x5a; PAGE_BYTES]))))
     }
-    drop(stream);
-    partner.join().map_err(|_| io::Error::other("the partner panicked"))??;
-    Ok(median(&times).unwrap_or_default())
-}
 
-fn answer(listener: &TcpListener) -> io::Result<()> {
-    let (mut stream, _) = listener.accept()?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PARTNER_TIMEOUT))?;
-    for _ in 0..ROUND_TRIPS {
-        stream.read_exact(&mut [0; REQUEST_BYTES])?;
-        stream.write_all(&[2; ANSWER_BYTES])?;
+    fn write(&self, number: usize) -> io::Result<()> {
+        self.0.write_all_at(&self.1.0, (number * PAGE_BYTES) as u64)
     }
-    Ok(())
-}
-
-fn microseconds(duration: Duration) -> f64 {
-    duration.as_secs_f64() * 1e6
 }
 
 #[cfg(test)]
@@ -104,16 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trips_take_time() {
-        assert!(round_trip_us().unwrap() > 0.0);
-    }
-
-    #[test]
-    fn writes_leave_nothing_behind() {
+    fn clusters_of_any_size_end_and_leave_nothing_behind() {
         let directory = tempfile::tempdir().unwrap();
-        // A file system without direct I/O (tmpfs) returns an error.
-        if let Ok(floor) = Floor::measure(directory.path()) {
-            assert!(floor.write_us > 0.0 && floor.round_trip_us > 0.0);
+        for members in [1, 2, 3, 5] {
+            match measure(directory.path(), members) {
+                Ok(latency) => assert!(latency > 0.0),
+                // Some file systems have no direct I/O.
+                Err(error) => assert!(error.to_string().starts_with("O_DIRECT"), "{error}"),
+            }
             assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
         }
     }

@@ -1,137 +1,130 @@
-//! The rule by which `regress` finds a metric worse.
+//! The rule by which `regress` judges a metric. Lower is better for all of them.
 //!
-//! Rounds are pairs of trials, base and head directly after each other, so that a disturbance of the machine affects
-//! both. The rule uses the ratio of head to base **within each pair**. Lower is better for all metrics. A metric is
-//! **worse** if
-//!
-//! 1. the median of these ratios exceeds 1 by more than the *allowance*. That is the larger of the metric's floor (5 %
-//!    for p50 and CPU, 10 % for p99, 20 % for p99.9, as few requests make the tails) and 2 standard errors of the
-//!    median (1.2533 x 1.4826 x the median absolute deviation of the ratios / the square root of their number), and
-//! 2. head was worse than base in at least four of five pairs.
-//!
-//! The first condition alone fails if a few ratios are close to each other by chance. The second alone finds
-//! differences that do not matter. If a metric is worse, run the same number of rounds again and judge all of them, as
-//! `regress` does.
+//! The ratio of head to base is the Hodges-Lehmann estimate, with the interval of the Wilcoxon tests. They use ranks, so a few
+//! disturbed rounds change little, and no distribution is assumed.
 
-use crate::statistics::Sample;
+use serde::Serialize;
 
-/// Allowed standard errors.
-const ERRORS: f64 = 2.0;
-/// The median absolute deviation times this estimates the standard deviation of normal noise.
-const DEVIATION_SCALE: f64 = 1.4826;
-/// The standard error of a median relative to that of a mean.
-const MEDIAN_SCALE: f64 = 1.2533;
-/// The share of pairs in which head must be worse.
-const PAIRS_SHARE: f64 = 0.8;
+use crate::statistics::median;
 
-/// The result for one metric.
-#[derive(Clone, Debug, PartialEq, serde::Serialize)]
-pub struct Verdict {
-    pub base: Sample,
-    pub head: Sample,
-    /// Head to base, within pairs.
-    pub ratios: Sample,
-    /// By how much the median ratio may exceed 1.
-    pub allowance: f64,
-    /// The share of pairs in which head was worse.
-    pub pairs_worse: f64,
-    pub worse: bool,
+/// Standard deviations on each side of an interval with a confidence of 99 %.
+const DEVIATIONS: f64 = 2.576;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub enum Verdict {
+    /// The interval excludes twice the tolerance. That includes a faster head.
+    Same,
+    TooNoisy,
+    /// The interval is above 1, and the ratio is beyond the tolerance.
+    Slower,
 }
 
-/// Judges rounds, paired by index. `None` if there are none, or if base is zero.
-pub fn judge(base: Vec<f64>, head: Vec<f64>, floor: f64) -> Option<Verdict> {
-    if base.iter().any(|value| *value <= 0.0) {
-        return None;
+impl Verdict {
+    pub fn name(self) -> &'static str {
+        ["same", "too noisy", "slower"][self as usize]
     }
-    let ratios = base.iter().zip(&head).map(|(base, head)| head / base).collect();
-    let ratios = Sample::of(ratios)?;
-    let pairs = ratios.values.len() as f64;
-    let deviation = DEVIATION_SCALE * ratios.median_deviation;
-    let allowance = (ERRORS * MEDIAN_SCALE * deviation / pairs.sqrt()).max(floor);
-    let pairs_worse = ratios.values.iter().filter(|ratio| **ratio > 1.0).count() as f64 / pairs;
-    let worse = ratios.median > 1.0 + allowance && pairs_worse >= PAIRS_SHARE;
-    Some(Verdict {
-        base: Sample::of(base)?,
-        head: Sample::of(head)?,
-        ratios,
-        allowance,
-        pairs_worse,
-        worse,
-    })
+}
+
+/// Head to base.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct Ratio {
+    pub estimate: f64,
+    pub low: f64,
+    pub high: f64,
+}
+
+impl Ratio {
+    /// For rounds that measured both at the same time, so that a disturbance of the machine affects both.
+    pub fn of_pairs(base: &[f64], head: &[f64]) -> Ratio {
+        let logs: Vec<f64> = base.iter().zip(head).map(|(base, head)| log(*base, *head)).collect();
+        let means = logs.iter().enumerate().flat_map(|(first, one)| {
+            logs[first..].iter().map(move |other| f64::midpoint(*one, *other))
+        });
+        let count = logs.len() as f64;
+        Self::of(means.collect(), count * (count + 1.0) * (2.0 * count + 1.0) / 24.0)
+    }
+
+    /// For rounds of different times.
+    pub fn of_independent(base: &[f64], head: &[f64]) -> Ratio {
+        let logs = base.iter().flat_map(|base| head.iter().map(|head| log(*base, *head)));
+        let (one, other) = (base.len() as f64, head.len() as f64);
+        Self::of(logs.collect(), one * other * (one + other + 1.0) / 12.0)
+    }
+
+    /// `variance` is that of the test's rank sum. With too few rounds the interval has no bounds.
+    fn of(mut logs: Vec<f64>, variance: f64) -> Ratio {
+        logs.sort_by(f64::total_cmp);
+        let outside = (logs.len() as f64 / 2.0 - DEVIATIONS * variance.sqrt() - 0.5).floor();
+        let estimate = median(&logs).map_or(1.0, f64::exp);
+        if outside < 0.0 {
+            return Ratio { estimate, low: 0.0, high: f64::INFINITY };
+        }
+        let (low, high) = (logs[outside as usize], logs[logs.len() - 1 - outside as usize]);
+        Ratio { estimate, low: low.exp(), high: high.exp() }
+    }
+
+    pub fn verdict(self, tolerance: f64) -> Verdict {
+        if self.low > 1.0 && self.estimate > 1.0 + tolerance {
+            Verdict::Slower
+        } else if self.high < 1.0 + 2.0 * tolerance {
+            Verdict::Same
+        } else {
+            Verdict::TooNoisy
+        }
+    }
+}
+
+fn log(base: f64, head: f64) -> f64 {
+    (head.max(f64::MIN_POSITIVE) / base.max(f64::MIN_POSITIVE)).ln()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FLOOR: f64 = 0.05;
+    const TOLERANCE: f64 = 0.05;
+    const ROUNDS: usize = 12;
 
-    fn worse(base: &[f64], head: &[f64]) -> bool {
-        judge(base.to_vec(), head.to_vec(), FLOOR).unwrap().worse
+    #[test]
+    fn a_steady_difference_is_judged_by_the_tolerance() {
+        for (head, verdict) in
+            [(50.0, Verdict::Same), (104.9, Verdict::Same), (105.1, Verdict::Slower)]
+        {
+            for of in [Ratio::of_pairs, Ratio::of_independent] {
+                assert_eq!(of(&[100.0; ROUNDS], &[head; ROUNDS]).verdict(TOLERANCE), verdict);
+            }
+        }
     }
 
     #[test]
-    fn clear_slowdown_is_worse() {
-        assert!(worse(&[100.0, 101.0, 99.0, 100.0, 102.0], &[120.0, 121.0, 119.0, 122.0, 120.0]));
+    fn few_rounds_decide_nothing() {
+        for rounds in 0..8 {
+            let ratio = Ratio::of_pairs(&vec![100.0; rounds], &vec![200.0; rounds]);
+            assert_eq!(ratio.verdict(TOLERANCE), Verdict::TooNoisy, "{rounds}");
+        }
     }
 
     #[test]
-    fn floor_is_allowed() {
-        assert!(!worse(&[100.0; 5], &[104.9; 5]));
-        assert!(worse(&[100.0; 5], &[105.1; 5]));
+    fn drift_of_the_machine_cancels_out_in_pairs_only() {
+        let base: Vec<f64> = (1..=ROUNDS).map(|round| 100.0 * round as f64).collect();
+        let slower: Vec<f64> = base.iter().map(|value| value * 1.1).collect();
+        assert_eq!(Ratio::of_pairs(&base, &base).verdict(TOLERANCE), Verdict::Same);
+        assert_eq!(Ratio::of_pairs(&base, &slower).verdict(TOLERANCE), Verdict::Slower);
+        assert_eq!(Ratio::of_independent(&base, &slower).verdict(TOLERANCE), Verdict::TooNoisy);
     }
 
     #[test]
-    fn better_is_not_worse() {
-        assert!(!worse(&[100.0; 5], &[50.0; 5]));
-    }
-
-    #[test]
-    fn scatter_is_allowed_for() {
-        let head = [101.0, 150.0, 103.0, 180.0, 120.0];
-        let verdict = judge(vec![100.0; 5], head.to_vec(), FLOOR).unwrap();
-        assert_eq!(verdict.pairs_worse, 1.0);
-        assert!(!verdict.worse && verdict.allowance > 0.2, "{verdict:?}");
-    }
-
-    #[test]
-    fn drift_of_the_machine_cancels_out() {
-        let base = [100.0, 150.0, 230.0, 340.0, 500.0];
-        let slower = base.map(|value| value * 1.1);
-        assert!(!worse(&base, &base));
-        assert!(worse(&base, &slower));
-    }
-
-    #[test]
-    fn noise_in_one_or_two_rounds_is_not_a_verdict() {
-        // The medians differ by more than the floor, but half of the pairs do not.
-        assert!(!worse(&[100.0, 100.0, 100.0, 120.0], &[110.0, 110.0, 99.0, 100.0]));
-    }
-
-    #[test]
-    fn same_program_is_rarely_found_worse() {
-        let seed = 3;
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut round = |slowdown: f64| {
+    fn the_interval_has_the_true_ratio_in_99_of_100_runs() {
+        let mut rng = fastrand::Rng::with_seed(3);
+        let mut rounds = |slowdown: f64| -> Vec<f64> {
             // Some noise, and every tenth round is disturbed.
-            let disturbed = if rng.u8(..10) == 0 { 1.5 } else { 1.0 };
-            (95.0 + 10.0 * rng.f64()) * disturbed * slowdown
+            let round = |_| (0.95 + 0.1 * rng.f64()) * if rng.u8(..10) == 0 { 1.5 } else { 1.0 };
+            (0..ROUNDS).map(round).map(|value| value * slowdown).collect()
         };
-        let mut found = |slowdown| {
-            let found = |_: &i32| {
-                let base = (0..7).map(|_| round(1.0)).collect();
-                let head = (0..7).map(|_| round(slowdown)).collect();
-                judge(base, head, FLOOR).unwrap().worse
-            };
-            (0..1000).filter(found).count()
-        };
-        assert!(found(1.0) < 10, "seed {seed}");
-        assert!(found(1.3) > 750, "seed {seed}");
-    }
-
-    #[test]
-    fn nothing_measured_is_no_verdict() {
-        assert_eq!(judge(vec![], vec![], FLOOR), None);
-        assert_eq!(judge(vec![0.0], vec![1.0], FLOOR), None);
+        for of in [Ratio::of_pairs, Ratio::of_independent] {
+            let ratios = (0..2000).map(|_| of(&rounds(1.0), &rounds(1.1)));
+            let missed = ratios.filter(|ratio| !(ratio.low..=ratio.high).contains(&1.1)).count();
+            assert!((1..=25).contains(&missed), "{missed}");
+        }
     }
 }

@@ -4,10 +4,10 @@
 //! |---|---|
 //! | [`cargo`] | finds or builds the programs |
 //! | [`cluster`] | a server or cluster with fresh data |
-//! | [`trial`] | one load of `benchmark` on one fresh cluster |
+//! | [`workload`], [`trial`] | one load of `benchmark` on one fresh cluster |
 //! | [`prober`] | continuous puts, for `failover` |
-//! | [`statistics`], [`judge`] | figures and verdicts of many trials |
-//! | [`floor`] | the speed of the disk and the loopback network |
+//! | [`statistics`], [`judge`], [`rounds`] | figures and verdicts of many trials |
+//! | [`floor`] | the latency of bare members |
 //! | [`table`] | output |
 //! | [`micro`] | runs the micro benches in `micro/`, which measure single modules |
 
@@ -17,6 +17,8 @@ pub mod floor;
 pub mod judge;
 pub mod micro;
 pub mod prober;
+pub mod rounds;
 pub mod statistics;
 pub mod table;
 pub mod trial;
+pub mod workload;

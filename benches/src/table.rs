@@ -9,13 +9,14 @@ pub struct Table {
 }
 
 impl Table {
-    pub fn new<const N: usize>(heading: [&str; N]) -> Table {
-        Table { rows: vec![heading.map(String::from).to_vec()] }
+    pub fn new(heading: impl IntoIterator<Item = impl Into<String>>) -> Table {
+        Table { rows: vec![heading.into_iter().map(Into::into).collect()] }
     }
 
-    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn row(&mut self, cells: impl Into<Vec<String>>) {
+        let cells = cells.into();
         assert_eq!(cells.len(), self.rows[0].len(), "a row as wide as the heading");
-        self.rows.push(cells.into());
+        self.rows.push(cells);
     }
 }
 

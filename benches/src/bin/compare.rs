@@ -1,9 +1,8 @@
 //! `benches/compare`: etcd and Urd under the same load on this machine, as single servers or as clusters (`--members`).
 //!
-//! Only one kind of server runs at a time. Each trial has a new server with fresh data on the same file system. Rounds
-//! alternate the order (A B, B A, ...), so that slow changes of the machine affect both alike. All loads have a fixed
-//! number of requests, so both servers end with the same data and their memory can be compared. Figures are medians
-//! over the rounds, with minimum and maximum.
+//! Only one kind of server runs at a time. Each trial has a new server on the same file system, which first gets its keys. Rounds
+//! alternate the order (A B, B A, ...), so that slow changes of the machine affect all alike. Figures are medians over the
+//! rounds, with minimum and maximum.
 //!
 //! With `--tls` both use TLS 1.3 for clients and peers, with certificates of the same kind (ECDSA on P-256), and there
 //! are loads of new connections.
@@ -18,16 +17,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 use urd_benches::cargo;
 use urd_benches::cluster::{Program, Security};
-use urd_benches::floor::Floor;
+use urd_benches::floor;
 use urd_benches::statistics::Sample;
 use urd_benches::table::{Table, figure};
-use urd_benches::trial::{self, Flags, Operation, Trial, Workload};
+use urd_benches::trial::{Flags, Generator, Trial};
+use urd_benches::workload::{Extent, Operation, Workload};
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
 ///
-/// The load generator and all members run on this machine and share its cores and disk. So the figures compare the
+/// Each load lasts a minute, on a million keys with values of 256 bytes. Requests have random keys, and puts are compacted
+/// meanwhile. The load generator and all members run on this machine and share its cores and disk. So the figures compare the
 /// costs of both servers. They do not show the speed of a cluster on several machines. CPU and memory are sums over the
 /// members.
 #[derive(Debug, Parser)]
@@ -39,9 +41,19 @@ struct Cli {
     /// A built Urd [default: built from the working tree in release mode]
     #[arg(long)]
     urd: Option<PathBuf>,
-    /// Number of rounds; 5, or 2 with --quick
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
-    rounds: Option<u32>,
+    /// Add another server with etcd's API. The shell runs COMMAND with etcd's flags after it. A command that uses $PORT gets no
+    /// flags: it must listen there, and keep its data in $DATA_DIR
+    #[arg(long, value_name = "NAME=COMMAND", value_parser = Program::peer)]
+    peer: Vec<Program>,
+    /// Number of rounds
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Seconds of each load; a tenth of that, and of the keys, with --quick
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    /// Measure bursts: at most 200,000 requests to 100,000 keys, without compactions. They flatter every server
+    #[arg(long, conflicts_with = "seconds")]
+    burst: bool,
     /// Number of members; more than one has the loads for clusters
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=7))]
     members: u32,
@@ -63,7 +75,10 @@ enum Output {
     Json,
 }
 
-/// Loads for single servers.
+/// The keys of a lasting load.
+const KEYS: u64 = 1_000_000;
+
+/// Loads for single servers, as bursts.
 const WORKLOADS: [Workload; 4] = [
     Workload::new("put, 1 connection, 1 client", Operation::Put, [1, 1], 5_000),
     Workload::new("put, 100 connections, 1000 clients", Operation::Put, [100, 1000], 200_000),
@@ -81,7 +96,7 @@ const WORKLOADS: [Workload; 4] = [
     ),
 ];
 
-/// Loads for clusters.
+/// Loads for clusters, as bursts.
 const CLUSTER_WORKLOADS: [Workload; 4] = [
     Workload::new("put to the leader, 1 connection, 1 client", Operation::Put, [1, 1], 2_000)
         .to_leader(),
@@ -111,10 +126,11 @@ const TLS_WORKLOADS: [Workload; 2] = [
     Workload::new("new connections, 32 at once", Operation::Connect, [1, 32], 5_000),
     Workload::new(
         "2000 puts a second beside 500 new connections a second",
-        Operation::PutBesideConnections(2_000),
+        Operation::PutBesideConnections,
         [10, 100],
         20_000,
-    ),
+    )
+    .at_rate(2_000),
 ];
 
 /// A metric's name and value.
@@ -140,9 +156,10 @@ struct Results {
     tls: bool,
     programs: Vec<String>,
     rows: Vec<Row>,
-    /// Microseconds of a durable write and of a loopback round trip, if a load with one client ran.
-    durable_write_us: Option<Sample>,
-    round_trip_us: Option<Sample>,
+    /// The time of each load. `None` for bursts.
+    seconds: Option<f64>,
+    /// The p50 of bare members, if a load with one client ran.
+    floor_us: Option<Sample>,
 }
 
 #[derive(Debug, Serialize)]
@@ -166,17 +183,21 @@ fn main() -> ExitCode {
 
 fn compare(cli: &Cli) -> io::Result<()> {
     let programs = programs(cli)?;
-    let benchmark = cli.flags.benchmark()?;
+    let generator = cli.flags.generator()?;
     let root = cli.flags.data_root.clone();
     let root = root.unwrap_or_else(|| cargo::target_directory().join("compare"));
     std::fs::create_dir_all(&root)?;
-    let rounds = cli.rounds.unwrap_or(if cli.flags.quick { 2 } else { 5 });
     let all = if cli.members == 1 { WORKLOADS } else { CLUSTER_WORKLOADS };
     let further = if cli.tls { &TLS_WORKLOADS[..] } else { &[] };
     let workloads = cli.flags.choose(&[&all[..], further].concat())?;
+    let (extent, parts) =
+        (Extent::Lasting(Duration::from_secs(cli.seconds)), if cli.flags.quick { 10 } else { 1 });
+    let lasting = |burst| Workload { extent, keys: KEYS / u64::from(parts), ..burst };
+    let sized = |burst| if cli.burst { burst } else { lasting(burst) }.divided(parts);
+    let workloads: Vec<Workload> = workloads.into_iter().map(sized).collect();
     let security = if cli.tls { Security::Tls } else { Security::Plain };
     let shape = (cli.members as usize, security);
-    let results = measure(&programs, &benchmark, &root, &workloads, rounds, shape)?;
+    let results = measure(&programs, &generator, &root, &workloads, cli.rounds, shape)?;
     match cli.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&results)?),
         Output::Markdown => print_markdown(&results),
@@ -184,32 +205,31 @@ fn compare(cli: &Cli) -> io::Result<()> {
     Ok(())
 }
 
-fn programs(cli: &Cli) -> io::Result<[Program; 2]> {
-    if !cli.epoll {
-        return Ok([cargo::etcd(&cli.etcd)?, cargo::urd(cli.urd.as_deref())?]);
+/// The program that is compared with all others comes last.
+fn programs(cli: &Cli) -> io::Result<Vec<Program>> {
+    let has_own_flags = cli.peer.iter().find(|peer| peer.has_own_flags());
+    if let Some(Program { name, .. }) = has_own_flags.filter(|_| cli.members > 1 || cli.tls) {
+        let text = format!("--peer {name} uses $PORT, so it can have neither --members nor --tls");
+        return Err(io::Error::other(text));
     }
+    let etcd = (!cli.epoll).then(|| cargo::etcd(&cli.etcd)).transpose()?;
     let urd = cargo::urd(cli.urd.as_deref())?;
     let on =
         |io: &str| Program { name: io.into(), flags: vec![format!("--io={io}")], ..urd.clone() };
-    Ok([on("uring"), on("epoll")])
+    let (first, last) = etcd.map_or_else(|| (on("uring"), on("epoll")), |etcd| (etcd, urd.clone()));
+    Ok([&[first], &cli.peer[..], &[last]].concat())
 }
 
 fn measure(
     programs: &[Program],
-    benchmark: &Path,
+    generator: &Generator,
     root: &Path,
     workloads: &[Workload],
     rounds: u32,
     (members, security): (usize, Security),
 ) -> io::Result<Results> {
     let mut trials: Vec<Vec<Vec<Trial>>> = vec![vec![Vec::new(); programs.len()]; workloads.len()];
-    let (mut writes, mut round_trips) = (Vec::new(), Vec::new());
-    let mut measure_floor = || -> io::Result<()> {
-        let floor = Floor::measure(root)?;
-        writes.push(floor.write_us);
-        round_trips.push(floor.round_trip_us);
-        Ok(())
-    };
+    let mut floors = Vec::new();
     for round in 0..rounds {
         let mut order: Vec<usize> = (0..programs.len()).collect();
         if round % 2 == 1 {
@@ -218,16 +238,10 @@ fn measure(
         for (workload, of_workload) in workloads.iter().zip(&mut trials) {
             for &nth in &order {
                 let program = &programs[nth];
-                // A shared disk has slow minutes, so the floor is measured directly before and after the trial. It
-                // means nothing for a cluster, whose members write at the same time.
-                let beside_floor = workload.clients == 1 && members == 1;
-                if beside_floor {
-                    measure_floor()?;
-                }
-                let (trial, _) =
-                    trial::run(program, benchmark, workload, root, (members, security))?;
-                if beside_floor {
-                    measure_floor()?;
+                let trial = generator.trial(program, workload, root, (members, security))?;
+                // A shared disk has slow minutes, so the floor is measured directly after the trial.
+                if workload.clients == 1 {
+                    floors.push(floor::measure(root, members)?);
                 }
                 eprintln!(
                     "round {}/{rounds}, {}, {}: {:.0}/s, p50 {:.0} us, {:.1} us CPU",
@@ -249,8 +263,11 @@ fn measure(
         tls: security == Security::Tls,
         programs: programs.iter().map(|program| program.name.clone()).collect(),
         rows: rows.collect(),
-        durable_write_us: Sample::of(writes),
-        round_trip_us: Sample::of(round_trips),
+        seconds: workloads.first().and_then(|workload| match workload.extent {
+            Extent::Lasting(time) => Some(time.as_secs_f64()),
+            Extent::Burst(_) => None,
+        }),
+        floor_us: Sample::of(floors),
     })
 }
 
@@ -263,18 +280,24 @@ fn row(workload: &Workload, of_programs: &[Vec<Trial>]) -> Row {
 }
 
 fn print_markdown(results: &Results) {
-    let (base, other) = (results.programs[0].as_str(), results.programs[1].as_str());
-    let mut table = Table::new(["load", "metric", base, other, &format!("{other} / {base}")]);
+    let (last, others) = results.programs.split_last().expect("invariant: there are two");
+    let ratios = others.iter().map(|other| format!("{last} / {other}"));
+    let heading = ["load".into(), "metric".into()].into_iter().chain(results.programs.clone());
+    let mut table = Table::new(heading.chain(ratios));
     for row in &results.rows {
+        // Only the first row has the name.
         let mut workload = row.workload;
         for (name, _) in METRICS {
-            if let Some([etcd, urd]) = row.metrics.get(name).map(Vec::as_slice) {
-                let ratio = format!("{:.3}", urd.median / etcd.median);
-                table.row([workload.into(), name.into(), spread(etcd), spread(urd), ratio]);
-                // Only the first row has the name.
-                workload = "";
-            }
+            let samples = &row.metrics[name];
+            let (last, others) = samples.split_last().expect("invariant: there are two");
+            let ratios = others.iter().map(|other| format!("{:.3}", last.median / other.median));
+            let names = [std::mem::take(&mut workload).into(), name.into()].into_iter();
+            table.row(names.chain(samples.iter().map(spread)).chain(ratios).collect::<Vec<_>>());
         }
+    }
+    match results.seconds {
+        Some(seconds) => println!("Loads of {seconds} s on a filled store, with compactions."),
+        None => println!("Bursts of a few seconds, without compactions."),
     }
     println!("Medians of {} rounds (least - greatest).", results.rounds);
     if results.tls {
@@ -289,27 +312,27 @@ fn print_markdown(results: &Results) {
 }
 
 fn spread(sample: &Sample) -> String {
+    if sample.values.len() == 1 {
+        return figure(sample.median);
+    }
     let (min, max) = (figure(sample.min), figure(sample.max));
     format!("{} ({min} - {max})", figure(sample.median))
 }
 
 /// Prints the latency of one client as a multiple of the hardware's.
 fn print_floor(results: &Results) {
-    let (Some(write), Some(round_trip)) = (&results.durable_write_us, &results.round_trip_us)
-    else {
-        return;
-    };
-    let floor = write.median + round_trip.median;
-    println!("Beneath a put: one durable write (4 KiB, O_DIRECT | O_DSYNC) {} us,", spread(write));
+    let Some(floor) = &results.floor_us else { return };
     println!(
-        "one loopback TCP round trip {} us, together {} us.",
-        spread(round_trip),
-        figure(floor)
+        "Bare members with the same writes and round trips have a p50 of {} us.",
+        spread(floor)
     );
     for row in results.rows.iter().filter(|row| row.clients == 1) {
         for (program, p50) in results.programs.iter().zip(&row.metrics[P50]) {
-            let distance = figure(p50.median - floor);
-            println!("{}, {program}: p50 is {distance} us above that.", row.workload);
+            println!(
+                "{}, {program}: {} times that.",
+                row.workload,
+                figure(p50.median / floor.median)
+            );
         }
     }
 }

@@ -1,98 +1,83 @@
-//! `benches/regress BASE`: compares the speed of the working tree with that of commit BASE.
+//! `benches/regress BASE`: compares the latencies of the working tree with those of a commit, or with a stored baseline.
 //!
-//! Builds both in release mode, BASE in a git worktree under `target/regress/`. Runs put and get loads on both, in
-//! pairs of trials with a new server each. `urd_benches::judge` has the rule for "worse", and `--help` states it. If a
-//! metric looks worse, the same number of rounds runs again, and all rounds are judged together, which excludes most
-//! accidents.
-//!
-//! Both sides have the working tree's load generator. `target/regress/trials/` keeps the reports of all trials with
-//! their histograms.
-//!
-//! Exit codes: 0, nothing is worse; 1, something is; 2, the measurement failed.
+//! Each round starts a new server of both, and loads them in turn for short slices at a fixed rate. So both meet the same moods of
+//! the machine, and no luck of one process decides. `urd_benches::judge` has the rule, and `--help` states it.
 
 use clap::Parser;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use urd_benches::cargo;
-use urd_benches::cluster::{Program, Security};
-use urd_benches::judge::{Verdict, judge};
-use urd_benches::statistics::Sample;
-use urd_benches::table::{Table, figure};
-use urd_benches::trial::{self, Flags, Operation, Trial, Workload};
+use urd_benches::cluster::{Cluster, Program, Security};
+use urd_benches::judge::Verdict;
+use urd_benches::rounds::{self, Round, Rounds, Row};
+use urd_benches::trial::{Flags, Generator};
+use urd_benches::workload::{Extent, Operation, Workload};
 
 const RULE: &str = "\
-The rule: base and head are run in pairs, right after each other, and what is judged is the ratio
-of head to base within each pair. A metric (p50, p99, p99.9, server CPU per request; less is
-better) got worse when both hold:
-  1. the median of the ratios exceeds 1 by more than the larger of
-       - its floor: 5 % for p50 and CPU, 10 % for p99, 20 % for p99.9, and
-       - 2 standard errors of that median (1.2533 x 1.4826 x the median absolute deviation of the
-         ratios / the square root of their number);
-  2. head was worse than base in at least 4 of 5 pairs.
-When something got worse, as many rounds are run again and all are judged together.
+For each metric, the ratio of head to base has an interval with a confidence of 99 %. The tolerance is
+5 % for p50 and CPU, 10 % for p99, and 20 % for p99.9.
+  slower     the interval is above 1, and the ratio is beyond the tolerance
+  same       the interval is below twice the tolerance
+  too noisy  anything else
+A load that is slower, or whose p50 or CPU is too noisy, runs as many rounds again.
 
-Exit codes: 0, nothing got worse; 1, something did; 2, it could not be measured.";
+Exit codes: 0, the same; 1, something is slower; 2, it could not be measured; 3, a p50 or the CPU is
+too noisy. Noisy tails alone are only reported: a shared machine rarely has quiet ones.";
 
-/// Compares the latency and the CPU per request of the working tree with those of a commit.
+/// Compares the latency and the CPU per request of the working tree with those of a commit, at fixed rates.
 #[derive(Debug, Parser)]
 #[command(name = "regress", after_help = RULE)]
 struct Cli {
     /// The commit to compare with
-    #[arg(required_unless_present = "base")]
+    #[arg(required_unless_present_any = ["base", "baseline"])]
     commit: Option<String>,
     /// A built Urd to compare with, instead of a commit
     #[arg(long, conflicts_with = "commit")]
     base: Option<PathBuf>,
+    /// The --out of an earlier run on the same machine to compare with, instead of a commit
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["commit", "base"])]
+    baseline: Option<PathBuf>,
     /// A built Urd to judge [default: built from the working tree]
     #[arg(long)]
     head: Option<PathBuf>,
-    /// Pairs of trials per load; 7, or 5 with --quick
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+    /// Where the report `index.html` and head's histograms go [default: target/regress/results]
+    #[arg(long, value_name = "DIRECTORY")]
+    out: Option<PathBuf>,
+    /// Rounds for each load; 16, or 10 with --quick
+    #[arg(long, value_parser = clap::value_parser!(u32).range(8..=1000))]
     rounds: Option<u32>,
     #[command(flatten)]
     flags: Flags,
 }
 
+/// Each slice takes a quarter of a second. Two cores can serve some five times these rates.
 const WORKLOADS: [Workload; 4] = [
-    Workload::new("put-1", Operation::Put, [1, 1], 5_000),
-    Workload::new("put-1000", Operation::Put, [100, 1000], 200_000),
-    Workload::new("get-1", Operation::LinearizableRange, [1, 1], 10_000),
-    Workload::new("get-1000", Operation::LinearizableRange, [100, 1000], 200_000),
+    Workload::new("put-1", Operation::Put, [1, 1], 125).at_rate(500),
+    Workload::new("put-1000", Operation::Put, [20, 1000], 5_000).at_rate(20_000),
+    Workload::new("get-1", Operation::LinearizableRange, [1, 1], 500).at_rate(2_000),
+    Workload::new("get-1000", Operation::LinearizableRange, [20, 1000], 10_000).at_rate(40_000),
 ];
+const KEYS: u64 = 20_000;
+/// Slices of each server in a round.
+const SLICES: usize = 2;
+/// The load of a page with plots is so many slices long.
+const PAGE_SLICES: u64 = 12;
+const HISTOGRAMS: &str = "head.json";
 
-/// A metric's name, value, and the growth that is always allowed.
-type Metric = (&'static str, fn(&Trial) -> f64, f64);
-
-const METRICS: [Metric; 4] = [
-    ("p50 us", |trial| trial.p50_us, 0.05),
-    ("p99 us", |trial| trial.p99_us, 0.10),
-    ("p99.9 us", |trial| trial.p99_9_us, 0.20),
-    ("server CPU us/request", |trial| trial.server_cpu_us_per_request, 0.05),
-];
-
-/// The trials of one load, paired by index.
-#[derive(Clone, Debug, Default)]
-struct Pairs {
-    base: Vec<Trial>,
-    head: Vec<Trial>,
-}
-
-/// The programs and directories of a run.
 struct Bench {
-    base: Program,
-    head: Program,
-    benchmark: PathBuf,
+    /// Base, unless it is stored, and head.
+    programs: Vec<Program>,
+    generator: Generator,
     data_root: PathBuf,
-    trials_kept: PathBuf,
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    match regress(&cli) {
-        Ok(false) => ExitCode::SUCCESS,
-        Ok(true) => ExitCode::FAILURE,
+    match regress(&Cli::parse()) {
+        Ok(Verdict::Same) => ExitCode::SUCCESS,
+        Ok(Verdict::Slower) => ExitCode::FAILURE,
+        Ok(Verdict::TooNoisy) => ExitCode::from(3),
         Err(error) => {
             eprintln!("regress: {error}");
             ExitCode::from(2)
@@ -100,104 +85,115 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns whether anything is worse.
-fn regress(cli: &Cli) -> io::Result<bool> {
-    let bench = prepare(cli)?;
-    let rounds = cli.rounds.unwrap_or(if cli.flags.quick { 5 } else { 7 });
+fn regress(cli: &Cli) -> io::Result<Verdict> {
+    let own = cargo::target_directory().join("regress");
+    let out = cli.out.clone().unwrap_or_else(|| own.join("results"));
     let workloads = cli.flags.choose(&WORKLOADS)?;
-    let mut pairs = vec![Pairs::default(); workloads.len()];
-    for (workload, pairs) in workloads.iter().zip(&mut pairs) {
-        bench.run(workload, rounds, pairs)?;
+    fs::create_dir_all(&out)?;
+    let stored = cli.baseline.as_deref().map(|it| stored(it, &out, &workloads)).transpose()?;
+    let bench = prepare(cli, &own)?;
+    let count = cli.rounds.unwrap_or(if cli.flags.quick { 10 } else { 16 });
+    let (mut rows, mut kept) = (Vec::new(), Rounds::new());
+    for workload in workloads.into_iter().map(|it| Workload { keys: KEYS, ..it }) {
+        let base = stored.as_ref().map(|stored| &stored[workload.name][..]);
+        let mut sides = vec![Vec::new(); bench.programs.len()];
+        let mut judged = || -> io::Result<Vec<Row>> {
+            (0..count).try_for_each(|_| bench.round(&workload, &mut sides))?;
+            let head = &sides[sides.len() - 1];
+            Ok(rounds::judge(workload.name, base.unwrap_or(&sides[0]), head, base.is_none()))
+        };
+        let first = judged()?;
+        rows.extend(if rounds::verdict(&first) == Verdict::Same { first } else { judged()? });
+        kept.insert(workload.name.to_owned(), sides.pop().unwrap_or_default());
+        if !cli.flags.quick {
+            bench.write_page(&workload, cli.baseline.as_deref(), &out)?;
+        }
     }
-    let suspect = |pairs: &Pairs| verdicts(pairs).iter().any(|(_, verdict)| verdict.worse);
-    for (workload, pairs) in workloads.iter().zip(&mut pairs).filter(|(_, pairs)| suspect(pairs)) {
-        eprintln!("{} looks worse; looking again", workload.name);
-        bench.run(workload, rounds, pairs)?;
-    }
-    print(&workloads, &pairs);
-    println!("Histograms of all trials: {}", bench.trials_kept.display());
-    Ok(pairs.iter().any(suspect))
+    fs::write(out.join(HISTOGRAMS), serde_json::to_vec(&kept)?)?;
+    fs::write(out.join("index.html"), rounds::page(&rows, !cli.flags.quick))?;
+    let verdict = rounds::verdict(&rows);
+    println!(
+        "{}\nVerdict: {}. See {}/index.html",
+        rounds::table(&rows),
+        verdict.name(),
+        out.display()
+    );
+    Ok(verdict)
 }
 
-fn prepare(cli: &Cli) -> io::Result<Bench> {
-    let own = cargo::target_directory().join("regress");
-    let trials_kept = own.join("trials");
-    fs::create_dir_all(&trials_kept)?;
-    let base = match (&cli.base, &cli.commit) {
-        (Some(path), _) => path.clone(),
-        (None, Some(commit)) => cargo::build_commit(&cargo::repository(), &own, commit)?,
-        (None, None) => return Err(io::Error::other("neither a commit nor --base is given")),
-    };
+fn stored(directory: &Path, out: &Path, workloads: &[Workload]) -> io::Result<Rounds> {
+    let file = directory.join(HISTOGRAMS);
+    let wrong = |what: String| io::Error::other(format!("--baseline: {}: {what}", file.display()));
+    let bytes = fs::read(&file).map_err(|error| wrong(error.to_string()))?;
+    if fs::canonicalize(directory)? == fs::canonicalize(out)? {
+        return Err(wrong("this run would replace it: give another --out".into()));
+    }
+    let rounds: Rounds =
+        serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
+    match workloads.iter().find(|workload| !rounds.contains_key(workload.name)) {
+        Some(missing) => Err(wrong(format!("it lacks the load {}: see --only", missing.name))),
+        None => Ok(rounds),
+    }
+}
+
+fn prepare(cli: &Cli, own: &Path) -> io::Result<Bench> {
+    let build = |commit: &String| cargo::build_commit(&cargo::repository(), own, commit);
+    let base = cli.base.clone().map(Ok).or_else(|| cli.commit.as_ref().map(build)).transpose()?;
+    let head = Program { name: "head".into(), ..cargo::urd(cli.head.as_deref())? };
     Ok(Bench {
-        base: Program { name: "base".into(), path: base, flags: Vec::new() },
-        head: Program { name: "head".into(), ..cargo::urd(cli.head.as_deref())? },
-        benchmark: cli.flags.benchmark()?,
+        programs: base.map(|path| Program::new("base", path)).into_iter().chain([head]).collect(),
+        generator: cli.flags.generator()?,
         data_root: cli.flags.data_root.clone().unwrap_or_else(|| own.join("data")),
-        trials_kept,
     })
 }
 
 impl Bench {
-    /// Runs pairs of trials with alternating order.
-    fn run(&self, workload: &Workload, rounds: u32, pairs: &mut Pairs) -> io::Result<()> {
-        for round in 1..=rounds {
-            let nth = pairs.base.len() + 1;
-            if round % 2 == 1 {
-                pairs.base.push(self.trial(&self.base, workload, nth)?);
-                pairs.head.push(self.trial(&self.head, workload, nth)?);
-            } else {
-                pairs.head.push(self.trial(&self.head, workload, nth)?);
-                pairs.base.push(self.trial(&self.base, workload, nth)?);
+    fn start(&self, program: &Program, workload: &Workload) -> io::Result<Cluster> {
+        let server = Cluster::start(program, &self.data_root, 1, &[], Security::Plain)?;
+        self.generator.fill(&server, workload)?;
+        Ok(server)
+    }
+
+    /// Adds a round to each side. The order of the slices is A B B A, and B A A B in the next round.
+    fn round(&self, workload: &Workload, sides: &mut [Vec<Round>]) -> io::Result<()> {
+        let mut order: Vec<usize> = (0..sides.len()).collect();
+        order.rotate_left(sides[0].len() % sides.len());
+        let start = |side: &usize| Ok((*side, self.start(&self.programs[*side], workload)?));
+        let mut servers = order.iter().map(start).collect::<io::Result<Vec<_>>>()?;
+        let mut rounds = vec![Round::default(); sides.len()];
+        for _ in 0..SLICES {
+            for (side, server) in &servers {
+                let before = server.exact_cpu_time()?;
+                let report = self.generator.load(server, workload, &[])?;
+                rounds[*side].add(&report, server.exact_cpu_time()?.saturating_sub(before));
             }
+            servers.reverse();
         }
+        sides.iter_mut().zip(rounds).for_each(|(side, round)| side.push(round));
+        eprintln!("{}: round {}", workload.name, sides[0].len());
         Ok(())
     }
 
-    fn trial(&self, program: &Program, workload: &Workload, nth: usize) -> io::Result<Trial> {
-        let (trial, report) =
-            trial::run(program, &self.benchmark, workload, &self.data_root, (1, Security::Plain))?;
-        let kept = format!("{}-{}-{nth}.json", workload.name, program.name);
-        fs::write(self.trials_kept.join(kept), serde_json::to_vec(&report)?)?;
-        eprintln!(
-            "{} {} {nth}: p50 {:.0} us, p99 {:.0} us, {:.1} us CPU",
-            workload.name,
-            program.name,
-            trial.p50_us,
-            trial.p99_us,
-            trial.server_cpu_us_per_request
-        );
-        Ok(trial)
-    }
-}
-
-fn verdicts(pairs: &Pairs) -> Vec<(&'static str, Verdict)> {
-    let verdict = |(name, metric, floor): Metric| {
-        let values = |trials: &[Trial]| trials.iter().map(metric).collect();
-        Some((name, judge(values(&pairs.base), values(&pairs.head), floor)?))
-    };
-    METRICS.into_iter().filter_map(verdict).collect()
-}
-
-fn print(workloads: &[Workload], pairs: &[Pairs]) {
-    let heading = ["load", "metric", "base", "head", "ratio", "allowed", "pairs worse", "verdict"];
-    let mut table = Table::new(heading);
-    for (workload, pairs) in workloads.iter().zip(pairs) {
-        for (metric, verdict) in verdicts(pairs) {
-            table.row([
-                workload.name.to_owned(),
-                metric.to_owned(),
-                spread(&verdict.base),
-                spread(&verdict.head),
-                format!("{:.3}", verdict.ratios.median),
-                format!("{:.3}", 1.0 + verdict.allowance),
-                format!("{:.0} %", verdict.pairs_worse * 100.0),
-                if verdict.worse { "WORSE".into() } else { "ok".to_owned() },
-            ]);
+    /// Writes the load generator's page of one more run of head, beside one of base.
+    fn write_page(
+        &self,
+        workload: &Workload,
+        baseline: Option<&Path>,
+        out: &Path,
+    ) -> io::Result<()> {
+        let Extent::Burst(total) = workload.extent else { unreachable!("slices are bursts") };
+        let workload = Workload { extent: Extent::Burst(total * PAGE_SLICES), ..*workload };
+        let page =
+            |directory: &Path, side: &str| directory.join(rounds::page_name(workload.name, side));
+        let mut earlier = baseline.map(|it| page(it, "head")).filter(|page| page.exists());
+        for program in &self.programs {
+            let own = page(out, &program.name);
+            let compared = earlier.map(|page| format!("--report-compare={}", page.display()));
+            let flags: Vec<_> =
+                compared.into_iter().chain([format!("--report={}", own.display())]).collect();
+            self.generator.load(&self.start(program, &workload)?, &workload, &flags)?;
+            earlier = Some(own);
         }
+        Ok(())
     }
-    println!("Medians over the rounds, +- the median absolute deviation.\n\n{table}");
-}
-
-fn spread(sample: &Sample) -> String {
-    format!("{} +- {}", figure(sample.median), figure(sample.median_deviation))
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::table::{Table, figure};
-use urd_benches::trial::{generate, server_flags};
+use urd_benches::trial::{QUOTA, generate, server_flags};
 use urd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, StatusRequest,
     StatusResponse,
@@ -84,20 +84,14 @@ fn sustain(cli: &Cli) -> io::Result<()> {
         _ => {
             let build = || cargo::build_commit(&repository, &own, RELEASE);
             let path = cli.release.clone().map_or_else(build, Ok)?;
-            Ok(Program { name: "the release".into(), path, flags: Vec::new() })
+            Ok(Program::new("the release", path))
         }
     };
     let programs = cli.servers.iter().map(program).collect::<io::Result<Vec<_>>>()?;
     let root = cli.data_root.clone().unwrap_or_else(|| own.join("data"));
     let mut rates = Vec::new();
     for program in &programs {
-        let cluster = Cluster::start(
-            program,
-            &root,
-            1,
-            &["--quota-backend-bytes=107374182400"],
-            Security::Plain,
-        )?;
+        let cluster = Cluster::start(program, &root, 1, &[QUOTA], Security::Plain)?;
         println!("## {}\n", program.name);
         rates.push(Run { cli, benchmark: &benchmark, cluster }.measure()?);
     }
@@ -132,6 +126,7 @@ impl Run<'_> {
             "written B/put",
             "anonymous MB",
             "store MB",
+            "load generator us/put",
         ];
         let (mut table, mut kept, mut rates) = (Table::new(heading), None, Vec::new());
         for minute in 1..=self.cli.minutes {
@@ -157,8 +152,9 @@ impl Run<'_> {
         Ok(rate)
     }
 
-    /// Memory is the highest of all samples. The store's size is that of `Status` at the end, so it leaves out the log.
-    fn minute(&self, minute: u64) -> io::Result<(f64, [String; 9])> {
+    /// Memory is the highest of all samples. The store's size is that of `Status` at the end, so it leaves out the log. The load
+    /// generator does the same work in each minute, so its CPU shows how fast the machine was.
+    fn minute(&self, minute: u64) -> io::Result<(f64, [String; 10])> {
         let arguments = self.arguments(&["--duration=1m".into(), format!("--seed={minute}")])?;
         let written = || self.cluster.each(|pid| process::proc_number(pid, "io", "write_bytes:"));
         let (cpu_before, written_before, benchmark) =
@@ -185,6 +181,7 @@ impl Run<'_> {
             figure((written()? - written_before) as f64 / puts),
             figure(anonymous as f64 / MEGABYTE),
             figure(status.db_size as f64 / MEGABYTE),
+            figure(report.cpu_us_per_request),
         ];
         Ok((report.requests_per_second, row))
     }

@@ -1,0 +1,144 @@
+//! The loads of `compare` and `regress`, as arguments of the load generator.
+
+use std::time::Duration;
+
+/// Keys have 8 bytes, values 256.
+const KEY_BYTES: usize = 8;
+const VALUE_BYTES: usize = 256;
+/// Puts in a transaction of the load that creates the keys.
+const FILL_PUTS: u64 = 100;
+/// A lasting load of puts compacts so many times.
+const COMPACTIONS: u32 = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Put,
+    LinearizableRange,
+    SerializableRange,
+    /// New connections, each closed at once.
+    Connect,
+    /// Puts, while another load generator makes new connections.
+    PutBesideConnections,
+}
+
+/// Where connections go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Leader,
+    /// Distributed over all members.
+    All,
+}
+
+/// When a load ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// After this number of requests.
+    Burst(u64),
+    /// After this time. Compactions run meanwhile.
+    Lasting(Duration),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Workload {
+    /// Also part of file names.
+    pub name: &'static str,
+    pub operation: Operation,
+    pub target: Target,
+    pub conns: u32,
+    pub clients: u32,
+    /// Requests a second. 0: as many as the server takes.
+    pub rate: u64,
+    pub extent: Extent,
+    /// The store has this number of keys before the load. Each request has a random one.
+    pub keys: u64,
+}
+
+impl Workload {
+    /// A burst on all members, with a number of connections and of clients.
+    pub const fn new(
+        name: &'static str,
+        operation: Operation,
+        [conns, clients]: [u32; 2],
+        total: u64,
+    ) -> Workload {
+        let (target, extent) = (Target::All, Extent::Burst(total));
+        Workload { name, operation, target, conns, clients, rate: 0, extent, keys: 100_000 }
+    }
+
+    /// The same load on the leader only.
+    pub const fn to_leader(self) -> Workload {
+        Workload { target: Target::Leader, ..self }
+    }
+
+    pub const fn at_rate(self, rate: u64) -> Workload {
+        Workload { rate, ..self }
+    }
+
+    /// The same load with a part of its requests or time.
+    pub fn divided(self, parts: u32) -> Workload {
+        let extent = match self.extent {
+            Extent::Burst(total) => Extent::Burst((total / u64::from(parts)).max(1)),
+            Extent::Lasting(time) => Extent::Lasting(time / parts),
+        };
+        Workload { extent, ..self }
+    }
+
+    pub fn arguments(&self) -> Vec<String> {
+        let keys = format!("--key-size={KEY_BYTES} --key-space-size={}", self.keys);
+        let put = format!("put {keys} --val-size={VALUE_BYTES}");
+        let command = match (self.operation, self.extent) {
+            (Operation::Connect, _) => "connect".into(),
+            (Operation::LinearizableRange, _) => format!("range {keys} --consistency=l"),
+            (Operation::SerializableRange, _) => format!("range {keys} --consistency=s"),
+            (Operation::Put | Operation::PutBesideConnections, Extent::Burst(_)) => put,
+            (Operation::Put | Operation::PutBesideConnections, Extent::Lasting(time)) => {
+                format!("{put} --compact-interval={}ms", (time / COMPACTIONS).as_millis())
+            }
+        };
+        let Workload { conns, clients, rate, .. } = self;
+        let extent = match self.extent {
+            Extent::Burst(total) => format!("--total={total}"),
+            Extent::Lasting(time) => format!("--duration={}ms", time.as_millis()),
+        };
+        let target = if self.target == Target::Leader { "--target-leader" } else { "" };
+        words(&format!(
+            "{command} --conns={conns} --clients={clients} --rate={rate} {extent} {target}"
+        ))
+    }
+
+    /// The load that creates the keys. Transactions do that much faster, but not every server has them.
+    pub fn fill(&self, has_transactions: bool) -> Vec<String> {
+        let (keys, puts) = (self.keys, self.keys.min(FILL_PUTS));
+        let command = match has_transactions {
+            true => {
+                format!("txn-put --clients=32 --txn-ops={puts} --total={}", keys.div_ceil(puts))
+            }
+            false => format!("put --clients=1000 --sequential-keys --total={keys}"),
+        };
+        words(&format!(
+            "{command} --conns=4 --key-size={KEY_BYTES} --val-size={VALUE_BYTES} --key-space-size={keys}"
+        ))
+    }
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(String::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gets_have_random_keys_and_lasting_puts_are_compacted() {
+        let get = Workload::new("get", Operation::SerializableRange, [2, 3], 100).divided(10);
+        let expected = "range --key-size=8 --key-space-size=100000 --consistency=s --conns=2 \
+                        --clients=3 --rate=0 --total=10";
+        assert_eq!(get.arguments().join(" "), expected);
+        let extent = Extent::Lasting(Duration::from_secs(60));
+        let put = Workload { operation: Operation::Put, extent, ..get.to_leader() };
+        let expected = "--compact-interval=15000ms --conns=2 --clients=3 --rate=0 \
+                        --duration=60000ms --target-leader";
+        assert!(put.arguments().join(" ").ends_with(expected));
+    }
+}
