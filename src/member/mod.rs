@@ -25,6 +25,7 @@
 //! send heartbeats and write entries as usual, but publish no data, and leave out the work on the store in step 7.
 
 mod applied;
+pub mod batches;
 pub(crate) mod checkpoints;
 mod commit_notices;
 pub mod defragmentation;

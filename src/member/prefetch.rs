@@ -4,8 +4,8 @@
 //! view. The entry is not applied before that is done. It happens in two cases:
 //!
 //! - The log shard is [dedicated](limits::is_log_shard_dedicated), and the entry is large.
-//! - Memory is short ([`World::is_short_of_memory`]). The engine's files are mapped, so a thread that touches a missing page waits
-//!   for the disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
+//! - Memory is short ([`World::is_short_of_memory`]). The engine's files are mapped, so a thread that touches a missing page
+//!   waits for the disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
 
 use std::collections::VecDeque;
 use std::ops::Range;

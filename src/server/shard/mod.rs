@@ -6,11 +6,11 @@
 
 mod answers;
 mod leader;
+mod lease_requests;
 mod node;
-mod proposals;
-mod requests;
 mod shared;
 mod slices;
+mod waiter;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,10 +22,11 @@ use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
 
+use self::answers::Answers;
 use self::leader::LeaderWatch;
-use self::proposals::{Proposals, Waiter};
-use self::requests::{LeaseRequests, Reads};
+use self::lease_requests::LeaseRequests;
 pub use self::shared::{AuthSettings, Shared};
+use self::waiter::Waiter;
 use super::mesh::ToLog;
 use super::signal::Signal;
 use super::uplink::Uplink;
@@ -33,6 +34,7 @@ use super::watching::Watching;
 use crate::api::body::Body;
 use crate::api::call::Call;
 use crate::api::node::State;
+use crate::api::read::Read;
 use crate::api::scope::Scope;
 use crate::api::service::Service;
 use crate::api::slow::{Details, SlowCalls, Stages};
@@ -44,6 +46,7 @@ use crate::auth::{Authenticator, SimpleToken};
 use crate::error::{Error, Unavailable};
 use crate::fair::Turns;
 use crate::limits;
+use crate::member::batches::Batches;
 use crate::member::leases::timeout_error;
 use crate::member::slow::SlowEntry;
 use crate::member::{self, Key, Request, Response};
@@ -62,8 +65,9 @@ pub struct Shard {
     /// State of the services.
     state: ShardState,
     uplink: Uplink,
-    proposals: Proposals,
-    reads: Reads,
+    batches: RefCell<Batches<Waiter, Read>>,
+    /// Reads that need the state of the etcd that the cluster follows, too.
+    reads_of_etcd: RefCell<Vec<Read>>,
     leases: LeaseRequests,
     /// Callers that wait for a transfer of leadership.
     transfers: RefCell<Slab<oneshot::Sender<Result<(), Error>>>>,
@@ -71,9 +75,8 @@ pub struct Shard {
     flush: Signal,
     /// Set when a new state is published.
     news: Signal,
+    answers: Answers,
     leader: LeaderWatch,
-    /// Chooses ids for leases.
-    lease_ids: RefCell<SplitMix64>,
     /// Ranges that are not in the member's counters yet.
     ranges: Cell<u64>,
     /// Threads for long computations.
@@ -90,14 +93,14 @@ impl Shard {
             id,
             state: state(id, &shared),
             uplink,
-            proposals: Proposals::default(),
-            reads: Reads::default(),
-            leases: LeaseRequests::default(),
+            batches: RefCell::default(),
+            reads_of_etcd: RefCell::default(),
+            leases: LeaseRequests::new(seed),
             transfers: RefCell::default(),
             flush: Signal::default(),
             news: Signal::default(),
+            answers: Answers::default(),
             leader: LeaderWatch::new(),
-            lease_ids: RefCell::new(SplitMix64::new(seed)),
             ranges: Cell::new(0),
             computing: Pool::in_background("urd-compute", 1, shared.cpus.clone()),
             draining: watch::Sender::new(false),
@@ -143,10 +146,8 @@ impl Shard {
         })
         .detach();
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move {
-            shard.proposals.answers.measure(&shard.shared.metrics).await
-        })
-        .detach();
+        runtime::spawn_local(async move { shard.answers.measure(&shard.shared.metrics).await })
+            .detach();
         let shard = Rc::clone(self);
         runtime::spawn_local(async move {
             loop {
@@ -194,21 +195,18 @@ impl Shard {
     }
 
     fn send_requests(&self) {
-        if let Some(key) = self.reads.next_batch() {
-            self.request(Request::ReadIndex { key });
-        }
         let requests = self.leases.next_batch();
         if !requests.is_empty() {
             self.request(Request::Leases(requests));
         }
-        while let Some((key, since, batch)) = self.proposals.next_batch() {
-            self.request(Request::Propose { key, since, batch });
-        }
+        let now = Instant::now();
+        let requests = std::iter::from_fn(|| self.batches.borrow_mut().next_request(now));
+        requests.for_each(|request| self.request(request));
     }
 
     /// Continues reads after this member has applied everything that the followed etcd has.
     fn catch_up_with_etcd(self: &Rc<Self>) {
-        let reads = self.reads.of_etcd.take();
+        let reads = self.reads_of_etcd.take();
         if reads.is_empty() {
             return;
         }
@@ -240,7 +238,7 @@ impl Shard {
                     }
                 }
                 if let Some(stages) = stages {
-                    self.proposals.answers.push(stages.published, requests);
+                    self.answers.push(stages.published, requests);
                 }
             }
             Response::Failed { key, unavailable } => {
@@ -249,7 +247,8 @@ impl Shard {
                 }
             }
             Response::Readable { key, outcome } => {
-                for read in self.reads.settle(key) {
+                let reads = self.batches.borrow_mut().settle_reads(key);
+                for read in reads {
                     v3::resume(self, read, outcome);
                 }
             }
@@ -273,17 +272,21 @@ impl Shard {
 
     /// Adds a request of about `bytes` bytes to the open batch.
     fn append(&self, bytes: usize, waiter: Waiter, append: impl FnOnce(&mut BatchBuilder)) {
-        if self.proposals.refuses(&waiter) {
+        let mut batches = self.batches.borrow_mut();
+        // A busy shard takes only the requests of connections with few.
+        let has_many = || waiter.under_way() > limits::REQUESTS_OF_A_BUSY_CONNECTION_MAX;
+        if batches.is_full() || batches.is_busy() && has_many() {
+            drop(batches);
             self.shared.metrics.memory().count_refused();
             return waiter.fail(Unavailable::TooManyRequests);
         }
-        self.proposals.append(bytes, waiter, append);
+        batches.add_write(Instant::now, (bytes, waiter), append);
         self.flush.set();
     }
 
-    fn settle(&self, key: Key) -> proposals::Waiters {
-        let waiters = self.proposals.settle(key);
-        if self.proposals.has_open() {
+    fn settle(&self, key: Key) -> Vec<Option<Waiter>> {
+        let waiters = self.batches.borrow_mut().settle_writes(key);
+        if self.batches.borrow().has_open() {
             self.flush.set();
         }
         waiters
@@ -297,8 +300,7 @@ impl Shard {
     fn end_overdue(self: &Rc<Self>, now: Instant) {
         let timeout = self.shared.limits.request_timeout();
         let is_overdue = |at: Instant| now.duration_since(at) > timeout;
-        let (waiters, reads) =
-            (self.proposals.take_overdue(is_overdue), self.reads.take_overdue(is_overdue));
+        let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue);
         self.leases.end_overdue(is_overdue, Err(timeout_error(!self.is_leaderless())));
         for waiter in waiters {
             waiter.fail(Unavailable::TimedOut);

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
-use super::proposals::Waiter;
+use super::waiter::Waiter;
 use super::{Shard, Shared, unix_nanoseconds};
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
 use crate::api::read::Read;
@@ -151,18 +151,21 @@ impl Log for Shard {
     }
 
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>) {
-        if self.proposals.is_full() {
+        if self.batches.borrow().is_full() {
             return reply.fail(Unavailable::TooManyRequests.into());
         }
-        let key = self.proposals.add_sent(change.len(), Waiter::Call(reply));
-        self.request(Request::ChangeMembers { key, change });
+        let waiter = Waiter::Call(reply);
+        let request = self.batches.borrow_mut().change_members(Instant::now(), change, waiter);
+        self.request(request);
     }
 
     fn read(&self, read: Read) {
         let is_of_keys = matches!(read, Read::Range(..) | Read::RangeStream(..) | Read::Txn(..));
         let is_of_etcd = is_of_keys && self.shared.migration.is_on();
-        let reads = if is_of_etcd { &self.reads.of_etcd } else { &self.reads.open };
-        reads.borrow_mut().push(read);
+        match is_of_etcd {
+            true => self.reads_of_etcd.borrow_mut().push(read),
+            false => self.batches.borrow_mut().add_read(read),
+        }
         self.flush.set();
     }
 }
@@ -180,7 +183,7 @@ impl Leader for Shard {
     }
 
     fn choose_lease(&self) -> LeaseId {
-        let id = self.lease_ids.borrow_mut().next() & i64::MAX as u64;
+        let id = self.leases.ids.borrow_mut().next() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)
     }
 

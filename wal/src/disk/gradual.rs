@@ -3,7 +3,7 @@
 //! A file system frees all blocks of a file in one call. If it also tells the device (`discard`), every other write waits for
 //! that: 40 ms for 64 MiB on a virtual disk. So the name goes at once, and a thread then shortens the file in steps.
 //!
-//! A reader of a mapping gets SIGBUS where the file has been cut. So whoever maps such a file calls [`protect`] first.
+//! A reader of a mapping gets SIGBUS where the file has been cut. So a reader calls [`protect`] before it maps such a file.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, TryLockError};

@@ -117,7 +117,7 @@ impl Process {
         let world = SimulatedWorld::new(settings, sites, published, (rng.u64(..), now));
         let defragmentations = Arc::<Requests>::default();
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
-        let shards = Shards::new(id, settings, of_member.shards);
+        let shards = Shards::new(id, settings, of_member.shards, now);
         let member =
             Member::new(world, of_member, driver, disk.clone(), Arc::clone(&defragmentations))?;
         Ok(Self {

@@ -1,9 +1,9 @@
 //! The shards of a member: they take clients' calls as the services do, and exchange messages with the member over a mesh whose
-//! channels are independent of each other.
+//! channels are independent of each other. Their [`Batches`] are the server's.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use slab::Slab;
@@ -12,6 +12,7 @@ use urd::api::status::Status;
 use urd::error::{Rejected, Unavailable};
 use urd::ids::{LeaseId, MemberId};
 use urd::lease_request::LeaseRequest;
+use urd::member::batches::Batches;
 use urd::member::{Event, Request, Response};
 use urd::published::Published;
 use urd::store::command::{BatchBuilder, Command};
@@ -37,22 +38,15 @@ pub(super) enum Owner {
     Nobody,
 }
 
-/// A request without a response.
-enum Waiting {
-    /// The requests of a batch, in order.
-    Batch(Vec<Owner>),
-    Reads(Vec<(CallId, &'static str, RangeRequest)>),
-    KeepAlive(CallId),
-    Transfer,
-}
+/// A linearizable read, with its user.
+type Read = (CallId, &'static str, RangeRequest);
 
 #[derive(Default)]
 struct Shard {
-    waiting: Slab<Waiting>,
-    batch: BatchBuilder,
-    /// The owners of the batch's requests.
-    owners: Vec<Owner>,
-    reads: Vec<(CallId, &'static str, RangeRequest)>,
+    batches: Batches<Owner, Read>,
+    keep_alives: Slab<CallId>,
+    /// Leadership transfers without a response.
+    transfers: usize,
     /// Messages on their way.
     requests: VecDeque<Request>,
     responses: VecDeque<Response>,
@@ -79,13 +73,15 @@ pub(super) struct Shards {
     pub(super) results: Results,
     /// The member has published its name, or is about to.
     has_name: bool,
+    /// The time of the last delivery.
+    now: Instant,
 }
 
 impl Shards {
-    pub(super) fn new(member: u64, settings: &Rc<Settings>, count: usize) -> Self {
+    pub(super) fn new(member: u64, settings: &Rc<Settings>, count: usize, now: Instant) -> Self {
         let shards = (0..count).map(|_| Shard::default()).collect();
         let (settings, results) = (Rc::clone(settings), Results::default());
-        Self { member, settings, shards, results, has_name: false }
+        Self { member, settings, shards, results, has_name: false, now }
     }
 
     /// A user's call arrives at some shard.
@@ -101,10 +97,10 @@ impl Shards {
             {
                 self.read(published, id, user, &request);
             }
-            Call::Read(request) => self.shards[nth].reads.push((id, user, request)),
+            Call::Read(request) => self.shards[nth].batches.add_read((id, user, request)),
             Call::KeepAlive(lease) => {
                 let shard = &mut self.shards[nth];
-                let key = shard.waiting.insert(Waiting::KeepAlive(id));
+                let key = shard.keep_alives.insert(id);
                 let renew = LeaseRequest::Renew(LeaseId(lease));
                 shard.requests.push_back(Request::Leases(vec![(key, renew)]));
             }
@@ -130,12 +126,14 @@ impl Shards {
         caller: Option<store::auth::Caller>,
         command: &Command,
     ) {
-        let shard = &mut self.shards[nth];
-        if let Some(caller) = caller {
-            shard.batch.append_caller(&caller);
-        }
-        shard.batch.append_command(command);
-        shard.owners.push(owner);
+        self.shards[nth].batches.add_write(
+            || self.now,
+            (0, owner),
+            |batch| {
+                caller.inspect(|caller| batch.append_caller(caller));
+                batch.append_command(command);
+            },
+        );
     }
 
     /// Proposes a request of the member itself, or of an operator.
@@ -154,15 +152,15 @@ impl Shards {
         let mut batch = BatchBuilder::default();
         batch.append_command(command);
         let shard = &mut self.shards[0];
-        let key = shard.waiting.insert(Waiting::Batch(vec![Owner::Nobody]));
-        shard.requests.push_back(Request::ChangeMembers { key, change: batch.finish() });
+        let request = shard.batches.change_members(self.now, batch.finish(), Owner::Nobody);
+        shard.requests.push_back(request);
     }
 
     /// An operator wants another leader.
     pub(super) fn move_leader(&mut self, to: MemberId) {
         let shard = &mut self.shards[0];
-        let key = shard.waiting.insert(Waiting::Transfer);
-        shard.requests.push_back(Request::MoveLeader { key, to });
+        shard.transfers += 1;
+        shard.requests.push_back(Request::MoveLeader { key: 0, to });
     }
 
     /// A member publishes its name once it can.
@@ -212,22 +210,27 @@ impl Shards {
 
     /// Messages of the shards that reach the member now. Each channel keeps its order, and some are late.
     pub(super) fn deliver(&mut self, now: Instant, rng: &mut Rng) -> Vec<Event<MemoryDisk>> {
+        self.now = now;
+        self.end_overdue();
         let mut events = Vec::new();
         for (number, shard) in self.shards.iter_mut().enumerate() {
-            if !shard.owners.is_empty() {
-                let key = shard.waiting.insert(Waiting::Batch(std::mem::take(&mut shard.owners)));
-                let batch = std::mem::take(&mut shard.batch);
-                shard.requests.push_back(Request::Propose { key, since: now, batch });
-            }
-            if !shard.reads.is_empty() {
-                let key = shard.waiting.insert(Waiting::Reads(std::mem::take(&mut shard.reads)));
-                shard.requests.push_back(Request::ReadIndex { key });
-            }
+            shard.requests.extend(std::iter::from_fn(|| shard.batches.next_request(now)));
             let arrived = arrivals(rng, shard.requests.len());
             let arrived = shard.requests.drain(..arrived);
             events.extend(arrived.map(|request| Event::Request { shard: number, request }));
         }
         events
+    }
+
+    /// Ends the requests that the member has not responded to in time.
+    fn end_overdue(&mut self) {
+        let (now, timeout) = (self.now, Duration::from_micros(self.settings.patience));
+        for number in 0..self.shards.len() {
+            let (writes, reads) = self.shards[number].batches.take_overdue(|at| now > at + timeout);
+            writes.into_iter().for_each(|owner| self.failed(owner, Unavailable::TimedOut));
+            let refused = |(call, ..)| (call, Reply::Refused(Unavailable::TimedOut.to_string()));
+            self.results.replies.extend(reads.into_iter().map(refused));
+        }
     }
 
     /// The member has sent responses. Some reach their shards now.
@@ -255,22 +258,22 @@ impl Shards {
     }
 
     fn take(&mut self, published: &Published, number: usize, response: Response) {
-        let waiting = &mut self.shards[number].waiting;
+        let shard = &mut self.shards[number];
         match response {
             Response::Applied { key, outcomes, view, .. } => {
-                let Waiting::Batch(owners) = waiting.remove(key) else { unreachable!("no batch") };
+                let owners = shard.batches.settle_writes(key);
                 assert_eq!(owners.len(), outcomes.len(), "an outcome for each request");
                 for (owner, outcome) in owners.into_iter().zip(outcomes) {
+                    let Some(owner) = owner else { continue };
                     self.applied(owner, outcome.map(|response| view.complete(response)));
                 }
             }
             Response::Failed { key, unavailable } => {
-                let Waiting::Batch(owners) = waiting.remove(key) else { unreachable!("no batch") };
-                owners.into_iter().for_each(|owner| self.failed(owner, unavailable));
+                let owners = shard.batches.settle_writes(key);
+                owners.into_iter().flatten().for_each(|owner| self.failed(owner, unavailable));
             }
             Response::Readable { key, outcome } => {
-                let Waiting::Reads(reads) = waiting.remove(key) else { unreachable!("no reads") };
-                for (call, user, request) in reads {
+                for (call, user, request) in shard.batches.settle_reads(key) {
                     match outcome {
                         Ok(()) => self.read(published, call, user, &request),
                         Err(error) => {
@@ -281,9 +284,7 @@ impl Shards {
             }
             Response::Leases(responses) => {
                 for (key, response) in responses {
-                    let Waiting::KeepAlive(call) = waiting.remove(key) else {
-                        unreachable!("no request about a lease")
-                    };
+                    let call = shard.keep_alives.remove(key);
                     let reply = match response {
                         Ok(ttl) => Reply::KeptAlive(ttl),
                         Err(unavailable) => Reply::Refused(unavailable.to_string()),
@@ -291,7 +292,7 @@ impl Shards {
                     self.results.replies.push((call, reply));
                 }
             }
-            Response::LeaderMoved { key, .. } => _ = waiting.remove(key),
+            Response::LeaderMoved { .. } => shard.transfers -= 1,
         }
     }
 
@@ -330,7 +331,7 @@ impl Shards {
     pub(super) fn drain(&mut self, is_late: bool) {
         for shard in self.shards.iter_mut().filter(|shard| !shard.has_drained) {
             let is_idle =
-                shard.waiting.is_empty() && shard.owners.is_empty() && shard.reads.is_empty();
+                shard.batches.is_idle() && shard.keep_alives.is_empty() && shard.transfers == 0;
             if is_idle || is_late {
                 shard.has_drained = true;
                 shard.requests.push_back(Request::Drained);

@@ -1,0 +1,143 @@
+//! A shard's end of its requests to the member: the batches that it gathers, and those that wait for their outcome.
+//!
+//! The server and the simulator use the same code. `W` waits for the outcome of one write, and `R` is one read.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use bytes::Bytes;
+use slab::Slab;
+
+use super::{Key, Request};
+use crate::limits;
+use crate::store::command::BatchBuilder;
+
+/// Batches of writes that may wait for their outcome. Beyond that, requests gather in the open one.
+const BATCHES_SENT_MAX: usize = 16;
+
+struct Open<W> {
+    /// When its first request arrived.
+    since: Instant,
+    batch: BatchBuilder,
+    waiters: Vec<Option<W>>,
+}
+
+impl<W> Open<W> {
+    /// Whether a message of this size would exceed the limits of a batch. An empty batch takes any.
+    fn is_full_for(&self, message_bytes: usize) -> bool {
+        !self.batch.is_empty()
+            && (self.batch.byte_len() + message_bytes > limits::BATCH_BYTES
+                || self.batch.len() >= limits::BATCH_REQUESTS_MAX)
+    }
+}
+
+struct Sent<W> {
+    at: Instant,
+    bytes: usize,
+    waiters: Vec<Option<W>>,
+}
+
+/// See the module's page.
+pub struct Batches<W, R> {
+    /// The last batch is open. Those before it are full, and wait to be sent.
+    open: VecDeque<Open<W>>,
+    sent: Slab<Sent<W>>,
+    /// Writes in `open` and `sent`, and the bytes of their batches.
+    writes: usize,
+    bytes: usize,
+    /// Linearizable reads. Those that are sent together share a read index.
+    open_reads: Vec<R>,
+    sent_reads: Slab<(Instant, Vec<R>)>,
+}
+
+impl<W, R> Default for Batches<W, R> {
+    fn default() -> Self {
+        let (open, sent, sent_reads) = (VecDeque::new(), Slab::new(), Slab::new());
+        Self { open, sent, writes: 0, bytes: 0, open_reads: Vec::new(), sent_reads }
+    }
+}
+
+impl<W, R> Batches<W, R> {
+    /// Whether so many writes wait that no other is taken.
+    pub fn is_full(&self) -> bool {
+        self.writes >= limits::PROPOSALS_PER_SHARD_MAX
+            || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
+    }
+
+    /// Whether half as many wait.
+    pub fn is_busy(&self) -> bool {
+        self.writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
+            || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
+    }
+
+    /// Whether writes wait to be sent.
+    pub fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.writes == 0 && self.open_reads.is_empty() && self.sent_reads.is_empty()
+    }
+
+    /// Adds a write of about `bytes` bytes to the open batch. `now` is read for the first one only.
+    pub fn add_write(
+        &mut self,
+        now: impl FnOnce() -> Instant,
+        (bytes, waiter): (usize, W),
+        append: impl FnOnce(&mut BatchBuilder),
+    ) {
+        if self.open.back().is_none_or(|open| open.is_full_for(bytes)) {
+            let batch = BatchBuilder::default();
+            self.bytes += batch.byte_len();
+            self.open.push_back(Open { since: now(), batch, waiters: Vec::new() });
+        }
+        let open = self.open.back_mut().expect("invariant: one was pushed if there was none");
+        let before = open.batch.byte_len();
+        append(&mut open.batch);
+        open.waiters.push(Some(waiter));
+        self.bytes += open.batch.byte_len() - before;
+        self.writes += 1;
+    }
+
+    /// The request for a change of the members, which is an entry by itself.
+    pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> Request {
+        let (bytes, waiters) = (change.len(), vec![Some(waiter)]);
+        (self.writes, self.bytes) = (self.writes + 1, self.bytes + bytes);
+        Request::ChangeMembers { key: self.sent.insert(Sent { at: now, bytes, waiters }), change }
+    }
+
+    pub fn add_read(&mut self, read: R) {
+        self.open_reads.push(read);
+    }
+
+    /// The next request to send. Call it again after [`Batches::settle_writes`], which may make room for one.
+    pub fn next_request(&mut self, now: Instant) -> Option<Request> {
+        if !self.open_reads.is_empty() {
+            let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
+            return Some(Request::ReadIndex { key });
+        }
+        let has_room = self.sent.len() < BATCHES_SENT_MAX;
+        let Open { since, batch, waiters } = self.open.pop_front_if(|_| has_room)?;
+        let key = self.sent.insert(Sent { at: now, bytes: batch.byte_len(), waiters });
+        Some(Request::Propose { key, since, batch })
+    }
+
+    /// Removes a batch whose outcome has arrived. Returns a waiter for each of its writes, or `None` after a timeout.
+    pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
+        let Sent { bytes, waiters, .. } = self.sent.remove(key);
+        (self.writes, self.bytes) = (self.writes - waiters.len(), self.bytes - bytes);
+        waiters
+    }
+
+    pub fn settle_reads(&mut self, key: Key) -> Vec<R> {
+        self.sent_reads.try_remove(key).map_or_else(Vec::new, |(_, reads)| reads)
+    }
+
+    /// Takes the writes and reads that were sent too long ago. The writes may still be applied.
+    pub fn take_overdue(&mut self, is_overdue: impl Fn(Instant) -> bool) -> (Vec<W>, Vec<R>) {
+        let writes = self.sent.iter_mut().filter(|(_, sent)| is_overdue(sent.at));
+        let writes = writes.flat_map(|(_, sent)| sent.waiters.iter_mut().filter_map(Option::take));
+        let reads = self.sent_reads.iter_mut().filter(|(_, (at, _))| is_overdue(*at));
+        (writes.collect(), reads.flat_map(|(_, (_, reads))| reads.drain(..)).collect())
+    }
+}

@@ -1,0 +1,71 @@
+//! The callers that wait for the outcome of a write.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use tokio::sync::oneshot;
+
+use super::Shard;
+use crate::api::node::V2Response;
+use crate::api::reply::{Reply, Respond};
+use crate::api::slow::Stages;
+use crate::api::v3;
+use crate::error::Unavailable;
+use crate::published::Published;
+use crate::store::{Outcome, Response, View};
+
+/// Takes the outcome of a request.
+pub(super) enum Waiter {
+    Call(Box<dyn Respond>),
+    /// A put, a deletion or a transaction.
+    Write(Box<dyn Reply>),
+    /// A change of v2's keys.
+    V2(oneshot::Sender<V2Response>),
+}
+
+impl Waiter {
+    /// `view` is the one that has published the request.
+    pub(super) fn answer(
+        self,
+        shard: &Rc<Shard>,
+        (published, view): (&Published, &View),
+        outcome: Outcome,
+    ) {
+        match (self, outcome) {
+            (Self::Call(reply), outcome) => v3::kv::answer(&**shard, published, reply, outcome),
+            (Self::Write(reply), outcome) => {
+                v3::txn::answer_write(shard, (published, view), reply, outcome)
+            }
+            // The client may have gone.
+            (Self::V2(waiting), Ok(Response::V2(outcome))) => drop(waiting.send(Ok(*outcome))),
+            (Self::V2(waiting), Err(rejected)) => drop(waiting.send(Err(rejected.into()))),
+            (Self::V2(_), Ok(_)) => unreachable!("invariant: its request is of v2"),
+        }
+    }
+
+    /// Reports the stages of a write that was published at `published`.
+    pub(super) fn written(&mut self, stages: &Stages, published: Instant) {
+        match self {
+            Self::Call(reply) => reply.written(stages, published),
+            Self::Write(reply) => reply.written(stages, published),
+            Self::V2(_) => {}
+        }
+    }
+
+    /// The requests that its connection has under way.
+    pub(super) fn under_way(&self) -> usize {
+        match self {
+            Self::Call(reply) => reply.under_way(),
+            Self::Write(reply) => reply.under_way(),
+            Self::V2(_) => 0,
+        }
+    }
+
+    pub(super) fn fail(self, unavailable: Unavailable) {
+        match self {
+            Self::Call(reply) => reply.fail(unavailable.into()),
+            Self::Write(reply) => reply.fail(unavailable.into()),
+            Self::V2(waiting) => drop(waiting.send(Err(unavailable.into()))),
+        }
+    }
+}
