@@ -44,7 +44,7 @@ impl Program {
         Program { name: name.into(), path, flags: Vec::new(), command: None }
     }
 
-    /// Reads `NAME=COMMAND`. A command that uses `$PORT` is one server with flags of its own. Any other gets etcd's flags.
+    /// Reads `NAME=COMMAND`. A command that uses `$PORT` is one server with other flags. Any other gets etcd's flags.
     pub fn peer(text: &str) -> Result<Program, String> {
         let parts = text.split_once('=').filter(|(name, it)| !name.is_empty() && !it.is_empty());
         let (name, command) = parts.ok_or("write NAME=COMMAND, such as other=/opt/other/etcd")?;

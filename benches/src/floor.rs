@@ -1,7 +1,7 @@
 //! The hardware's minimum for one client's put: bare members that only make its writes and round trips.
 //!
-//! Each member is a thread that sleeps while it waits. The leader sends a request on to its followers, writes, and responds when a
-//! majority has written. A write is the fastest one for a log: 4 KiB with `O_DIRECT | O_DSYNC`, into blocks that hold zeros.
+//! Each member is a thread that sleeps while it waits. The leader sends a request on to its followers, writes, and responds
+//! when a majority has written. A write is the fastest one for a log: 4 KiB with `O_DIRECT | O_DSYNC`, over zeros.
 
 use crate::statistics::median;
 use rustix::event::{PollFd, PollFlags, poll};

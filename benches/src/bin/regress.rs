@@ -1,7 +1,7 @@
 //! `benches/regress BASE`: compares the latencies of the working tree with those of a commit, or with a stored baseline.
 //!
-//! Each round starts a new server of both, and loads them in turn for short slices at a fixed rate. So both meet the same moods of
-//! the machine, and no luck of one process decides. `urd_benches::judge` has the rule, and `--help` states it.
+//! Each round starts a new server of both, and loads them in turn for short slices at a fixed rate. So a slow moment of the
+//! machine affects both, and no single process decides. `urd_benches::judge` has the rule, and `--help` states it.
 
 use clap::Parser;
 use std::fs;

@@ -228,7 +228,8 @@ impl Shards {
         for number in 0..self.shards.len() {
             let (writes, reads) = self.shards[number].batches.take_overdue(|at| now > at + timeout);
             writes.into_iter().for_each(|owner| self.failed(owner, Unavailable::TimedOut));
-            let refused = |(call, ..)| (call, Reply::Refused(Unavailable::TimedOut.to_string()));
+            let refused =
+                |(call, ..): Read| (call, Reply::Refused(Unavailable::TimedOut.to_string()));
             self.results.replies.extend(reads.into_iter().map(refused));
         }
     }
