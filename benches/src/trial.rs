@@ -23,7 +23,9 @@ const CONNECTIONS_PER_SECOND: u32 = 500;
 /// The result of a trial.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trial {
+    /// Only the requests that have succeeded count here, and in the latencies.
     pub requests_per_second: f64,
+    pub failed: u64,
     pub p50_us: f64,
     pub p99_us: f64,
     pub p99_9_us: f64,
@@ -73,7 +75,7 @@ pub struct Generator(PathBuf);
 
 impl Generator {
     /// Starts a cluster of `program` with fresh data under `root`, fills it, loads it, and stops it. CPU and memory are the
-    /// members' sums.
+    /// members' sums. An overloaded etcd refuses some requests, so that is a figure, and not an error.
     pub fn trial(
         &self,
         program: &Program,
@@ -83,18 +85,20 @@ impl Generator {
     ) -> io::Result<Trial> {
         let server = Cluster::start(program, root, members, &[QUOTA], security)?;
         self.fill(&server, workload)?;
-        self.load(&server, &workload.divided(WARM_UP_PARTS), &["--seed=2".into()])?;
+        let warm_up = [workload.divided(WARM_UP_PARTS).arguments(), vec!["--seed=2".into()]];
+        self.run(&server, workload, &warm_up.concat())?;
         // Dropping it ends it.
         let _connections = match workload.operation {
             Operation::PutBesideConnections => Some(self.connections(&server, workload)?),
             _ => None,
         };
         let cpu_begin = server.cpu_time()?;
-        let report = self.load(&server, workload, &[])?;
+        let report = self.run(&server, workload, &workload.arguments())?;
         let cpu = server.cpu_time()?.saturating_sub(cpu_begin);
         let microseconds = |nanoseconds: u64| nanoseconds as f64 / 1000.0;
         Ok(Trial {
             requests_per_second: report.requests_per_second,
+            failed: report.errors,
             p50_us: microseconds(report.latency.p50),
             p99_us: microseconds(report.latency.p99),
             p99_9_us: microseconds(report.latency.p99_9),
@@ -106,7 +110,8 @@ impl Generator {
 
     /// Creates the keys of `workload`.
     pub fn fill(&self, server: &Cluster, workload: &Workload) -> io::Result<()> {
-        self.run(server, workload, &workload.fill(!server.program().has_own_flags())).map(drop)
+        let command = workload.fill(!server.program().has_own_flags());
+        self.run(server, workload, &command).and_then(without_errors).map(drop)
     }
 
     /// A failed request fails the load, as refused requests would make it faster.
@@ -117,11 +122,12 @@ impl Generator {
         flags: &[String],
     ) -> io::Result<Report> {
         self.run(server, workload, &[&workload.arguments(), flags].concat())
+            .and_then(without_errors)
     }
 
     fn run(&self, server: &Cluster, workload: &Workload, command: &[String]) -> io::Result<Report> {
         let arguments = [&server_flags(server), command, &["--output=json".into()]].concat();
-        generate(&self.0, &arguments, time_max(workload)).map_err(|error| {
+        generate_any(&self.0, &arguments, time_max(workload)).map_err(|error| {
             let (load, program) = (workload.name, &server.program().name);
             io::Error::new(error.kind(), format!("{load} of {program}: {error}"))
         })
@@ -158,8 +164,20 @@ pub fn server_flags(server: &Cluster) -> Vec<String> {
     [vec![endpoints], server.client_flags()].concat()
 }
 
-/// Runs the load generator, whose `arguments` must ask for JSON.
+/// Runs the load generator, whose `arguments` must ask for JSON. Fails if a request does.
 pub fn generate(benchmark: &Path, arguments: &[String], timeout: Duration) -> io::Result<Report> {
+    generate_any(benchmark, arguments, timeout).and_then(without_errors)
+}
+
+fn without_errors(report: Report) -> io::Result<Report> {
+    match report.errors {
+        0 => Ok(report),
+        _ => Err(io::Error::other(format!("requests have failed: {:?}", report.error_counts))),
+    }
+}
+
+/// Fails if most requests do.
+fn generate_any(benchmark: &Path, arguments: &[String], timeout: Duration) -> io::Result<Report> {
     // Files need no reader while the program runs, unlike pipes.
     let directory = tempfile::tempdir()?;
     let (output, errors) = (directory.path().join("output"), directory.path().join("errors"));
@@ -176,6 +194,9 @@ pub fn generate(benchmark: &Path, arguments: &[String], timeout: Duration) -> io
             let mut what = fs::read_to_string(&errors)?;
             // The report has the errors, if there is one.
             if let Ok(report) = serde_json::from_slice::<Report>(&fs::read(&output)?) {
+                if (1..report.requests).contains(&report.errors) {
+                    return Ok(report);
+                }
                 what = format!("{what}{:?}", report.error_counts);
             }
             return Err(io::Error::other(format!("the load generator failed ({status}): {what}")));

@@ -137,8 +137,9 @@ const TLS_WORKLOADS: [Workload; 2] = [
 type Metric = (&'static str, fn(&Trial) -> f64);
 
 /// In the order of the output.
-const METRICS: [Metric; 7] = [
+const METRICS: [Metric; 8] = [
     ("requests/s", |trial| trial.requests_per_second),
+    ("failed requests", |trial| trial.failed as f64),
     ("p50 us", |trial| trial.p50_us),
     ("p99 us", |trial| trial.p99_us),
     ("p99.9 us", |trial| trial.p99_9_us),
@@ -290,6 +291,9 @@ fn print_markdown(results: &Results) {
         for (name, _) in METRICS {
             let samples = &row.metrics[name];
             let (last, others) = samples.split_last().expect("invariant: there are two");
+            if samples.iter().all(|sample| sample.max == 0.0) {
+                continue;
+            }
             let ratios = others.iter().map(|other| format!("{:.3}", last.median / other.median));
             let names = [std::mem::take(&mut workload).into(), name.into()].into_iter();
             table.row(names.chain(samples.iter().map(spread)).chain(ratios).collect::<Vec<_>>());
