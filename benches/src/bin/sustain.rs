@@ -153,7 +153,7 @@ impl Run<'_> {
     }
 
     /// Memory is the highest of all samples. The store's size is that of `Status` at the end, so it leaves out the log. The load
-    /// generator does the same work in each minute, so its CPU shows how fast the machine was.
+    /// generator does the same work in each minute, so its CPU hints at the machine's speed.
     fn minute(&self, minute: u64) -> io::Result<(f64, [String; 10])> {
         let arguments = self.arguments(&["--duration=1m".into(), format!("--seed={minute}")])?;
         let written = || self.cluster.each(|pid| process::proc_number(pid, "io", "write_bytes:"));
