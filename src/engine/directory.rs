@@ -109,10 +109,11 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
         }
         return Ok(engine);
     }
-    let files = engine.blobs().filter_map(Blob::file);
-    let used: BTreeSet<u64> = files.map(|file| file.number).collect();
+    let obsolete = engine.plan.obsolete.iter().map(|(_, file)| *file);
+    let files = engine.blobs().filter_map(Blob::file).chain(obsolete);
+    let listed: BTreeSet<u64> = files.map(|file| file.number).collect();
     remove_if(disk, |name| {
-        file_number(name).is_some_and(|number| !used.contains(&number))
+        file_number(name).is_some_and(|number| !listed.contains(&number))
             || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
     })
     .await?;
@@ -156,6 +157,10 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
     let mut engine = Engine::of(manifest.assemble(&own, blobs)?, next_file);
     engine.plan.checkpoint = manifest.number;
+    // A run without entries is not used, but must stay until no manifest lists it.
+    let used: BTreeSet<u64> = engine.blobs().filter_map(Blob::file).map(|it| it.number).collect();
+    let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
+    engine.plan.obsolete = unused.map(|file| (file.role, file.id)).collect();
     Ok(engine)
 }
 

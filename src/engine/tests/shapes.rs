@@ -96,3 +96,22 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
         assert_eq!(engine.place(b"a").1, None);
     }
 }
+
+#[test]
+fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
+    let (disk, mut engine, mut revision) = (MemoryDisk::new(512), Engine::new(), 0);
+    for (key, value) in [(b"a", Some(&b"1"[..])), (b"a", None)] {
+        write(&mut engine, &mut revision, key, value);
+        engine.publish();
+    }
+    for (checkpoint, compacted) in [(false, Some(revision + 1)), (true, None)] {
+        block_on(engine.settle(&disk, Wanted { checkpoint, compacted, merges: false })).unwrap();
+    }
+    let has_keys = || disk.names().iter().any(|name| name.contains(".keys"));
+    assert!(has_keys(), "the run without entries is written");
+    for _ in 0..2 {
+        engine = block_on(crate::open(&disk)).unwrap();
+    }
+    block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+    assert!(!has_keys() && block_on(crate::open(&disk)).unwrap().live_keys() == 0);
+}
