@@ -593,10 +593,12 @@ impl Cluster {
                 Ok(())
             }
             End::Stopped => {
+                let unreported = member.process.as_ref().map(Process::unreported);
                 let is_closed = match member.close() {
                     Err(reason) if !member.is_disk_bad => return Err(reason),
                     closed => closed.unwrap_or(true),
                 };
+                self.break_transfers(id, unreported);
                 self.lose(id, if is_closed { Loss::Kill } else { Loss::Power });
                 Ok(())
             }
@@ -642,14 +644,19 @@ impl Cluster {
         }
     }
 
+    /// The senders of snapshots notice that their connections to a process have closed.
+    fn break_transfers(&mut self, to: u64, unreported: Option<Vec<Sent>>) {
+        for sent in unreported.into_iter().flatten() {
+            self.after(MILLISECOND, Event::Verdict { sent, to, is_taken: false });
+        }
+    }
+
     /// Ends a process. It restarts after a while.
     fn lose(&mut self, id: u64, loss: Loss) {
         let Some(member) = self.members.get_mut(&id) else { return };
-        let unreported = member.process.as_ref().map(Process::unreported).unwrap_or_default();
+        let unreported = member.process.as_ref().map(Process::unreported);
         member.lose(loss, &self.settings, &mut self.rng);
-        for sent in unreported {
-            self.after(MILLISECOND, Event::Verdict { sent, to: id, is_taken: false });
-        }
+        self.break_transfers(id, unreported);
         self.watchers.leave(id);
         let down = match self.rng.u32(0..3) {
             _ if self.settings.faults.back_at_once => MILLISECOND,
