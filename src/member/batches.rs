@@ -37,7 +37,7 @@ struct Sent<W> {
     waiters: Vec<Option<W>>,
 }
 
-/// See the module's page.
+/// The writes and linearizable reads of one shard that have no response yet.
 pub struct Batches<W, R> {
     /// The last batch is open. Those before it are full, and wait to be sent.
     open: VecDeque<Open<W>>,
