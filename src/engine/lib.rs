@@ -50,7 +50,7 @@ pub use change::ChangeId;
 pub use damage::Damage;
 pub use directory::{CHECKPOINT_FILE, Failure, is_tree, open, read, remove, remove_files, replace};
 pub use engine::{Engine, Place};
-pub use history::{Change, Changes};
+pub use history::{Change, Changes, Replaced};
 pub use index::{Count, Cursor, Direction, Found, Keys};
 pub use job::{Done, Job, Kind};
 pub use plan::{Finished, Wanted};

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
-use crate::history::{Change, Changes, History};
+use crate::history::{Change, Changes, History, Replaced};
 use crate::index::{Count, Cursor, Found, Index, Keys};
 use crate::run::{Entry, Medium, RunCursor, descend};
 
@@ -151,6 +151,11 @@ impl Reader {
     /// The changes from `from` on that no compaction has removed.
     pub fn changes(&self, from: ChangeId) -> Changes<'_> {
         self.history.changes(from)
+    }
+
+    /// Continues the search for replaced versions, until `budget` bytes are read. True at its end.
+    pub fn collect_replaced(&self, replaced: &mut Replaced, budget: &mut usize) -> bool {
+        replaced.collect(&self.history, budget)
     }
 
     /// The number of changes that no compaction has removed.

@@ -120,8 +120,8 @@ impl<'a> KeyValueFields<'a> {
         self.encode_head(out);
     }
 
-    /// Writes the fields before the value. So a caller that only hashes need not copy the value.
-    pub(super) fn encode_head(&self, out: &mut impl BufMut) {
+    /// Writes the fields before the value.
+    fn encode_head(&self, out: &mut impl BufMut) {
         if self.key_bytes > 0 {
             out.put_u8(KEY_TAG);
             encode_varint(self.key_bytes as u64, out);

@@ -16,13 +16,15 @@
 
 use std::ops::ControlFlow;
 
+use bytes::{BufMut, BytesMut};
 use crc32c::{crc32c, crc32c_append};
+use urd_engine::{Change, Replaced};
 
 use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, Shape, encode_tombstone};
 use super::record::Live;
 use super::view::View;
-use super::walk::{Bounds, Direction, Progress, Walk, is_newest};
+use super::walk::{Bounds, Direction, Progress, Walk};
 use crate::error::Rejected;
 use crate::ids::Revision;
 
@@ -30,6 +32,8 @@ use crate::ids::Revision;
 const BUCKET: &[u8] = b"key";
 /// Cost of one change in a slice's budget, besides its bytes.
 const CHANGE_COST_BYTES: usize = 64;
+/// So many bytes are hashed at once: CRC-32C is several times as fast on long pieces.
+const PIECE_BYTES: usize = 32 << 10;
 
 /// The result of a [`HashScan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,15 +45,6 @@ pub struct HashKv {
     pub revision: i64,
 }
 
-/// Which of the changes at or before the compacted revision count.
-#[derive(Clone, Copy, Debug)]
-enum Kept {
-    /// Not known before the search for a live key.
-    Unknown,
-    /// The newest changes at this revision.
-    NewestAt(Revision),
-}
-
 /// Computes the HashKV of one view.
 #[derive(Debug)]
 pub struct HashScan {
@@ -58,13 +53,14 @@ pub struct HashScan {
     revision: Revision,
     /// Up to this revision, changes count by the rule above.
     compacted: Revision,
-    kept: Kept,
+    /// Those of them that do not count. `None` until the search for a live key has ended.
+    replaced: Option<Replaced>,
     /// The search for a live key.
     search: Walk,
     hash: u32,
     next: ChangeId,
-    /// Reused.
-    buffer: Vec<u8>,
+    /// Bytes that are not in `hash` yet.
+    buffer: BytesMut,
 }
 
 impl View {
@@ -106,26 +102,23 @@ impl HashScan {
             view,
             revision,
             compacted,
-            kept: Kept::Unknown,
+            replaced: None,
             search: Walk::new(Bounds::all(), revision, Direction::Ascending),
             hash: crc32c(BUCKET),
             next: ChangeId::first_of(Revision(0)),
-            buffer: Vec::new(),
+            buffer: BytesMut::new(),
         }
     }
 
     /// Processes about `budget_bytes`. Returns the hash at the end.
     pub fn step(&mut self, mut budget_bytes: usize) -> Option<HashKv> {
         let view = self.view.clone();
-        let kept = match self.kept {
-            Kept::NewestAt(revision) => revision,
-            Kept::Unknown => {
-                let revision = self.find_kept(&view, &mut budget_bytes)?;
-                self.kept = Kept::NewestAt(revision);
-                revision
-            }
-        };
-        self.hash_slice(&view, kept, budget_bytes).then_some(HashKv {
+        if self.replaced.is_none() {
+            let kept = self.find_kept(&view, &mut budget_bytes)?;
+            let [compacted, kept] = [self.compacted, kept].map(|it| it.0.max(0).cast_unsigned());
+            self.replaced = Some(Replaced::new(compacted, kept));
+        }
+        self.hash_slice(&view, budget_bytes).then_some(HashKv {
             hash: self.hash,
             compact_revision: self.compacted.0,
             revision: self.revision.0,
@@ -148,51 +141,51 @@ impl HashScan {
     }
 
     /// True at the end.
-    fn hash_slice(&mut self, view: &View, kept: Revision, mut budget: usize) -> bool {
-        let Self { revision, compacted, hash, next, buffer, .. } = self;
+    fn hash_slice(&mut self, view: &View, mut budget: usize) -> bool {
+        let Self { revision, compacted, replaced, hash, next, buffer, .. } = self;
         let reader = view.snapshot();
+        let replaced = replaced.as_mut().expect("invariant: the search has ended");
+        if !reader.collect_replaced(replaced, &mut budget) {
+            return false;
+        }
         let mut changes = reader.changes((*next).into());
         while let Some(id) = changes.peek().map(ChangeId::from).filter(|id| id.main <= *revision) {
             if budget == 0 {
                 *next = id;
                 return false;
             }
+            budget = budget.saturating_sub(CHANGE_COST_BYTES);
+            if replaced.skip(&mut changes) {
+                continue;
+            }
             let change = changes.next().expect("invariant: it was peeked");
-            budget = budget.saturating_sub(CHANGE_COST_BYTES + change.value.len());
-            if id.main > *compacted || change.is_live && is_newest(reader, &change, kept) {
-                let live = Live::of_change(&change);
-                budget = budget.saturating_sub(live.map_or(0, |live| live.record.value.len()));
-                *hash = hash_change(*hash, id, change.key, live.as_ref(), buffer);
+            if id.main > *compacted || change.is_live {
+                let before = buffer.len();
+                encode_change(id, &change, buffer);
+                budget = budget.saturating_sub(buffer.len() - before);
+            }
+            if buffer.len() >= PIECE_BYTES {
+                *hash = crc32c_append(*hash, buffer);
+                buffer.clear();
             }
         }
+        *hash = crc32c_append(*hash, &std::mem::take(buffer));
         true
     }
 }
 
-/// Adds one change to the hash. `live` is its record, `None` for a tombstone.
-fn hash_change(
-    hash: u32,
-    change: ChangeId,
-    user_key: &[u8],
-    live: Option<&Live<'_>>,
-    buffer: &mut Vec<u8>,
-) -> u32 {
-    buffer.clear();
-    buffer.extend_from_slice(&change.main.0.to_be_bytes());
-    buffer.push(b'_');
-    buffer.extend_from_slice(&u64::from(change.sub).to_be_bytes());
-    let Some(live) = live else {
-        buffer.push(b't');
-        encode_tombstone(user_key, buffer);
-        return crc32c_append(hash, buffer);
-    };
-    let message = KeyValueFields::of(live, Shape::Whole);
-    message.encode_head(buffer);
-    let hash = crc32c_append(hash, buffer);
-    let hash = message.value().with(|value| crc32c_append(hash, value));
-    buffer.clear();
-    message.encode_tail(buffer);
-    crc32c_append(hash, buffer)
+/// Appends the bytes that the hash has for a change.
+fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
+    out.put_i64(id.main.0);
+    out.put_u8(b'_');
+    out.put_u64(id.sub.into());
+    match Live::of_change(change) {
+        Some(live) => KeyValueFields::of(&live, Shape::Whole).encode(out),
+        None => {
+            out.put_u8(b't');
+            encode_tombstone(change.key, out);
+        }
+    }
 }
 
 /// Computes a hash of all tables and changes of a view.

@@ -2,12 +2,14 @@
 //!
 //! The segments in files come first. Each has marks for the records that a compaction has made *dead*.
 
+mod replaced;
 mod rewrite;
 mod segment;
 mod sweep;
 
 use std::sync::Arc;
 
+pub use self::replaced::Replaced;
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
 pub use self::segment::Change;
 use self::segment::{Pending, SPAN_MAX};

@@ -1,13 +1,15 @@
 //! Random changes, jobs, restarts and transfers, compared with a map.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use futures_lite::future::block_on;
 use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
-use crate::{ChangeId, Count, Engine, Export, Import, Job, Medium, Reader, Snapshot, Wanted};
+use crate::{
+    ChangeId, Count, Engine, Export, Import, Job, Medium, Reader, Replaced, Snapshot, Wanted,
+};
 
 /// `None` for a deletion.
 type Version = (ChangeId, Option<Vec<u8>>);
@@ -113,6 +115,24 @@ impl Model {
         let changes = reader.changes(from).map(|change| change.id);
         assert!(changes.eq(kept.iter().copied().filter(|id| *id >= from)));
         assert_eq!(reader.kept_changes(), kept.len() as u64);
+        self.compare_replaced(reader, kept, (random.u64(..=revision), revision));
+    }
+
+    fn compare_replaced(&self, reader: &Reader, mut kept: Vec<ChangeId>, (old, new): (u64, u64)) {
+        let pairs = self.keys.values().flat_map(|versions| versions.windows(2));
+        let pairs = pairs.filter(|it| it[0].1.is_some() && it[0].0.revision <= old);
+        let expected: BTreeSet<_> =
+            pairs.filter(|it| it[1].0.revision <= new).map(|it| it[0].0).collect();
+        kept.retain(|id| !expected.contains(id));
+        let mut replaced = Replaced::new(old, new);
+        while !reader.collect_replaced(&mut replaced, &mut 20_000) {}
+        let (mut changes, mut left) = (reader.changes(ChangeId::default()), Vec::new());
+        while changes.peek().is_some() {
+            if !replaced.skip(&mut changes) {
+                left.extend(changes.next().map(|change| change.id));
+            }
+        }
+        assert_eq!(left, kept);
     }
 
     fn compare_keys(&self, reader: &Reader, until: ChangeId, (from, to): (&[u8], &[u8])) {

@@ -1,0 +1,76 @@
+//! Finds the old versions that later changes have replaced, without the index: each change names the version before it.
+
+use super::{Changes, History};
+use crate::change::ChangeId;
+use crate::damage::insist;
+
+/// The CPU loads the slots of so many versions at the same time.
+const BATCH: usize = 32;
+/// The cost of a change in a budget, besides its value.
+const CHANGE_BYTES: usize = 128;
+
+/// The versions up to one revision that the changes up to another have replaced or deleted. It takes a bit for each record, and
+/// belongs to one snapshot.
+#[derive(Debug)]
+pub struct Replaced {
+    versions_until: u64,
+    changes_until: u64,
+    /// The next change to read. `None` after the last one.
+    next: Option<ChangeId>,
+    /// The bits of each segment. They are empty until one is set.
+    segments: Vec<Vec<u64>>,
+}
+
+impl Replaced {
+    /// `changes_until` must not be before the compacted revision.
+    pub fn new(versions_until: u64, changes_until: u64) -> Self {
+        let next = Some(ChangeId::default());
+        Self { versions_until, changes_until, next, segments: Vec::new() }
+    }
+
+    /// Reads changes until `budget` bytes are spent. True at the end.
+    pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> bool {
+        let Some(next) = self.next.take() else { return true };
+        // The versions that swept changes have replaced are dead.
+        let mut changes = history.changes(next.max(ChangeId::first_of(history.swept)));
+        let mut versions = Vec::with_capacity(BATCH);
+        while let Some(id) = changes.peek().filter(|id| id.revision <= self.changes_until) {
+            if *budget == 0 {
+                self.next = Some(id);
+                break;
+            }
+            let change = changes.next().expect("invariant: it was peeked");
+            *budget = budget.saturating_sub(CHANGE_BYTES + change.value.len());
+            if let Some(id) = change.previous.filter(|id| id.revision <= self.versions_until) {
+                history.load_slot(id);
+                versions.push(id);
+            }
+            if versions.len() == BATCH {
+                versions.drain(..).for_each(|id| self.add(history, id));
+            }
+        }
+        versions.into_iter().for_each(|id| self.add(history, id));
+        self.next.is_none()
+    }
+
+    fn add(&mut self, history: &History, id: ChangeId) {
+        let (number, index) = insist(history.locate(id));
+        let found = history.get(number).map(|(records, ..)| records);
+        let found = found.filter(|it| index < it.len() && insist(it.id(index)) == id);
+        let records = found.expect("invariant: a version is kept until its successor is swept");
+        self.segments.resize_with(self.segments.len().max(number + 1), Vec::new);
+        let bits = &mut self.segments[number];
+        bits.resize(records.len().div_ceil(64), 0);
+        bits[index / 64] |= 1 << (index % 64);
+    }
+
+    /// Skips the next change if it is one of these versions. Call [`Changes::peek`] first.
+    #[inline]
+    pub fn skip(&self, changes: &mut Changes<'_>) -> bool {
+        assert!(self.next.is_none(), "invariant: all versions are collected");
+        let word = self.segments.get(changes.number).and_then(|bits| bits.get(changes.index / 64));
+        let is_replaced = word.is_some_and(|word| word >> (changes.index % 64) & 1 != 0);
+        changes.index += usize::from(is_replaced);
+        is_replaced
+    }
+}
