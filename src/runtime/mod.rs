@@ -19,6 +19,7 @@
 //!
 //! glommio's executor may also fall asleep with a runnable task: see `server/executor`.
 
+mod allocator;
 pub mod channel;
 mod choice;
 mod disk;
@@ -32,6 +33,7 @@ mod tests;
 mod threads;
 mod timer;
 
+pub use self::allocator::keep_free_memory;
 pub use self::choice::{Choice, Io, NoRing, choice, choose};
 pub use self::disk::{Disk, DiskThreads, open_disk};
 pub use self::executor::Executor;

@@ -288,6 +288,7 @@ const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
     "src/tree/map.rs",                   // the mapped checkpoint of an earlier release
+    "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
     "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
     "src/runtime/socket.rs",             // sockets handed to glommio as descriptors

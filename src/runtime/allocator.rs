@@ -1,0 +1,39 @@
+//! Lets mimalloc keep free memory for some seconds before it returns it to the kernel.
+//!
+//! Each checkpoint frees the changes since the last one, and the next changes need as much again. With mimalloc's default of one
+//! second, the log shard spends a tenth of its time on page faults for that memory.
+
+use std::ffi::{c_int, c_long};
+
+// The functions below are in this crate's library.
+use mimalloc as _;
+
+/// `mi_option_purge_delay`, for which the crate has no name.
+const PURGE_DELAY: c_int = 15;
+const DELAY_MILLISECONDS: c_long = 10_000;
+
+// SAFETY: these are the declarations of `mimalloc.h`. Both functions check the number of the option.
+#[allow(unsafe_code)]
+unsafe extern "C" {
+    safe fn mi_option_set_default(option: c_int, value: c_long);
+    #[cfg(test)]
+    safe fn mi_option_get(option: c_int) -> c_long;
+}
+
+/// Call it before other threads start. The variable `MIMALLOC_PURGE_DELAY` has priority.
+pub fn keep_free_memory() {
+    mi_option_set_default(PURGE_DELAY, DELAY_MILLISECONDS);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if an update of mimalloc numbers its options differently. Only this one has a default of 1000.
+    #[test]
+    fn the_option_is_the_delay() {
+        assert_eq!(mi_option_get(PURGE_DELAY), 1000);
+        keep_free_memory();
+        assert_eq!(mi_option_get(PURGE_DELAY), DELAY_MILLISECONDS);
+    }
+}
