@@ -52,18 +52,18 @@ struct Cli {
     flags: Flags,
 }
 
-/// Each slice takes a quarter of a second. Two cores can serve some five times these rates.
+/// Each slice takes 60 ms: the speed of a shared machine changes within a second. Two cores can serve some five times these rates.
 const WORKLOADS: [Workload; 4] = [
-    Workload::new("put-1", Operation::Put, [1, 1], 125).at_rate(500),
-    Workload::new("put-1000", Operation::Put, [20, 1000], 5_000).at_rate(20_000),
-    Workload::new("get-1", Operation::LinearizableRange, [1, 1], 500).at_rate(2_000),
-    Workload::new("get-1000", Operation::LinearizableRange, [20, 1000], 10_000).at_rate(40_000),
+    Workload::new("put-1", Operation::Put, [1, 1], 30).at_rate(500),
+    Workload::new("put-1000", Operation::Put, [20, 1000], 1_200).at_rate(20_000),
+    Workload::new("get-1", Operation::LinearizableRange, [1, 1], 120).at_rate(2_000),
+    Workload::new("get-1000", Operation::LinearizableRange, [20, 1000], 2_400).at_rate(40_000),
 ];
 const KEYS: u64 = 20_000;
 /// Slices of each server in a round.
-const SLICES: usize = 2;
+const SLICES: usize = 6;
 /// The load of a page with plots is so many slices long.
-const PAGE_SLICES: u64 = 12;
+const PAGE_SLICES: u64 = 50;
 const HISTOGRAMS: &str = "head.json";
 
 struct Bench {
@@ -154,12 +154,16 @@ impl Bench {
         Ok(server)
     }
 
-    /// Adds a round to each side. The order of the slices is A B B A, and B A A B in the next round.
+    /// Adds a round to each side. The slices are A B B A A B and so on, and B begins the next round.
     fn round(&self, workload: &Workload, sides: &mut [Vec<Round>]) -> io::Result<()> {
         let mut order: Vec<usize> = (0..sides.len()).collect();
         order.rotate_left(sides[0].len() % sides.len());
         let start = |side: &usize| Ok((*side, self.start(&self.programs[*side], workload)?));
         let mut servers = order.iter().map(start).collect::<io::Result<Vec<_>>>()?;
+        // The first slice of a new server is slower.
+        for (_, server) in &servers {
+            self.generator.load(server, workload, &[])?;
+        }
         let mut rounds = vec![Round::default(); sides.len()];
         for _ in 0..SLICES {
             for (side, server) in &servers {
