@@ -5,13 +5,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use urd::config::{Config, Loaded};
-use urd::{logging, manual, proxy, runtime, server};
+use urd::{logging, manual, proxy, server};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    runtime::keep_free_memory();
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if proxy::is_meant(&arguments) {
         end_on_panic();

@@ -20,7 +20,7 @@ unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
 }
 
-/// Call it before other threads start. The variable `MIMALLOC_PURGE_DELAY` has priority.
+/// The variable `MIMALLOC_PURGE_DELAY` has priority.
 pub fn keep_free_memory() {
     mi_option_set_default(PURGE_DELAY, DELAY_MILLISECONDS);
 }

@@ -15,12 +15,12 @@ use crate::store::{HashKv, HashScan, View};
 
 /// As many as etcd keeps.
 const KEPT: usize = 10;
-/// They are hashed in some seconds.
+/// They are hashed in about a second.
 const BYTES_MAX: u64 = 512 << 20;
 /// Bytes that are hashed at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-/// See the module's page.
+/// The hashes that are kept, and the thread that computes new ones.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
     /// The last compaction that was seen.

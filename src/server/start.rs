@@ -37,6 +37,7 @@ use crate::tls;
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
 pub fn run(config: &Config) -> Result<(), RunError> {
+    runtime::keep_free_memory();
     let stop = Stop::on_signals().map_err(RunError::Signals)?;
     let manager = ServiceManager::of_environment();
     match start(config, &stop, &manager) {
