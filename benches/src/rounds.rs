@@ -22,10 +22,14 @@ pub struct Round {
 }
 
 impl Round {
-    pub fn add(&mut self, report: &Report, cpu: Duration) {
+    pub fn add(&mut self, report: &Report) {
         self.histogram.extend(&report.histogram);
         self.requests += report.requests;
-        self.cpu_seconds += cpu.as_secs_f64();
+    }
+
+    /// Sets the server's CPU time for all slices.
+    pub fn set_cpu(&mut self, cpu: Duration) {
+        self.cpu_seconds = cpu.as_secs_f64();
     }
 
     fn latency_us(&self, quantile: f64) -> f64 {

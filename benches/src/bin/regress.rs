@@ -1,9 +1,10 @@
 //! `benches/regress BASE`: compares the latencies of the working tree with those of a commit, or with a stored baseline.
 //!
-//! Each round starts a new server of both, and loads them in turn for short slices at a fixed rate. So a slow moment of the
+//! Each round starts a new server of both, and loads them in turn for short slices. So a slow moment of the
 //! machine affects both, and no single process decides. `urd_benches::judge` has the rule, and `--help` states it.
 
 use clap::Parser;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ A load that is slower, or whose p50 or CPU is too noisy, runs as many rounds aga
 Exit codes: 0, the same; 1, something is slower; 2, it could not be measured; 3, a p50 or the CPU is
 too noisy. Noisy tails alone are only reported: a shared machine rarely has quiet ones.";
 
-/// Compares the latency and the CPU per request of the working tree with those of a commit, at fixed rates.
+/// Compares the latency and the CPU per request of the working tree with those of a commit, at fixed rates and under full load.
 #[derive(Debug, Parser)]
 #[command(name = "regress", after_help = RULE)]
 struct Cli {
@@ -52,12 +53,16 @@ struct Cli {
     flags: Flags,
 }
 
-/// Each slice takes 60 ms: the speed of a shared machine changes within a second. Two cores can serve some five times these rates.
-const WORKLOADS: [Workload; 4] = [
+/// Each slice takes some 60 ms: the speed of a shared machine changes within a second.
+///
+/// At a fixed rate, a slower server makes larger batches, which hides most of its cost. The loads without a rate show that cost.
+const WORKLOADS: [Workload; 6] = [
     Workload::new("put-1", Operation::Put, [1, 1], 30).at_rate(500),
     Workload::new("put-1000", Operation::Put, [20, 1000], 1_200).at_rate(20_000),
+    Workload::new("put-full", Operation::Put, [4, 1000], 15_000),
     Workload::new("get-1", Operation::LinearizableRange, [1, 1], 120).at_rate(2_000),
     Workload::new("get-1000", Operation::LinearizableRange, [20, 1000], 2_400).at_rate(40_000),
+    Workload::new("get-full", Operation::LinearizableRange, [4, 1000], 25_000),
 ];
 const KEYS: u64 = 20_000;
 /// Slices of each server in a round.
@@ -164,14 +169,18 @@ impl Bench {
         for (_, server) in &servers {
             self.generator.load(server, workload, &[])?;
         }
+        // Background work goes on between a server's slices, so its CPU counts for the whole round.
+        let cpu = |(side, server): &(usize, Cluster)| Ok((*side, server.exact_cpu_time()?));
+        let before = servers.iter().map(cpu).collect::<io::Result<BTreeMap<_, _>>>()?;
         let mut rounds = vec![Round::default(); sides.len()];
         for _ in 0..SLICES {
             for (side, server) in &servers {
-                let before = server.exact_cpu_time()?;
-                let report = self.generator.load(server, workload, &[])?;
-                rounds[*side].add(&report, server.exact_cpu_time()?.saturating_sub(before));
+                rounds[*side].add(&self.generator.load(server, workload, &[])?);
             }
             servers.reverse();
+        }
+        for (side, server) in &servers {
+            rounds[*side].set_cpu(server.exact_cpu_time()?.saturating_sub(before[side]));
         }
         sides.iter_mut().zip(rounds).for_each(|(side, round)| side.push(round));
         eprintln!("{}: round {}", workload.name, sides[0].len());
