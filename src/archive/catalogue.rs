@@ -136,7 +136,7 @@ impl Span {
     }
 
     /// The files from the newest base that satisfies `is_before` to the end.
-    fn from(&self, is_before: impl Fn(Moment) -> bool) -> (Piece, Vec<Piece>) {
+    pub(super) fn files_from(&self, is_before: impl Fn(Moment) -> bool) -> (Piece, Vec<Piece>) {
         let base = self.bases.iter().rev().find(|base| is_before(base.end));
         let base = base.copied().unwrap_or(self.base());
         let logs = self.logs.iter().filter(|log| log.end.index > base.end.index);
@@ -257,7 +257,7 @@ impl Catalogue {
         let complete =
             later.map_or(Ok(()), |newest| Err(NotArchived::Incomplete { reached, newest }));
         match target {
-            Target::Newest => complete.map(|()| newest.from(|_| true)),
+            Target::Newest => complete.map(|()| newest.files_from(|_| true)),
             Target::Revision(revision) => {
                 let bounds = |span: &Span| (span.begin().revision, span.end().revision);
                 let timeline = self.timeline_of(revision);
@@ -270,7 +270,7 @@ impl Catalogue {
                     spans: spans.iter().map(bounds).collect(),
                 })?;
                 // A base of that very revision may have later changes, such as a compaction.
-                Ok(span.from(|base| base.revision < revision))
+                Ok(span.files_from(|base| base.revision < revision))
             }
             Target::Time(time) => {
                 if time > reached.time {
@@ -282,7 +282,7 @@ impl Catalogue {
                     time,
                     spans: spans.iter().map(|span| (span.begin().time, span.end().time)).collect(),
                 })?;
-                Ok(span.from(|base| base.time <= time))
+                Ok(span.files_from(|base| base.time <= time))
             }
         }
     }

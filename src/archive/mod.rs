@@ -4,7 +4,7 @@
 //! - `queue` passes entries from the log shard to the thread of [`Archiver`]. `writer` decides what to write, `file` defines
 //!   the bytes, `output` and `input` write and read them. Without `--archive-dir` this costs one branch for each entry.
 //! - [`catalogue`] derives from the file names which moments can be restored. `last` shows whether the newest are missing.
-//! - [`restore`] imports a base into a new directory, and applies entries up to the target.
+//! - [`restore`] imports a base into a new directory, and applies entries up to the target. [`changes`] lists their effects.
 //!
 //! Entries are archived as applied, so leases, users, v2's keys and compactions are included, and a compaction after the
 //! target does no harm.
@@ -14,6 +14,7 @@
 
 mod archiver;
 pub mod catalogue;
+pub mod changes;
 mod directory;
 mod file;
 mod input;

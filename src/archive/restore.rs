@@ -95,18 +95,9 @@ pub async fn restore<D: Disk>(
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let (base, logs) = plan(archive, target)?;
-    let (mut reader, owner) = Reader::open(archive, &base)?;
-    let mut import = Import::new(disk.clone());
-    while let Some(chunk) = reader.next_chunk()? {
-        import = import.write(&chunk).await?;
-    }
-    let store = Store::open(import.finish().await?.install().await?)?;
-    if store.applied() != base.end.index {
-        return Err(reader.damaged("it has another state than its name says").into());
-    }
-    let mut restored = Restored { store, disk, moment: base.end, owner };
+    let mut restored = Restored::of_base(archive, &base, disk).await?;
     for log in &logs {
-        if !restored.apply_log(archive, log, target).await? {
+        if !restored.apply_log((archive, log), target, &mut |_, _| true).await? {
             break;
         }
     }
@@ -116,12 +107,31 @@ pub async fn restore<D: Disk>(
 }
 
 impl<D: Disk> Restored<D> {
-    /// Applies the entries of a log that come before the target. False once the target is reached.
-    async fn apply_log(
-        &mut self,
+    /// Imports a base into the empty directory `disk`.
+    pub(super) async fn of_base(
         archive: &Path,
-        log: &Piece,
+        base: &Piece,
+        disk: D,
+    ) -> Result<Self, RestoreError> {
+        let (mut reader, owner) = Reader::open(archive, base)?;
+        let mut import = Import::new(disk.clone());
+        while let Some(chunk) = reader.next_chunk()? {
+            import = import.write(&chunk).await?;
+        }
+        let store = Store::open(import.finish().await?.install().await?)?;
+        if store.applied() != base.end.index {
+            return Err(reader.damaged("it has another state than its name says").into());
+        }
+        Ok(Self { store, disk, moment: base.end, owner })
+    }
+
+    /// Applies the entries of a log that come before the target, and calls `goes_on` with the time of each. False once the target
+    /// is reached, or `goes_on` returns false.
+    pub(super) async fn apply_log(
+        &mut self,
+        (archive, log): (&Path, &Piece),
         target: Target,
+        goes_on: &mut impl FnMut(&Store, Time) -> bool,
     ) -> Result<bool, RestoreError> {
         let (mut reader, owner) = LogReader::open(archive, log)?;
         if owner != self.owner {
@@ -139,7 +149,7 @@ impl<D: Disk> Restored<D> {
                 Target::Newest | Target::Time(_) => Revision(i64::MAX),
             };
             let is_done = self.apply(&record, until).map_err(|what| reader.source.damaged(what))?;
-            if is_done {
+            if !goes_on(&self.store, record.moment.time) || is_done {
                 return Ok(false);
             }
             if self.store.engine().is_full() {

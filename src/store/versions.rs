@@ -2,7 +2,9 @@
 
 use std::ops::ControlFlow;
 
+use super::change_id::ChangeId;
 use super::record::{Live, Record};
+use super::store::Store;
 use super::view::View;
 use crate::ids::Revision;
 
@@ -31,4 +33,19 @@ pub fn for_each_version<B>(
             each(Version { key: entry.key.to_vec(), mod_revision, sub, value })
         },
     )
+}
+
+impl Store {
+    /// Calls `each` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
+    pub(crate) fn for_each_change<B>(
+        &self,
+        first: Revision,
+        mut each: impl FnMut(Version<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.engine.changes(ChangeId::first_of(first).into()).try_for_each(|change| {
+            let ChangeId { main: mod_revision, sub } = change.id.into();
+            let value = Live::of_change(&change).map(|live| live.record);
+            each(Version { key: change.key.to_vec(), mod_revision, sub, value })
+        })
+    }
 }

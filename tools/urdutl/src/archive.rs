@@ -3,10 +3,10 @@
 //!
 //! The member may continue to archive meanwhile: files with their final names are complete.
 
-use crate::complain;
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::target::Target;
+use crate::{archive_log, complain};
 use futures_lite::future::block_on;
 use serde::Serialize;
 use std::io::{self, Write};
@@ -22,6 +22,7 @@ use urd_wal::disk::plain::PlainDisk;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     List(ListArgs),
+    Log(archive_log::Args),
 }
 
 /// Print the revisions and times that can be restored from an archive
@@ -84,6 +85,7 @@ impl Listed {
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
         Command::List(args) => list(&args.archive, format, out),
+        Command::Log(args) => archive_log::run(args, format, out),
     }
 }
 

@@ -10,6 +10,7 @@
 //! when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
+mod archive_log;
 mod backup;
 mod check;
 mod defrag;

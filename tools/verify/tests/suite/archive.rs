@@ -90,6 +90,10 @@ impl Archive {
             .collect()
     }
 
+    fn log(&self, flags: &[&str]) -> Result<String, String> {
+        run(&[&["archive", "log", &self.directory.display().to_string()], flags].concat())
+    }
+
     fn wait_for(&self, revision: i64) {
         wait_for("the archive to have a revision", SETTLE_TIMEOUT, || {
             let spans = if self.directory.exists() { self.list() } else { Vec::new() };
@@ -166,6 +170,11 @@ async fn restore_random_revisions(launch: Launch, restores: usize) {
     assert_eq!(spans.len(), 1, "no gap: {spans:?}");
     let revisions: Vec<i64> =
         hashes.keys().copied().filter(|revision| *revision > spans[0].0).collect();
+    let log = archive.log(&[]).expect("the log");
+    let revision = |line: &str| line.split(' ').nth(1).and_then(|word| word.parse().ok());
+    let mut logged: Vec<i64> = log.lines().filter_map(revision).collect();
+    logged.dedup();
+    assert!(logged.into_iter().eq(spans[0].0 + 1..=spans[0].1), "each revision, in order: {log}");
     for _ in 0..restores {
         let revision = *rng.choice(&revisions).expect("there are revisions");
         let printed = archive.restore(&flag("to-revision", revision)).expect("restore");
@@ -329,4 +338,46 @@ async fn a_follower_continues_its_archive_after_a_snapshot() {
             cluster.log(&another).contains("choose an empty --archive-dir for it").then_some(())
         });
     }
+}
+
+#[tokio::test]
+async fn the_log_has_compacted_changes_with_their_times() {
+    if only_urd("etcd has no archive") {
+        return;
+    }
+    let directory = scratch_directory();
+    let archive = Archive::beside(directory.path());
+    let launch = Launch::new(Program::Subject).argument(INTERVAL);
+    let server = launch.argument(flag("archive-dir", archive.directory.display())).start();
+    let mut client = Client::connect(&server.endpoint()).await;
+    // The first base must be older than the first put.
+    archive.wait_for(1);
+    for (key, value) in [("a/1", &b"one"[..]), ("b", &[b'x'; 3000]), ("a/2", b"\xff")] {
+        client.put(put_request(key, value)).await.expect("put");
+    }
+    archive.wait_for(4);
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    let (key, range_end) = ("a/".into(), "a0".into());
+    client.delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
+    client.compact(pb::CompactionRequest { revision: 5, physical: true }).await.expect("compact");
+    client.put(put_request("a/1", b"")).await.expect("put");
+    archive.wait_for(6);
+
+    let changes = |flags: &[&str]| -> Vec<String> {
+        let line = |line: &str| line.split_once(' ').expect("a time").1.to_owned();
+        archive.log(flags).expect("the log").lines().map(line).collect()
+    };
+    let deletions = ["5 DELETE \"a/1\"", "5 DELETE \"a/2\""];
+    assert_eq!(changes(&["--from-revision=5", "--to-revision=5"]), deletions);
+    assert_eq!(changes(&["b"]), ["3 PUT \"b\" (3000 bytes)"]);
+    assert_eq!(changes(&["a/2", "--values"]), ["4 PUT \"a/2\" \"\\xff\"", deletions[1]]);
+    assert_eq!((changes(&["a/"]).len(), changes(&["--prefix", "a/"]).len()), (0, 5));
+    let json = archive.log(&["-w=json", "--values"]).expect("the log");
+    let all: Vec<Value> = json.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!((&all[0]["key"], &all[0]["value"]), (&"YS8x".into(), &"b25l".into()));
+    let time = |name: &str, nth: usize| flag(name, all[nth]["time"].as_str().expect("a time"));
+    assert_eq!(changes(&[&time("to-time", 2)]).len(), 3);
+    assert_eq!(changes(&[&time("from-time", 3)])[..2], deletions);
+    let error = archive.log(&[&time("from-time", 3), &time("to-time", 2)]).expect_err("no range");
+    assert!(error.contains("--from-time is after --to-time"), "{error}");
 }

@@ -1,0 +1,148 @@
+//! `urdutl archive log`: the changes of keys in an archive, with their revisions and times.
+
+use std::ffi::OsString;
+use std::fs::Permissions;
+use std::io::{self, Write};
+use std::ops::ControlFlow;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures_lite::future::block_on;
+use serde_json::json;
+use urd::archive::Time;
+use urd::archive::catalogue::{NotArchived, Span};
+use urd::archive::changes::{Window, for_each_change};
+use urd::archive::restore::{catalogue, check_files};
+use urd::go::quote;
+use urd::ids::Revision;
+use urd::store::Version;
+use urd_wal::disk::plain::PlainDisk;
+
+use crate::complain;
+use crate::failure::Failure;
+use crate::output::Format;
+
+/// Print the changes of keys in an archive, oldest first
+///
+/// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an object, with key and
+/// value in base64. The command replays the archive in a temporary directory, which needs space for a copy of the data: the
+/// variable TMPDIR chooses its place. The exit code is 1 if a file is damaged or missing.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The archive: a member's --archive-dir, or a copy of it
+    #[arg(value_name = "DIR")]
+    archive: PathBuf,
+    /// Print only the changes of this key [default: all keys]
+    key: Option<OsString>,
+    /// Print the changes of all keys that begin with KEY
+    #[arg(long, requires = "key")]
+    prefix: bool,
+    /// The first revision to print
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    from_revision: Option<i64>,
+    /// The last revision to print
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    to_revision: Option<i64>,
+    /// The first time to print, like 2026-03-01T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    from_time: Option<Time>,
+    /// The last time to print
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    to_time: Option<Time>,
+    /// Print each value instead of its size
+    #[arg(long)]
+    values: bool,
+}
+
+pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let (window, spans) = (args.window()?, catalogue(&args.archive)?.spans());
+    if spans.is_empty() {
+        return Err(NotArchived::Nothing.into());
+    }
+    let mut last: Option<&Span> = None;
+    for span in spans.iter().filter(|span| window.overlaps(span)) {
+        if let Some(last) = last.replace(span) {
+            out.flush()?;
+            let (end, begin) = (last.end().revision, span.begin().revision);
+            complain(&format!(
+                "warning: the archive breaks off at revision {end}, and begins again after revision {begin}"
+            ));
+        }
+        print_span(args, (span, &window), format, out)?;
+    }
+    if last.is_none() {
+        complain("warning: the archive has no change in that range: see `urdutl archive list`");
+    }
+    Ok(check_files(&args.archive)?)
+}
+
+fn print_span(
+    args: &Args,
+    (span, window): (&Span, &Window),
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let unusable = |error: io::Error| {
+        let place = std::env::temp_dir();
+        Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", place.display()))
+    };
+    // The data may have secrets.
+    let private = Permissions::from_mode(0o700);
+    let scratch = tempfile::Builder::new().prefix("urdutl-log-").permissions(private).tempdir();
+    let scratch = scratch.map_err(unusable)?;
+    let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
+    let print = |time, change: Version<'_>| {
+        if !args.has(&change.key) {
+            return ControlFlow::Continue(());
+        }
+        let line = if format == Format::Json { object } else { text }(time, &change, args.values);
+        writeln!(out, "{line}").map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    };
+    let failed = block_on(for_each_change((&args.archive, span), window, disk, print))?;
+    failed.map_or(Ok(()), |error| Err(error.into()))
+}
+
+impl Args {
+    fn window(&self) -> Result<Window, Failure> {
+        let (first, last) = (self.from_revision.unwrap_or(1), self.to_revision.unwrap_or(i64::MAX));
+        let times = self.from_time.unwrap_or_default()..=self.to_time.unwrap_or(Time(u64::MAX));
+        for (name, is_empty) in [("revision", first > last), ("time", times.is_empty())] {
+            if is_empty {
+                return Err(Failure::Arguments(format!("--from-{name} is after --to-{name}")));
+            }
+        }
+        Ok(Window { revisions: Revision(first)..=Revision(last), times })
+    }
+
+    fn has(&self, key: &[u8]) -> bool {
+        let wanted = self.key.as_ref().map(|wanted| wanted.as_encoded_bytes());
+        wanted
+            .is_none_or(|wanted| if self.prefix { key.starts_with(wanted) } else { key == wanted })
+    }
+}
+
+fn text(time: Time, change: &Version<'_>, values: bool) -> String {
+    let (revision, key) = (change.mod_revision, quote(&change.key));
+    match change.value.map(|record| record.value) {
+        None => format!("{time} {revision} DELETE {key}"),
+        Some(value) if values => format!("{time} {revision} PUT {key} {}", value.with(quote)),
+        Some(value) => format!("{time} {revision} PUT {key} ({} bytes)", value.len()),
+    }
+}
+
+fn object(time: Time, change: &Version<'_>, values: bool) -> String {
+    let mut object = json!({
+        "time": time.to_string(),
+        "revision": change.mod_revision.0,
+        "type": if change.value.is_some() { "PUT" } else { "DELETE" },
+        "key": BASE64_STANDARD.encode(&change.key),
+    });
+    if let Some(record) = change.value {
+        (object["bytes"], object["lease"]) = (record.value.len().into(), record.lease.into());
+        if values {
+            object["value"] = record.value.with(|value| BASE64_STANDARD.encode(value)).into();
+        }
+    }
+    object.to_string()
+}
