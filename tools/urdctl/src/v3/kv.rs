@@ -176,9 +176,26 @@ pub(crate) async fn delete(global: &Global, args: DelArgs) -> Result<(), Failure
 }
 
 /// The first key and the end of a range.
-struct Span {
-    key: Bytes,
-    end: Bytes,
+pub(super) struct Span {
+    pub(super) key: Bytes,
+    pub(super) end: Bytes,
+}
+
+impl Span {
+    /// One key, or with `is_prefix` all keys that begin with it.
+    pub(super) fn of_key(key: OsString, is_prefix: bool) -> Result<Span, Failure> {
+        if key.is_empty() && !is_prefix {
+            return Err(Failure::bad_arguments("the key is empty: add --prefix for all keys"));
+        }
+        span(vec![key], is_prefix, false)
+    }
+
+    /// The cluster's newest revision. It needs only the permission to read the first key.
+    pub(super) async fn revision(&self, client: &Client) -> Result<i64, Failure> {
+        let key = self.key.clone();
+        let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
+        Ok(client.call(&RANGE, &request).await?.header.unwrap_or_default().revision)
+    }
 }
 
 fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result<Span, Failure> {

@@ -1,9 +1,9 @@
-//! The v3 command line: all commands of etcdctl 3.7.
+//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert` and `migrate`.
 //!
 //! Each command or group has a file with its arguments, calls and output. Errors have the words and exit codes of
 //! etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`] the output formats, [`session`] a
 //! lease that is kept alive (for `lock` and `elect`), [`watching`] a watch that continues after the loss of its
-//! connection (for `watch`, `elect` and `make-mirror`).
+//! connection (for `watch`, `history`, `elect` and `make-mirror`).
 //!
 //! All tasks run in one thread. Blocking work (standard input, other programs) has its own threads.
 
@@ -19,6 +19,7 @@ mod downgrade;
 mod elect;
 mod endpoint;
 mod global;
+mod history;
 mod interrupts;
 mod kv;
 mod lease;
@@ -32,6 +33,7 @@ mod move_leader;
 mod offline;
 mod print;
 mod queue;
+mod revert;
 mod role;
 mod session;
 mod snapshot;
@@ -73,6 +75,8 @@ enum Commands {
     Txn(txn::TxnArgs),
     Compaction(compaction::CompactionArgs),
     Watch(watch::WatchArgs),
+    History(history::HistoryArgs),
+    Revert(revert::RevertArgs),
     /// Grant, revoke, list and renew leases
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
@@ -105,7 +109,7 @@ enum Commands {
     #[command(subcommand)]
     User(user::UserCommand),
     /// Add, change and list roles
-    #[command(subcommand)]
+    #[command(subcommand, alias = "r")]
     Role(role::RoleCommand),
     /// Measure the speed and memory use of a cluster
     #[command(subcommand)]
@@ -153,6 +157,8 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Txn(args) => txn::run(global, args).await,
         Commands::Compaction(args) => compaction::run(global, args).await,
         Commands::Watch(args) => watch::run(global, args).await,
+        Commands::History(args) => history::run(global, args).await,
+        Commands::Revert(args) => revert::run(global, args).await,
         Commands::Lease(command) => lease::run(global, command).await,
         Commands::Alarm(command) => alarm::run(global, command).await,
         Commands::Defrag(args) => defrag::run(global, args).await,

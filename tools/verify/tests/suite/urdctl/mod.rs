@@ -6,6 +6,7 @@
 //! | [`flags`] | flags, environment, help, errors |
 //! | [`failover`] | unreachable endpoints, dead members |
 //! | [`running`] | commands that run until interrupted: watch, lock, elect, lease keep-alive, make-mirror |
+//! | [`mistakes`] | history, revert |
 //! | [`files`] | snapshot save, check |
 //! | [`secure`] | TLS and logins, also of `benchmark` and `localcluster` |
 //! | [`users`] | users and roles, compared with etcdctl 3.7 |
@@ -15,6 +16,7 @@ mod failover;
 mod files;
 mod flags;
 mod lockstep;
+mod mistakes;
 mod running;
 mod secure;
 mod users;

@@ -1,0 +1,143 @@
+//! `revert`: gives keys the values of an earlier revision, as new writes.
+//!
+//! It reads the [`plan`], prints it, asks, and writes it in transactions. Each write requires that its key still has the revision
+//! that the plan has seen. So a key that another client changes meanwhile keeps that change.
+
+mod plan;
+
+use std::ffi::OsString;
+use std::io::BufRead;
+
+use clap::Args;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use urd_proto::etcdserverpb::request_op::Request;
+
+use self::plan::{Change, Plan};
+use super::client::Client;
+use super::global::Global;
+use super::history::quote;
+use super::kv::Span;
+use super::methods::TXN;
+use super::print::{Format, Printer, put_text};
+use crate::failure::Failure;
+
+/// Bounds of a transaction, within a server's default limits.
+const CHANGES_MAX: usize = 128;
+const BYTES_MAX: usize = 1 << 20;
+/// Ends of the errors that a smaller transaction may avoid. The server has changed nothing then.
+const REFUSALS: [&str; 3] =
+    ["too many operations in txn request", "request is too large", "requested lease not found"];
+
+/// Give a key, or all keys with a prefix, the values of an earlier revision
+///
+/// It prints what it would change, and asks. Keys that were created later are deleted. A key that another client changes
+/// meanwhile is left alone. The exit code is 1 if any key is not reverted.
+#[derive(Debug, Args)]
+pub(crate) struct RevertArgs {
+    key: OsString,
+    /// Revert all keys that begin with KEY
+    #[arg(long)]
+    prefix: bool,
+    /// The last revision before the mistake, which `history` shows
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    to_revision: i64,
+    /// Also put back keys whose lease has ended. They get no lease, and never expire
+    #[arg(long)]
+    without_ended_leases: bool,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure> {
+    let printer = global.printer()?;
+    if printer.format != Format::Simple {
+        return Err(Failure::bad_feature("revert has only the output format simple"));
+    }
+    let (span, client) = (Span::of_key(args.key, args.prefix)?, Client::new(global)?);
+    let Plan { changes, ended } =
+        plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
+    for change in &changes {
+        put_text(&format!("{}\n", change.describe(&quote(printer, change.key()))))?;
+    }
+    for key in &ended {
+        let key = quote(printer, key);
+        eprintln!("skip {key}: its lease has ended; --without-ended-leases puts it back for good");
+    }
+    if !changes.is_empty() && !args.yes && !confirm(changes.len(), args.to_revision).await {
+        return Err(Failure::error("nothing was changed: answer yes, or add --yes"));
+    }
+    let mut writer = Writer { client, printer, reverted: 0 };
+    let written = writer.write(&changes).await;
+    let (reverted, all) = (writer.reverted, changes.len() + ended.len());
+    put_text(&format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
+    written.map_err(|failure| failure.context("repeat the command for the other keys"))?;
+    if reverted < all { Err(Failure::silent(1)) } else { Ok(()) }
+}
+
+async fn confirm(keys: usize, revision: i64) -> bool {
+    eprintln!("Revert these {keys} keys to revision {revision}? [yes/no]");
+    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next()?.ok()).await;
+    answer.ok().flatten().is_some_and(|line| ["y", "yes"].contains(&&*line.trim().to_lowercase()))
+}
+
+struct Writer {
+    client: Client,
+    printer: Printer,
+    reverted: usize,
+}
+
+impl Writer {
+    async fn write(&mut self, mut changes: &[Change]) -> Result<(), Failure> {
+        while !changes.is_empty() {
+            let mut bytes = 0;
+            let fitting = changes.iter().take(CHANGES_MAX).take_while(|change| {
+                bytes += change.key().len() + change.request.encoded_len();
+                bytes <= BYTES_MAX
+            });
+            let (first, rest) = changes.split_at(fitting.count().max(1));
+            self.write_together(first).await?;
+            changes = rest;
+        }
+        Ok(())
+    }
+
+    /// Tries one transaction. If the server refuses it, tries its halves, down to the keys that are the reason.
+    async fn write_together(&mut self, changes: &[Change]) -> Result<(), Failure> {
+        let mut parts = vec![changes];
+        while let Some(part) = parts.pop() {
+            let reason = match self.client.call(&TXN, &transaction(part)).await {
+                Ok(response) if response.succeeded => {
+                    self.reverted += part.len();
+                    continue;
+                }
+                Ok(_) => "another client has changed it meanwhile",
+                Err(failure) => {
+                    let text = failure.text().unwrap_or_default();
+                    REFUSALS.into_iter().find(|refusal| text.ends_with(refusal)).ok_or(failure)?
+                }
+            };
+            if let [change] = part {
+                eprintln!("skip {}: {reason}", quote(self.printer, change.key()));
+            } else {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn transaction(changes: &[Change]) -> pb::TxnRequest {
+    let compare = changes.iter().map(|change| pb::Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: change.key().clone(),
+        target_union: Some(TargetUnion::ModRevision(change.seen)),
+        ..Default::default()
+    });
+    let operation = |request: &Request| pb::RequestOp { request: Some(request.clone()) };
+    let success = changes.iter().map(|change| operation(&change.request)).collect();
+    pb::TxnRequest { compare: compare.collect(), success, failure: Vec::new() }
+}

@@ -1,0 +1,158 @@
+//! Compares the keys of an earlier revision with the newest ones.
+//!
+//! The plan has the values that it will put. So a compaction does no harm once it is read.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::mvccpb::KeyValue;
+
+use crate::failure::Failure;
+use crate::v3::client::Client;
+use crate::v3::kv::Span;
+use crate::v3::methods::{LEASE_TIME_TO_LIVE, RANGE};
+
+/// So many values of the default maximum size fit into a response.
+const PAGE_KEYS: i64 = 1000;
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// Sorted by key.
+    pub(super) changes: Vec<Change>,
+    /// Keys that are not put back, because their lease has ended. They may be locks or registrations of dead clients.
+    pub(super) ended: Vec<Bytes>,
+}
+
+pub(super) struct Change {
+    /// A put, or the deletion of one key.
+    pub(super) request: Request,
+    /// The key's newest mod revision. 0 if it does not exist.
+    pub(super) seen: i64,
+}
+
+impl Change {
+    pub(super) fn key(&self) -> &Bytes {
+        match &self.request {
+            Request::RequestPut(put) => &put.key,
+            Request::RequestDeleteRange(delete) => &delete.key,
+            _ => unreachable!("invariant: a plan has only puts and deletions"),
+        }
+    }
+
+    pub(super) fn describe(&self, key: &str) -> String {
+        let Request::RequestPut(put) = &self.request else {
+            return format!("delete {key}, last changed in revision {}", self.seen);
+        };
+        let lease = if put.lease == 0 { String::new() } else { format!(", lease {:x}", put.lease) };
+        let value = format!("({} bytes{lease})", put.value.len());
+        match self.seen {
+            0 => format!("create {key} {value}"),
+            seen => format!("update {key} {value}, last changed in revision {seen}"),
+        }
+    }
+}
+
+/// With `drops_leases`, keys whose lease has ended are put back without one.
+pub(super) async fn read(
+    client: &Client,
+    span: &Span,
+    revision: i64,
+    drops_leases: bool,
+) -> Result<Plan, Failure> {
+    let newest = span.revision(client).await?;
+    if revision > newest {
+        let text = format!("--to-revision={revision} is in the future: the newest is {newest}");
+        return Err(Failure::error(text));
+    }
+    let (mut before, mut now) = (Pages::new(span, revision), Pages::new(span, newest));
+    let (mut plan, mut leases) = (Plan::default(), Leases::default());
+    loop {
+        let order = match (before.peek(client).await?, now.peek(client).await?) {
+            (None, None) => return Ok(plan),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(old), Some(new)) => old.cmp(new),
+        };
+        let old = before.page.pop_front_if(|_| order.is_le());
+        let new = now.page.pop_front_if(|_| order.is_ge());
+        let seen = new.as_ref().map_or(0, |new| new.mod_revision);
+        let is_same = |old: &KeyValue| {
+            new.as_ref().is_some_and(|new| new.value == old.value && new.lease == old.lease)
+        };
+        // Copies, since a slice would keep its whole page in memory.
+        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        let Some(mut old) = old else {
+            let key = copy(&new.expect("invariant: one of both has the key").key);
+            let delete = pb::DeleteRangeRequest { key, ..Default::default() };
+            plan.changes.push(Change { request: Request::RequestDeleteRange(delete), seen });
+            continue;
+        };
+        if !is_same(&old) && leases.has_ended(client, old.lease).await? {
+            if !drops_leases {
+                plan.ended.push(copy(&old.key));
+                continue;
+            }
+            old.lease = 0;
+        }
+        if !is_same(&old) {
+            let (key, value) = (copy(&old.key), copy(&old.value));
+            let put = pb::PutRequest { key, value, lease: old.lease, ..Default::default() };
+            plan.changes.push(Change { request: Request::RequestPut(put), seen });
+        }
+    }
+}
+
+/// Whether leases have ended. The server is asked once for each.
+#[derive(Default)]
+struct Leases(BTreeMap<i64, bool>);
+
+impl Leases {
+    async fn has_ended(&mut self, client: &Client, id: i64) -> Result<bool, Failure> {
+        if id != 0 && !self.0.contains_key(&id) {
+            let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+            self.0.insert(id, client.call(&LEASE_TIME_TO_LIVE, &request).await?.ttl < 0);
+        }
+        Ok(self.0.get(&id) == Some(&true))
+    }
+}
+
+/// The keys of one revision, in order.
+struct Pages {
+    /// The request for the next page. `None` after the last one.
+    next: Option<pb::RangeRequest>,
+    page: VecDeque<KeyValue>,
+}
+
+impl Pages {
+    fn new(span: &Span, revision: i64) -> Self {
+        let (key, range_end) = (span.key.clone(), span.end.clone());
+        let next =
+            pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+        Self { next: Some(next), page: VecDeque::new() }
+    }
+
+    /// The next key. Its key-value is the first one of `page`.
+    async fn peek(&mut self, client: &Client) -> Result<Option<&Bytes>, Failure> {
+        if let Some(request) = self.next.take_if(|_| self.page.is_empty()) {
+            let page = client.call(&RANGE, &request).await;
+            let page = page.map_err(|failure| explain(failure, request.revision))?;
+            let last = page.kvs.last().filter(|_| page.more);
+            let key = last.map(|last| [&last.key[..], b"\0"].concat().into());
+            self.next = key.map(|key| pb::RangeRequest { key, ..request });
+            self.page = page.kvs.into();
+        }
+        Ok(self.page.front().map(|kv| &kv.key))
+    }
+}
+
+fn explain(failure: Failure, revision: i64) -> Failure {
+    if !failure.text().is_some_and(|text| text.ends_with("revision has been compacted")) {
+        return failure;
+    }
+    Failure::error(format!(
+        "revision {revision} is compacted, so nothing was changed. An archive has it: see `urdutl restore --to-revision`"
+    ))
+}
