@@ -23,7 +23,7 @@
 //! | 8 | compressed values in entries and records |
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
 //! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
-//! | 11 | snapshots that are files of the engine, and not a tree |
+//! | 11 | snapshots that are files of the engine, and not a tree; the entry that ends a migration without its source |
 //!
 //! # How to add a feature
 //!
@@ -99,6 +99,8 @@ pub enum Feature {
     EntriesOfEtcd,
     /// Snapshots for other members that consist of the files of the [engine](urd_engine).
     FileSnapshots,
+    /// The entry that ends a migration whose source is [lost](crate::store::mirror::Failover).
+    Failover,
 }
 
 impl Feature {
@@ -119,6 +121,7 @@ impl Feature {
             Self::GuestsOfV2 => Version(10),
             Self::EntriesOfEtcd => Version(10),
             Self::FileSnapshots => Version(11),
+            Self::Failover => Version(11),
         }
     }
 }

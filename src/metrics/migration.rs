@@ -1,6 +1,7 @@
 //! Metrics of a migration from etcd. They are missing unless the cluster copies an etcd, or holds its leases.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::Metrics;
 use super::page::Page;
@@ -9,6 +10,8 @@ use crate::published::Published;
 #[derive(Debug, Default)]
 pub(super) struct Migration {
     failures: AtomicU64,
+    /// Seconds of Unix time.
+    caught_up: AtomicU64,
     held_leases: AtomicU64,
     watchers: AtomicU64,
 }
@@ -17,6 +20,12 @@ impl Metrics {
     /// Counts an error that interrupted the copying.
     pub fn migration_failed(&self) {
         self.migration.failures.fetch_add(1, Relaxed);
+    }
+
+    /// Sets the time up to which all changes of the source are copied.
+    pub fn migration_caught_up(&self, time: SystemTime) {
+        let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        self.migration.caught_up.store(seconds, Relaxed);
     }
 
     /// Sets the number of held leases.
@@ -47,6 +56,9 @@ impl Migration {
         page.gauge("urd_migration_revision", help, mirror.revision);
         let help = "Newest revision that etcd has reported.";
         page.gauge("urd_migration_source_revision", help, mirror.source_revision);
+        let help =
+            "Unix time up to which all changes of etcd are copied. Only the leader updates it.";
+        page.gauge("urd_migration_caught_up_time_seconds", help, self.caught_up.load(Relaxed));
         self.show_failures(page);
     }
 

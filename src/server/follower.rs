@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -67,6 +68,10 @@ impl Member for Link {
     fn record_failure(&self, text: String) {
         self.shared.metrics.migration_failed();
         self.shared.migration.record_failure(text);
+    }
+
+    fn record_caught_up(&self, time: SystemTime) {
+        self.shared.metrics.migration_caught_up(time);
     }
 
     fn record_held(&self, leases: usize) {

@@ -77,10 +77,9 @@ impl<M: Member> Follower<M> {
         Ok(Download { database, _file: temporary })
     }
 
-    /// Copies all data that etcd has now.
-    pub(super) async fn copy(&self) -> Result<(), Interruption> {
-        let begun = Instant::now();
-        let Download { database, .. } = &self.download().await?;
+    /// Copies all data of a snapshot.
+    pub(super) async fn copy(&self, download: &Download) -> Result<(), Interruption> {
+        let (begun, database) = (Instant::now(), &download.database);
         let position = restore::position(database, 0)?;
         // Some changes before the compacted revision may still exist.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);
@@ -89,7 +88,6 @@ impl<M: Member> Follower<M> {
             revision = snapshot.revision,
             compacted,
             bytes = database.database_bytes(),
-            took = ?begun.elapsed(),
             "copying a snapshot of etcd"
         );
         // Before the data, which the users' permissions protect.

@@ -24,7 +24,7 @@ mod watch;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
@@ -59,6 +59,9 @@ pub trait Member: Send + Sync + 'static {
 
     /// Counts an error of etcd or of a proposal, and keeps its text for `urdctl migrate status`.
     fn record_failure(&self, text: String);
+
+    /// Reports that this cluster has all changes that etcd had at `time`.
+    fn record_caught_up(&self, time: SystemTime);
 
     /// Reports the number of held leases. 0 when this member stops leading.
     fn record_held(&self, leases: usize);
@@ -135,9 +138,6 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
         match interruption {
             Interruption::Ended => return,
             Interruption::NotLeading | Interruption::Phase => {}
-            Interruption::Compacted => {
-                tracing::warn!(%interruption, "copying etcd's data again from the start")
-            }
             _ => {
                 if begun.elapsed() > 2 * PAUSES.1 {
                     (pause, failures) = (PAUSES.0, 0);
@@ -188,13 +188,17 @@ impl<M: Member> Follower<M> {
         };
         match mirror.phase() {
             Phase::Copying => {
-                self.copy().await?;
+                self.copy(&self.download().await?).await?;
                 Err(Interruption::Phase)
             }
             Phase::Following | Phase::Switching => match self.follow().await {
-                Err(Interruption::Compacted) => {
+                Err(interruption @ Interruption::Compacted) => {
+                    tracing::warn!(%interruption, "copying etcd's data again from the start");
+                    // The data stay until their replacement is here: etcd may be lost meanwhile.
+                    let download = self.download().await?;
                     self.clear().await?;
-                    Err(Interruption::Compacted)
+                    self.copy(&download).await?;
+                    Err(Interruption::Phase)
                 }
                 outcome => outcome,
             },

@@ -9,9 +9,9 @@
 //! - **Users.** Only a snapshot has the hashes of passwords. The follower takes one when the auth revision has changed. etcd 3.4
 //!   does not report this revision. There the follower compares names, roles and permissions, and passwords only at the end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -50,15 +50,22 @@ impl<M: Member> Follower<M> {
         let mut due = Instant::now();
         // The last copied revision, and since when it has been the last one.
         let mut progress = (0, Instant::now());
+        // Revisions that are not copied yet, each with a time at which etcd had no later one.
+        let mut awaited: VecDeque<(i64, SystemTime)> = VecDeque::new();
         loop {
-            let (phase, _) = self.phase()?;
+            let (phase, copied) = self.phase()?;
+            while let Some((_, time)) = awaited.pop_front_if(|(revision, _)| *revision <= copied) {
+                self.member.record_caught_up(time);
+            }
             let switch = self.unsettled_switch();
             let is_last = phase == Phase::Switching && switch.is_some();
             if Instant::now() < due && !is_last {
                 sleep(LOOK_INTERVAL / 4).await;
                 continue;
             }
+            let asked = SystemTime::now();
             let Compared { newest, copied, has_all_leases } = self.compare(is_last).await?;
+            awaited.push_back((newest, asked));
             if copied >= newest || copied > progress.0 {
                 progress = (copied, Instant::now());
             } else if progress.1.elapsed() > SILENCE_MAX {

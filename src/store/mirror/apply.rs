@@ -11,8 +11,8 @@ use prost::Message;
 use urd_proto::etcdserverpb::CompactionRequest;
 
 use super::{
-    Begin, Change, Changes, Clear, Compaction, Finish, Leases, Mirror, Phase, Request, SetPhase,
-    Snapshot, Step, revision,
+    Begin, Change, Changes, Clear, Compaction, Failover, Finish, Leases, Mirror, Phase, Request,
+    SetPhase, Snapshot, Step, revision,
 };
 use crate::error::Rejected;
 use crate::ids::{Index, LeaseId, Revision};
@@ -92,17 +92,32 @@ impl Store {
             Step::Settled(_) => return Err(Rejected::MirrorMismatch),
             Step::Finish(request) => {
                 check_finish(&mirror, *request)?;
-                self.engine.remove(MIRROR_KEY);
-                self.state.mirror = None;
                 if request.holds_leases {
                     self.begin_hold(index, mirror.cluster_id);
                 }
-                self.lease_changes.push(LeaseChange::Replaced);
+                self.remove_mirror();
                 return Ok(());
             }
+            Step::Failover(request) => return self.fail_over(&mut mirror, *request),
         }
         self.write_mirror(mirror);
         Ok(())
+    }
+
+    fn remove_mirror(&mut self) {
+        self.engine.remove(MIRROR_KEY);
+        self.state.mirror = None;
+        self.lease_changes.push(LeaseChange::Replaced);
+    }
+
+    fn fail_over(&mut self, mirror: &mut Mirror, request: Failover) -> Result<(), Rejected> {
+        let is_complete = mirror.phase() != Phase::Copying && mirror.revision == request.revision;
+        let raised = revision(request.raised).filter(|raised| *raised > self.state.meta.revision);
+        self.state.meta.revision =
+            raised.filter(|_| is_complete).ok_or(Rejected::MirrorMismatch)?;
+        self.drop_staged(mirror);
+        self.remove_mirror();
+        self.compact_source(request.raised)
     }
 
     /// Whether a snapshot is being copied. Compacted changes are not removed meanwhile: a deletion could go while an older

@@ -10,6 +10,7 @@
 //! Settled: compactions, leases and users are as they were when etcd stopped.
 //! Finish   -> the record is removed, and the cluster takes writes. etcd's leases are held (`hold`).
 //! Release: held leases may expire.
+//! Failover -> instead of Finish, if the source is lost: the revision is raised, and no lease is held.
 //! ```
 //!
 //! **Progress** is a record in the tables ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
@@ -83,7 +84,7 @@ pub enum Phase {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// `None` if this program does not know the step.
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub step: Option<Step>,
 }
 
@@ -122,6 +123,9 @@ pub enum Step {
     /// Lets held leases expire, after the migration. Needs `Feature::MigrationHold`.
     #[prost(message, tag = "12")]
     Release(Release),
+    /// Ends the migration without the source. Needs `Feature::Failover`.
+    #[prost(message, tag = "13")]
+    Failover(Failover),
 }
 
 impl Request {
@@ -332,6 +336,16 @@ pub struct Finish {
     /// Begins a [`Hold`]. Needs `Feature::MigrationHold`.
     #[prost(bool, tag = "2")]
     pub holds_leases: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Failover {
+    /// Must be [`Mirror::revision`].
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// The new revision. All revisions before it are compacted.
+    #[prost(int64, tag = "2")]
+    pub raised: i64,
 }
 
 /// Reads the record from tables that may be damaged.

@@ -99,6 +99,9 @@ fn mirror(request: &mirror::Request) -> String {
         Step::SetPhase(request) => format!("copy phase {:?}", request.phase()),
         Step::Settled(_) => "copy settled".to_owned(),
         Step::Finish(request) => format!("copy finish revision={}", request.revision),
+        Step::Failover(request) => {
+            format!("copy failover revision={} raised={}", request.revision, request.raised)
+        }
         Step::Release(request) => {
             format!("copy release leases={} ends_hold={}", request.leases.len(), request.ends_hold)
         }

@@ -11,12 +11,14 @@
 //!
 //! [`passing`] forwards calls to etcd, and [`renewal`] renews leases. [`switch`] is `urdctl migrate finish`, which stops etcd's
 //! writes by [`alarms`]. [`mod@guard`] undoes a switch if its member has stopped. [`hold`] is for etcd's leases after the switch.
+//! [`lost`] ends the migration without etcd.
 
 mod admission;
 mod alarms;
 mod guard;
 mod guests;
 pub(super) mod hold;
+mod lost;
 mod passing;
 pub(super) mod renewal;
 mod status;
@@ -127,8 +129,11 @@ async fn status<N: Leader>(node: &N, message: &Bytes) -> Result<Encoded, Status>
 }
 
 async fn finish<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
-    let urdpb::FinishRequest { dry_run } = decode(message)?;
-    let answer = switch::finish(node, dry_run).await?;
+    let request: urdpb::FinishRequest = decode(message)?;
+    let answer = match request.source_lost {
+        true => lost::finish(node, request).await?,
+        false => switch::finish(node, request.dry_run).await?,
+    };
     let held_leases = hold::count(&**node).await;
     let header = Some(own_header(&**node));
     Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..answer }))

@@ -154,7 +154,7 @@ async fn carry_out<N: Tasks>(
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
         let status = match client.unary::<_, Raw>(path, Raw(message.clone())).await {
-            Ok(Raw(answer)) => return Ok(Some(answered(node, answer).await)),
+            Ok(Raw(answer)) => return answered(node, answer).await.map(Some),
             Err(status) => Status::from(&status),
         };
         if pauses == STOPPED_PAUSES_MAX || !is_stopped(client, &status).await {
@@ -173,20 +173,23 @@ async fn is_stopped(client: &Client, status: &Status) -> bool {
 }
 
 /// Waits until the revision of etcd's response is here, and replaces the header by this member's.
-async fn answered<N: State>(node: &N, answer: Bytes) -> Encoded {
+async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
     let revision = Headed::decode(answer.clone()).ok().and_then(|headed| headed.header);
     let revision = revision.map_or(0, |header| header.revision);
     let is_following = |phase| matches!(phase, Some(Phase::Following | Phase::Switching));
-    node.state()
-        .migration
-        .wait_for(|progress| !is_following(progress.phase) || progress.revision >= revision)
-        .await;
+    let migration = &node.state().migration;
+    let progress =
+        migration.wait_for(|it| !is_following(it.phase) || it.revision >= revision).await;
+    // etcd was declared lost meanwhile, so the write may be missing here.
+    if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
+        return Err(Unavailable::TimedOut.into());
+    }
     let header = header(&node.state().identity, &node.published(), crate::ids::Revision(revision));
     let mut encoded = Encoded::with_capacity(answer.len() + 64);
     encoded.buffer().extend_from_slice(&answer);
     // Decoders merge both headers, and use the later values.
     encoded.append(&Headed { header: Some(header) });
-    encoded
+    Ok(encoded)
 }
 
 /// Waits until this member has applied everything that etcd or this cluster acknowledged before the call.

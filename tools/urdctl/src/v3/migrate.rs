@@ -27,6 +27,13 @@ pub(crate) enum MigrateCommand {
         /// Run the checks without a change
         #[arg(long)]
         dry_run: bool,
+        /// The source is lost for good: allow writes here without it. Its last changes may be missing
+        #[arg(long)]
+        source_lost: bool,
+        /// With --source-lost: what to add to the revision. It must exceed the number of missing revisions
+        #[arg(long, requires = "source_lost", value_name = "N", default_value = "1000000000",
+            value_parser = clap::value_parser!(i64).range(1..))]
+        bump_revision: i64,
     },
     /// After finish: declare that etcd is stopped, so that its leases may expire
     Release,
@@ -42,8 +49,8 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
             let response = client.call(&MIGRATION_STATUS, &urdpb::StatusRequest {}).await?;
             printer.show(&response, Some(describe(&response)), None)
         }
-        MigrateCommand::Finish { dry_run } => {
-            let request = urdpb::FinishRequest { dry_run };
+        MigrateCommand::Finish { dry_run, source_lost, bump_revision } => {
+            let request = urdpb::FinishRequest { dry_run, source_lost, bump_revision };
             let finished = client.call_within(Some(FINISH_TIMEOUT), &MIGRATION_FINISH, &request);
             let response = finished.await?;
             let failed = response.checks.iter().filter(|check| !check.passed).count();
@@ -163,6 +170,9 @@ fn outcome(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
         let verdict = if *passed { "ok" } else { "FAILED" };
         writeln!(text, "{verdict}: {name}: {found}").expect("write to a string");
     }
+    if response.raised_revision > 0 {
+        return text + &outcome_without_source(response, is_dry_run);
+    }
     if !is_dry_run {
         writeln!(
             text,
@@ -174,6 +184,25 @@ fn outcome(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     if response.held_leases > 0 {
         let held = response.held_leases;
         text += &format!("Leases that are held until they expire at etcd: {held}\n{NEXT_STEPS}\n");
+    }
+    text
+}
+
+fn outcome_without_source(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
+    let urdpb::FinishResponse { revision, raised_revision, endless_leases, .. } = response;
+    let mut text = format!("The last revision that was copied is {revision}. ");
+    text += &match is_dry_run {
+        true => "Later changes of the source would be lost\n".to_owned(),
+        false => format!(
+            "Later changes of the source are lost\nThis cluster takes writes now, after revision {raised_revision}. Never \
+             start the source again, and remove --migrate-from\n"
+        ),
+    };
+    if !endless_leases.is_empty() {
+        let ids = ids(endless_leases);
+        text += &format!(
+            "WARNING: leases whose TTL may not have been copied, and that last until they are revoked: {ids}\n"
+        );
     }
     text
 }

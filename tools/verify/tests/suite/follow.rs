@@ -236,7 +236,7 @@ async fn a_follower_has_the_same_data_after_kills() {
     let revision = put.header.expect("a header").revision;
     let compaction = pb::CompactionRequest { revision, physical: false };
     client.compact(compaction).await.expect("a compaction");
-    let request = urdpb::FinishRequest { dry_run: true };
+    let request = urdpb::FinishRequest { dry_run: true, ..Default::default() };
     let mut at_urd = Client::connect(&urd.endpoint()).await;
     let checked: urdpb::FinishResponse =
         at_urd.call("/urdpb.Migration/Finish", request).await.expect("a dry run");
@@ -253,7 +253,7 @@ async fn a_follower_has_the_same_data_after_kills() {
     urd.restart();
     is_following(&urd).await;
     let mut at_urd = Client::connect(&urd.endpoint()).await;
-    let request = urdpb::FinishRequest { dry_run: false };
+    let request = urdpb::FinishRequest { dry_run: false, ..Default::default() };
     let finished = at_urd.call::<_, urdpb::FinishResponse>("/urdpb.Migration/Finish", request);
     finished.await.expect("the end of the migration");
     assert_eq!(leases(&mut at_urd).await, leases(&mut client).await);

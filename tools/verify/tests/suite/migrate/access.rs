@@ -18,7 +18,7 @@ async fn ask(client: &mut Client) -> [Result<(), Status>; 4] {
     let status = client
         .call::<_, urdpb::StatusResponse>("/urdpb.Migration/Status", urdpb::StatusRequest {})
         .await;
-    let request = urdpb::FinishRequest { dry_run: true };
+    let request = urdpb::FinishRequest { dry_run: true, ..Default::default() };
     let finish = client.call::<_, urdpb::FinishResponse>("/urdpb.Migration/Finish", request).await;
     let abort = client
         .call::<_, urdpb::AbortResponse>("/urdpb.Migration/Abort", urdpb::AbortRequest {})

@@ -1,9 +1,9 @@
 //! A small TCP proxy, with which a test can cut the link between two clusters.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -13,6 +13,8 @@ use crate::harness::ports;
 pub(super) struct Link {
     pub endpoint: String,
     is_cut: Arc<AtomicBool>,
+    /// A new connection cuts the link after so many bytes from the target.
+    bytes_max: Arc<AtomicU64>,
     /// Changes with each cut, which ends all connections.
     cuts: watch::Sender<u32>,
 }
@@ -23,32 +25,51 @@ impl Link {
         let listener = TcpListener::bind(&endpoint).await.expect("bind a free port");
         let (is_cut, cuts) = (Arc::new(AtomicBool::new(false)), watch::Sender::new(0));
         let (refuses, ends) = (Arc::clone(&is_cut), cuts.subscribe());
+        let bytes_max = Arc::new(AtomicU64::new(u64::MAX));
+        let limit = Arc::clone(&bytes_max);
         tokio::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 if refuses.load(Ordering::SeqCst) {
                     continue;
                 }
                 let (target, mut ends) = (target.clone(), ends.clone());
+                let (limit, refuses) = (limit.load(Ordering::SeqCst), Arc::clone(&refuses));
                 ends.mark_unchanged();
                 tokio::spawn(async move {
                     let Ok(mut far) = TcpStream::connect(target).await else { return };
                     near.set_nodelay(true).ok();
                     far.set_nodelay(true).ok();
                     // Either side may end the connection, and so may a cut.
+                    let ((mut from_near, mut to_near), (from_far, mut to_far)) =
+                        (near.split(), far.split());
+                    let mut from_far = from_far.take(limit);
                     tokio::select! {
-                        _ = copy_bidirectional(&mut near, &mut far) => {}
+                        _ = copy(&mut from_near, &mut to_far) => {}
+                        copied = copy(&mut from_far, &mut to_near) => {
+                            refuses.fetch_or(copied.is_ok_and(|bytes| bytes == limit), Ordering::SeqCst);
+                        }
                         _ = ends.changed() => {}
                     }
                 });
             }
         });
-        Link { endpoint, is_cut, cuts }
+        Link { endpoint, is_cut, bytes_max, cuts }
     }
 
     /// Ends all connections and refuses new ones.
     pub(super) fn cut(&self) {
         self.is_cut.store(true, Ordering::SeqCst);
         self.cuts.send_modify(|cuts| *cuts += 1);
+    }
+
+    pub(super) fn is_cut(&self) -> bool {
+        self.is_cut.load(Ordering::SeqCst)
+    }
+
+    /// Mends the link until a connection has got so many bytes from the target.
+    pub(super) fn mend_for(&self, bytes: u64) {
+        self.bytes_max.store(bytes, Ordering::SeqCst);
+        self.mend();
     }
 
     pub(super) fn mend(&self) {

@@ -71,7 +71,7 @@ async fn clients_of_both_clusters_share_a_lock_across_the_switch() {
     holds(third, "m/3").await;
 
     let waiting = enter(&mut new, 1).await;
-    let request = urdpb::FinishRequest { dry_run: false };
+    let request = urdpb::FinishRequest { dry_run: false, ..Default::default() };
     let _: urdpb::FinishResponse =
         new.call("/urdpb.Migration/Finish", request).await.expect("finish the migration");
     assert!(!waiting.is_finished());

@@ -8,6 +8,7 @@
 //! | [`locks`] | do clients of both clusters share a lock? |
 //! | [`remains`] | do leases live as long as etcd renews them, and does etcd stay stopped? |
 //! | [`sources`] | are learners, large values and an absent etcd handled? |
+//! | [`standby`] | does a cluster go on safely after its source is lost? |
 //! | [`users`] | does each user have the same permissions as in etcd? |
 //! | [`takeover`] | are all writes and events kept during failures? |
 
@@ -20,5 +21,6 @@ mod locks;
 mod pair;
 mod remains;
 mod sources;
+mod standby;
 mod takeover;
 mod users;

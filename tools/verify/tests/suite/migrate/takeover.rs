@@ -77,7 +77,7 @@ impl Migration {
 
     async fn finish(&self, name: &str, dry_run: bool) -> Result<urdpb::FinishResponse, Status> {
         let mut client = self.urd.client(name).await;
-        client.call(FINISH, urdpb::FinishRequest { dry_run }).await
+        client.call(FINISH, urdpb::FinishRequest { dry_run, ..Default::default() }).await
     }
 
     /// Whether all checks of a dry run succeed.
@@ -177,7 +177,7 @@ async fn a_migration_survives_lost_leaders_and_a_cut_link() {
     let endpoint = migration.urd.endpoint(&next);
     let switching = tokio::spawn(async move {
         let mut client = Client::connect(&endpoint).await;
-        let request = urdpb::FinishRequest { dry_run: false };
+        let request = urdpb::FinishRequest { dry_run: false, ..Default::default() };
         client.call::<_, urdpb::FinishResponse>(FINISH, request).await
     });
     let is_following = async || {
@@ -239,7 +239,7 @@ async fn an_etcd_without_keys_is_not_migrated() {
     let mut client = Client::connect(&urd.endpoint()).await;
     let begun = Instant::now();
     loop {
-        let request = urdpb::FinishRequest { dry_run: false };
+        let request = urdpb::FinishRequest { dry_run: false, ..Default::default() };
         let refused = client.call::<_, urdpb::FinishResponse>(FINISH, request).await.unwrap_err();
         if refused.message().contains("etcd has never had a key") {
             break;

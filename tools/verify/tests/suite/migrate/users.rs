@@ -93,7 +93,7 @@ async fn users_have_the_same_permissions_through_urd() {
     let refused = refused.expect("an answer to a request of v2");
     assert!(refused.body.contains("needs a v3 user with the role root"), "{}", refused.body);
 
-    let request = urdpb::FinishRequest { dry_run: false };
+    let request = urdpb::FinishRequest { dry_run: false, ..Default::default() };
     let finished: urdpb::FinishResponse =
         root.call("/urdpb.Migration/Finish", request).await.expect("finish the migration");
     assert!(finished.revision > 1, "{finished:?}");

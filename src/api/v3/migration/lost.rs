@@ -1,0 +1,79 @@
+//! `urdctl migrate finish --source-lost`: lets this cluster take writes without the one that it follows.
+//!
+//! Clients may have seen revisions of the source that were not copied. One entry ends the migration, raises the revision beyond
+//! them, and compacts. So each watch and each read at a former revision fails, and its client reads the keys again.
+
+use std::rc::Rc;
+
+use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
+
+use super::passing::NO_CLIENT;
+use super::switch::{newest, propose, refused};
+use super::{ASK_TIMEOUT, why_incomplete, within};
+use crate::api::node::{Log, linearizable};
+use crate::api::status::{Code, Status};
+use crate::ids::LeaseId;
+use crate::limits::{LEASE_TTL_MAX, NUMBER_MAX};
+use crate::store::mirror::{Failover, Step};
+use crate::version::Feature;
+
+pub(super) async fn finish<N: Log>(
+    node: &Rc<N>,
+    request: FinishRequest,
+) -> Result<FinishResponse, Status> {
+    let bump = Some(request.bump_revision).filter(|bump| *bump > 0);
+    let invalid = || Status::new(Code::InvalidArgument, "urd: --bump-revision is out of range");
+    let bump = bump.ok_or_else(invalid)?;
+    copied_revision(node).await?;
+    let text = ask_source(node).await?;
+    let checks = vec![Check { name: "the source is lost".to_owned(), passed: true, text }];
+    let revision = copied_revision(node).await?;
+    let raised =
+        revision.checked_add(bump).filter(|raised| raised.cast_unsigned() <= NUMBER_MAX / 2);
+    let raised = raised.ok_or_else(invalid)?;
+    if !request.dry_run {
+        propose(node, Step::Failover(Failover { revision, raised })).await?;
+        node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
+        tracing::warn!(revision, raised, "the source is declared lost: this cluster takes writes");
+    }
+    // The follower asks for the TTL of a lease up to a second after it has copied the first key.
+    let mut endless_leases = Vec::new();
+    node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
+        endless_leases.extend((lease.ttl == LEASE_TTL_MAX).then_some(id.0));
+    });
+    let response = FinishResponse { checks, revision, endless_leases, ..FinishResponse::default() };
+    Ok(FinishResponse { raised_revision: raised, ..response })
+}
+
+/// The last revision of the source that this cluster has. Fails unless it can go on from there.
+async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
+    linearizable(node).await?;
+    if let Some(reason) = why_incomplete(&**node) {
+        return Err(refused(&format!("{reason}; without the source, restore a backup")));
+    }
+    let view = &node.published().view;
+    let none = || refused("no migration is under way: this cluster takes writes");
+    let revision = view.mirror().ok_or_else(none)?.revision;
+    if !view.members().version().has(Feature::Failover) {
+        let version = Feature::Failover.needs();
+        return Err(refused(&format!("this needs cluster version {version}: upgrade all members")));
+    }
+    Ok(revision)
+}
+
+/// Why the source does not serve reads. Fails if it does, or if it refuses them.
+async fn ask_source<N: Log>(node: &Rc<N>) -> Result<String, Status> {
+    let Some(client) = node.state().migration.client() else { return Ok(NO_CLIENT.to_owned()) };
+    match within(&**node, newest(client, ASK_TIMEOUT)).await {
+        Err(status) if matches!(status.code, Code::Unavailable | Code::DeadlineExceeded) => {
+            Ok(status.message.into_owned())
+        }
+        Err(status) => Err(refused(&format!(
+            "the source is not lost, but refuses this cluster ({}): correct that, or stop the source",
+            status.message
+        ))),
+        Ok(revision) => Err(refused(&format!(
+            "the source responds, at revision {revision}: `urdctl migrate finish` without --source-lost loses nothing"
+        ))),
+    }
+}
