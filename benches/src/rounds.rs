@@ -74,7 +74,12 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
         let [base, head] = [base, head].map(|side| side.iter().map(value).collect::<Vec<_>>());
         let ratio = if is_paired { Ratio::of_pairs } else { Ratio::of_independent }(&base, &head);
         let [base, head] = [base, head].map(|side| figure(median(&side).unwrap_or_default()));
-        let (Ratio { estimate, low, high }, verdict) = (ratio, ratio.verdict(tolerance));
+        let Ratio { estimate, low, high } = ratio;
+        let verdict = match ratio.verdict(tolerance) {
+            // A run has a dozen tails with wide intervals, and one of them is often above 1 by chance.
+            Verdict::Slower if is_tail && low <= 1.0 + tolerance => Verdict::TooNoisy,
+            verdict => verdict,
+        };
         let (estimate, interval) = (format!("{estimate:.3}"), format!("{low:.3} to {high:.3}"));
         let cells =
             [load.into(), name.into(), base, head, estimate, interval, verdict.name().into()];

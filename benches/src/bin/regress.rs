@@ -19,7 +19,7 @@ use urd_benches::workload::{Extent, Operation, Workload};
 const RULE: &str = "\
 For each metric, the ratio of head to base has an interval with a confidence of 99 %. The tolerance is
 5 % for p50 and CPU, 10 % for p99, and 20 % for p99.9.
-  slower     the interval is above 1, and the ratio is beyond the tolerance
+  slower     the interval is above 1, and the ratio is beyond the tolerance; for a tail, the whole interval is
   same       the interval is below twice the tolerance
   too noisy  anything else
 A load that is slower, or whose p50 or CPU is too noisy, runs as many rounds again.
