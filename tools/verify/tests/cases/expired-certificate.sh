@@ -5,8 +5,8 @@
 cd "$T" || exit 1
 # issue NAME DAYS
 issue() {
-    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$1.key" -subj "/CN=$1" 2>/dev/null |
-        openssl x509 -req -days "$2" -signkey "$1.key" -extfile <(echo subjectAltName=IP:127.0.0.1) -out "$1.crt" 2>/dev/null ||
+    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$1.key" -subj "/CN=$1" -out "$1.csr" 2>/dev/null &&
+        openssl x509 -req -in "$1.csr" -days "$2" -signkey "$1.key" -extfile <(echo subjectAltName=IP:127.0.0.1) -out "$1.crt" 2>/dev/null ||
         wrong "openssl makes no certificate"
 }
 is_shown() {

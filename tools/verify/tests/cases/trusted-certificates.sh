@@ -8,8 +8,8 @@ issue() {
     local name=$1 issuer=$2 options=(-CA "$2.crt" -CAkey "$2.key")
     [ "$name" != "$issuer" ] || options=(-signkey "$name.key")
     [ $# = 2 ] || { printf '%s\n' "${@:3}" >extensions; options+=(-extfile extensions); }
-    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$name.key" -subj "/CN=$name" 2>>openssl.log |
-        openssl x509 -req -days 2 "${options[@]}" -out "$name.crt" 2>>openssl.log || wrong "openssl: $(tail -n 3 openssl.log)"
+    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$name.key" -subj "/CN=$name" -out request 2>>openssl.log
+    openssl x509 -req -in request -days 2 "${options[@]}" -out "$name.crt" 2>>openssl.log || wrong "openssl: $(tail -n 3 openssl.log)"
     if [ "$name" = "$issuer" ]; then
         cat "$name.crt" >>trusted.pem
         : >"$name.chain"
