@@ -11,6 +11,8 @@ const INTERVAL = 2000;
 export const STAGES = ["queue", "log", "replicate", "apply", "answer"];
 
 const listeners = new Set();
+/** Counts logins and logouts. A status that was requested before the last one is for another user. */
+let identity = 0;
 
 export const session = {
   /** The newest status. `null` before the first one. */
@@ -35,12 +37,14 @@ const notify = () => listeners.forEach((listener) => listener());
 export async function login(name, password) {
   const response = await call("auth/authenticate", { name, password });
   setToken(response.token);
+  identity += 1;
   session.user = name;
   await refresh();
 }
 
 export function logout() {
   setToken(null);
+  identity += 1;
   Object.assign(session, { user: null, status: null });
   refresh();
 }
@@ -105,10 +109,14 @@ function take(newest) {
 
 /** Requests the status now. */
 export async function refresh() {
+  const requester = identity;
   try {
-    take(await status());
+    const newest = await status();
+    if (requester !== identity) return;
+    take(newest);
   } catch (error) {
     if (!(error instanceof Failure)) throw error;
+    if (requester !== identity) return;
     session.error = error;
   }
   notify();
