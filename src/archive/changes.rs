@@ -31,7 +31,7 @@ impl Window {
     }
 
     /// Whether all changes up to this moment are unwanted.
-    fn begins_after(&self, moment: Moment) -> bool {
+    pub fn begins_after(&self, moment: Moment) -> bool {
         moment.revision < *self.revisions.start() || moment.time < *self.times.start()
     }
 }

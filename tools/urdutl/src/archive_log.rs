@@ -5,11 +5,15 @@ use std::fs::Permissions;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_lite::future::block_on;
 use serde_json::json;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
+use tempfile::TempDir;
 use urd::archive::Time;
 use urd::archive::catalogue::{NotArchived, Span};
 use urd::archive::changes::{Window, for_each_change};
@@ -25,8 +29,8 @@ use crate::output::Format;
 
 /// Print the changes of keys in an archive, oldest first
 ///
-/// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an object, with key and
-/// value in base64. The command replays the archive in a temporary directory, which needs space for a copy of the data: the
+/// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an object, with the key
+/// and any value in base64. The command replays the archive in a temporary directory, which needs space for a copy of the data: the
 /// variable TMPDIR chooses its place. The exit code is 1 if a file is damaged or missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -58,18 +62,27 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let (window, spans) = (args.window()?, catalogue(&args.archive)?.spans());
     if spans.is_empty() {
-        return Err(NotArchived::Nothing.into());
+        return Err(Failure::Unusable(format!(
+            "{}: {}",
+            args.archive.display(),
+            NotArchived::Nothing
+        )));
     }
-    let mut last: Option<&Span> = None;
+    let (scratch, mut last) = (create_scratch().map_err(unusable)?, None::<&Span>);
     for span in spans.iter().filter(|span| window.overlaps(span)) {
+        let begin = span.begin().revision;
+        if last.is_none() && begin > Revision(1) && !window.begins_after(span.begin()) {
+            complain(&format!("warning: the archive lacks the changes up to revision {begin}"));
+        }
         if let Some(last) = last.replace(span) {
             out.flush()?;
-            let (end, begin) = (last.end().revision, span.begin().revision);
+            let end = last.end().revision;
             complain(&format!(
                 "warning: the archive breaks off at revision {end}, and begins again after revision {begin}"
             ));
         }
-        print_span(args, (span, &window), format, out)?;
+        let directory = tempfile::tempdir_in(&scratch).map_err(unusable)?;
+        print_span(args, (span, &window), directory.path(), format, out)?;
     }
     if last.is_none() {
         complain("warning: the archive has no change in that range: see `urdutl archive list`");
@@ -77,21 +90,36 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     Ok(check_files(&args.archive)?)
 }
 
+/// Creates a directory that is removed when it is dropped, and when a signal ends the program.
+fn create_scratch() -> io::Result<TempDir> {
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
+    // The data may have secrets.
+    let private = Permissions::from_mode(0o700);
+    let scratch = tempfile::Builder::new().prefix("urdutl-log-").permissions(private).tempdir()?;
+    let path = scratch.path().to_owned();
+    std::thread::Builder::new().spawn(move || {
+        if let Some(signal) = signals.forever().next() {
+            // The replay may create a file meanwhile.
+            (0..3).any(|_| std::fs::remove_dir_all(&path).is_ok());
+            emulate_default_handler(signal).ok();
+        }
+    })?;
+    Ok(scratch)
+}
+
+fn unusable(error: io::Error) -> Failure {
+    let place = std::env::temp_dir();
+    Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", place.display()))
+}
+
 fn print_span(
     args: &Args,
     (span, window): (&Span, &Window),
+    scratch: &Path,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let unusable = |error: io::Error| {
-        let place = std::env::temp_dir();
-        Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", place.display()))
-    };
-    // The data may have secrets.
-    let private = Permissions::from_mode(0o700);
-    let scratch = tempfile::Builder::new().prefix("urdutl-log-").permissions(private).tempdir();
-    let scratch = scratch.map_err(unusable)?;
-    let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
+    let disk = PlainDisk::open(scratch).map_err(unusable)?;
     let print = |time, change: Version<'_>| {
         if !args.has(&change.key) {
             return ControlFlow::Continue(());

@@ -26,7 +26,7 @@ pub(super) async fn finish<N: Log>(
     let bump = bump.ok_or_else(invalid)?;
     copied_revision(node).await?;
     let text = ask_source(node).await?;
-    let checks = vec![Check { name: "the source is lost".to_owned(), passed: true, text }];
+    let checks = vec![Check { name: "the source does not respond".to_owned(), passed: true, text }];
     let revision = copied_revision(node).await?;
     let raised =
         revision.checked_add(bump).filter(|raised| raised.cast_unsigned() <= NUMBER_MAX / 2);

@@ -26,7 +26,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// compaction has removed, see `urdutl archive log`.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
-    key: OsString,
+    /// A key, or the beginning of keys
+    #[arg(value_name = "KEY")]
+    word: OsString,
     /// List the changes of all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
@@ -50,7 +52,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
         let text = format!("--from-revision={first} is after --to-revision={last}");
         return Err(Failure::bad_feature(text));
     }
-    let (span, client) = (Span::of_key(args.key, args.prefix)?, Rc::new(Client::new(global)?));
+    let (span, client) = (Span::of_key(args.word, args.prefix)?, Rc::new(Client::new(global)?));
     let last = span.revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
     let (mut first, mut may_skip) = (args.from_revision.unwrap_or(1), args.from_revision.is_none());
     let watch = |start_revision| {

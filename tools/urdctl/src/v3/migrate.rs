@@ -22,7 +22,7 @@ const NEXT_STEPS: &str =
 pub(crate) enum MigrateCommand {
     /// Print the progress of the copy of etcd, or the clients that are left there
     Status,
-    /// Stop writes at etcd and allow them at this cluster
+    /// Stop writes at the source, which is etcd or Urd, and allow them at this cluster
     Finish {
         /// Run the checks without a change
         #[arg(long)]

@@ -35,7 +35,9 @@ const REFUSALS: [&str; 3] =
 /// meanwhile is left alone. The exit code is 1 if any key is not reverted.
 #[derive(Debug, Args)]
 pub(crate) struct RevertArgs {
-    key: OsString,
+    /// A key, or the beginning of keys
+    #[arg(value_name = "KEY")]
+    word: OsString,
     /// Revert all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
@@ -55,7 +57,7 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     if printer.format != Format::Simple {
         return Err(Failure::bad_feature("revert has only the output format simple"));
     }
-    let (span, client) = (Span::of_key(args.key, args.prefix)?, Client::new(global)?);
+    let (span, client) = (Span::of_key(args.word, args.prefix)?, Client::new(global)?);
     let Plan { changes, ended } =
         plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
     for change in &changes {

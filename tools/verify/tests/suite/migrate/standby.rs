@@ -109,6 +109,8 @@ async fn a_standby_keeps_its_data_until_it_has_a_new_snapshot() {
     old.compact(pb::CompactionRequest { revision: 4, physical: true }).await.expect("compact");
     link.mend_for(256 << 10);
     until("the link breaks within the snapshot", async || link.is_cut()).await;
+    // The standby has other connections, too.
+    link.cut();
     let flags = [&LOST[..], &["--bump-revision=10"]].concat();
     let finished = migrate(&standby, &flags).await.expect("finish");
     assert!(finished.contains("takes writes now, after revision 12"), "{finished}");
