@@ -30,8 +30,8 @@ use crate::output::Format;
 /// Print the changes of keys in an archive, oldest first
 ///
 /// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an object, with the key
-/// and any value in base64. The command replays the archive in a temporary directory, which needs space for a copy of the data: the
-/// variable TMPDIR chooses its place. The exit code is 1 if a file is damaged or missing.
+/// and any value in base64. The command replays the archive in a temporary directory, which needs space for a copy of the
+/// data: the variable TMPDIR chooses its place. The exit code is 1 if a file is damaged or missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The archive: a member's --archive-dir, or a copy of it
