@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use memmap2::Advice;
 
 use crate::damage::Damage;
+use crate::direct::Read;
 use crate::map::Map;
 use crate::numbers::Input;
 
@@ -158,12 +159,25 @@ impl Blob {
 
     #[inline(never)]
     fn verify_page(&self, page: usize) -> Checked<()> {
-        let (all, begin) = (self.all(), page * PAGE_BYTES);
-        let found = crc32fast::hash(&all[begin..self.body_bytes.min(begin + PAGE_BYTES)]);
-        if all[self.body_bytes + 4 * page..].starts_with(&found.to_le_bytes()) {
+        let begin = page * PAGE_BYTES;
+        if self.is_intact(begin, &self.all()[begin..]) {
             return Ok(());
         }
         Err(self.damage(begin, "the checksum of the page is wrong"))
+    }
+
+    /// Whether `bytes` begin with the page at the offset `begin`.
+    pub(crate) fn is_intact(&self, begin: usize, bytes: &[u8]) -> bool {
+        let found = crc32fast::hash(&bytes[..PAGE_BYTES.min(self.body_bytes - begin)]);
+        self.all()[self.body_bytes + 4 * (begin / PAGE_BYTES)..].starts_with(&found.to_le_bytes())
+    }
+
+    /// The direct read of the pages of `range`, unless the last one is in memory.
+    pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<Read<'_>> {
+        let Storage::Mapped(map) = &self.storage else { return None };
+        let Range { start, end } = pages(&(range.start..range.end.min(self.body_bytes)));
+        let is_missing = start < end && !map.is_cached((end - 1) * PAGE_BYTES);
+        Some((is_missing.then(|| map.direct())??, start * PAGE_BYTES..end * PAGE_BYTES))
     }
 
     /// Requests bytes from the disk, without waiting for them.

@@ -29,6 +29,7 @@ mod blob;
 mod change;
 mod check;
 mod damage;
+mod direct;
 mod directory;
 mod engine;
 mod history;

@@ -1,11 +1,11 @@
-//! Files that are mapped into memory for reading, and hints for the CPU's cache. It is the only file of the engine with `unsafe`
-//! code.
+//! Files that are mapped into memory for reading, and hints for the CPU's cache.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
-use std::sync::{LazyLock, mpsc};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{LazyLock, OnceLock, mpsc};
 
 use memmap2::{Advice, Mmap};
 
@@ -21,7 +21,12 @@ static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     sender
 });
 
-pub(crate) struct Map(Option<Mmap>);
+pub(crate) struct Map {
+    map: Option<Mmap>,
+    path: PathBuf,
+    /// The file for [direct reads](crate::direct), opened at the first one.
+    direct: OnceLock<Option<File>>,
+}
 
 impl Map {
     #[allow(unsafe_code)]
@@ -32,7 +37,8 @@ impl Map {
         // them again, and shortens none that is protected. Its owner locks the directory. If another process writes regardless,
         // a checksum fails: the bytes are read as `u8`, which has no invalid values.
         let map = unsafe { Mmap::map(&file) };
-        map.map(|map| Self(Some(map))).map_err(|error| match error.kind() {
+        let of = |map| Self { map: Some(map), path: path.to_owned(), direct: OnceLock::new() };
+        map.map(of).map_err(|error| match error.kind() {
             io::ErrorKind::OutOfMemory => io::Error::other(format!(
                 "this process has no address space left ({error}): lift the limit with `ulimit -v unlimited`, or \
                  LimitAS=infinity in a systemd unit"
@@ -43,12 +49,28 @@ impl Map {
 
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
-        self.0.as_deref().unwrap_or_default()
+        self.map.as_deref().unwrap_or_default()
+    }
+
+    /// `None` if the file system has no direct reads, or if the file is deleted.
+    pub(crate) fn direct(&self) -> Option<&File> {
+        let open = || File::options().read(true).custom_flags(libc::O_DIRECT).open(&self.path).ok();
+        self.direct.get_or_init(open).as_ref()
+    }
+
+    /// Whether the page at `offset` is in the page cache. True if the kernel does not say.
+    #[allow(unsafe_code)]
+    pub(crate) fn is_cached(&self, offset: usize) -> bool {
+        let (page, mut state) = (&self.bytes()[offset..][..1], 1_u8);
+        // SAFETY: the address is mapped, and the kernel writes one byte for one page. It refuses an address that does not begin
+        // one of its pages.
+        unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut state) };
+        state & 1 != 0
     }
 
     /// Advice is only a hint, so errors are ignored.
     pub(crate) fn advise(&self, advice: Advice, range: Range<usize>) {
-        if let Some(map) = &self.0 {
+        if let Some(map) = &self.map {
             let end = range.end.min(map.len());
             map.advise_range(advice, range.start.min(end), end.saturating_sub(range.start)).ok();
         }
@@ -57,7 +79,9 @@ impl Map {
 
 impl Drop for Map {
     fn drop(&mut self) {
-        if let Some(map) = self.0.take().filter(|map| map.len() >= LARGE_BYTES) {
+        // The mapping must be the last reference to a deleted file.
+        self.direct.take();
+        if let Some(map) = self.map.take().filter(|map| map.len() >= LARGE_BYTES) {
             UNMAPPER.send(map).ok();
         }
     }

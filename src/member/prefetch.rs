@@ -220,7 +220,11 @@ impl<W: World> Member<W> {
 }
 
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
-    let look_ups = view.look_up(&batch, part.clone(), Medium::Disk);
+    // Other commands read the leaves of their keys again.
+    let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
+    let are_puts = batch.commands()[part.clone()].iter().all(is_put);
+    let from = if are_puts { Medium::DiskUncached } else { Medium::Disk };
+    let look_ups = view.look_up(&batch, part.clone(), from);
     for command in &batch.commands()[part] {
         store::prefetch(view, command, limits::PREFETCH_BYTES_PER_COMMAND);
     }

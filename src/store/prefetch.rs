@@ -38,7 +38,7 @@ pub struct LookUp {
 impl LookUp {
     /// Looks up the keys of the first of `commands`.
     pub(super) fn of(reader: &Reader, batch: &Batch, commands: Range<usize>, from: Medium) -> Self {
-        let count = if from == Medium::Disk { KEYS_TOGETHER } else { COMMANDS_TOGETHER };
+        let count = if from == Medium::Memory { COMMANDS_TOGETHER } else { KEYS_TOGETHER };
         let commands = commands.start..commands.end.min(commands.start + count);
         let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_TOGETHER);
         Self { found: reader.look_up(keys, from), commands }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::Index;
 use crate::change::ChangeId;
 use crate::run::filter::Hash;
-use crate::run::{Entry, Medium, descend};
+use crate::run::{Entry, Medium, descend, newest_entries};
 
 /// The newest entries that some keys had at one time. It never changes the result of a look-up.
 pub struct Found {
@@ -52,18 +52,20 @@ impl Index {
     pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
         let descents = descend(&self.runs, keys, from);
         let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
-        let keys = descents.iter().map(|descent| {
-            let (entry, begin) = (descent.entry(), bytes.len());
-            bytes.extend_from_slice(descent.key);
+        let mut keys = Vec::with_capacity(descents.len());
+        newest_entries(&descents, from, |key, entry| {
+            let begin = bytes.len();
+            bytes.extend_from_slice(key);
             let key = begin..bytes.len();
             bytes.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
-            Key { key, end: bytes.len(), entry: entry.map(|it| (it.id, it.is_live, it.was_live)) }
+            let entry = entry.map(|it| (it.id, it.is_live, it.was_live));
+            keys.push(Key { key, end: bytes.len(), entry });
         });
         Found {
             lineage: Arc::clone(&self.lineage),
             since: self.runs.last().map_or(0, |run| run.footer.newest),
             hashes: descents.iter().map(|it| it.hash).collect(),
-            keys: keys.collect(),
+            keys,
             bytes,
         }
     }

@@ -14,7 +14,7 @@ pub(crate) use self::merge::Merge;
 pub use self::node::Entry;
 pub(crate) use self::node::Node;
 pub use self::prefetch::Medium;
-pub(crate) use self::prefetch::descend;
+pub(crate) use self::prefetch::{descend, newest_entries};
 pub(crate) use self::sum::Sum;
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
@@ -133,7 +133,7 @@ impl Run {
     ) -> Checked<(Node<'a>, usize)> {
         // The checksum of the node covers its length.
         let length = Node::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
-        let node = Node::parse(&self.blob, get(&self.blob, offset..offset + length)?);
+        let node = Node::parse(Some(&self.blob), get(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 

@@ -74,7 +74,7 @@ pub(crate) struct Node<'a> {
     flags: u8,
     /// Bytes that all keys have in common.
     prefix: u8,
-    /// `None` for a lone leaf.
+    /// `None` for a lone leaf, and for a verified copy.
     blob: Option<&'a Blob>,
 }
 
@@ -86,12 +86,12 @@ impl<'a> Node<'a> {
     }
 
     #[inline]
-    pub(super) fn parse(blob: &'a Blob, bytes: &'a [u8]) -> Option<Self> {
+    pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
         let (&[_, _, _, _, low, high, flags, prefix], rest) = bytes.split_first_chunk()?;
         let count = usize::from(u16::from_le_bytes([low, high]));
         let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
         let slots = slots.as_chunks().0;
-        (count > 0).then_some(Self { slots, cells, flags, prefix, blob: Some(blob) })
+        (count > 0).then_some(Self { slots, cells, flags, prefix, blob })
     }
 
     /// A leaf whose slots are offsets.
@@ -131,7 +131,7 @@ impl<'a> Node<'a> {
     /// The kernel may read a page from the disk again after its checksum was verified, so any cell may be invalid.
     #[cold]
     pub(super) fn damaged(&self) -> ! {
-        let blob = self.blob.expect("invariant: a lone leaf was encoded by this process");
+        let blob = self.blob.expect("invariant: a node in the heap is valid");
         let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.all().as_ptr().addr();
         blob.damage(offset, "an invalid cell").abort()
     }
@@ -289,6 +289,6 @@ mod tests {
         // The length of the key.
         bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
         let blob = Blob::in_memory(bytes);
-        Node::parse(&blob, &blob.all()[3..]).unwrap().entry(0);
+        Node::parse(Some(&blob), &blob.all()[3..]).unwrap().entry(0);
     }
 }

@@ -3,19 +3,28 @@
 //! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss waits for the one before. Here
 //! all keys take each step together, so their misses overlap.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::build::leaf_end;
 use super::filter::Hash;
 use super::node::BRANCH_BYTES;
-use super::{Child, Entry, Run};
+use super::{Child, Entry, Node, Run};
+use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
+use crate::direct::{self, Read};
 use crate::map::load_ahead;
 
 /// The filters of smaller runs are in the cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
 /// Cache lines with the header and the slots of a usual node.
 const SLOT_LINES: usize = 6;
+/// One of this many missing leaves is read through the page cache. So leaves that are used often get there.
+const ADMITTED_ONE_OF: u32 = 32;
+
+thread_local! {
+    static MISSING_LEAVES: Cell<u32> = const { Cell::new(0) };
+}
 
 /// Where the nodes are expected to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +32,8 @@ pub enum Medium {
     Memory,
     /// All leaves are requested before the first one is read.
     Disk,
+    /// Most leaves that are not in memory are read [past the page cache](direct). It is for keys that nothing else reads soon.
+    DiskUncached,
 }
 
 /// The way of one key from a root to a leaf.
@@ -49,18 +60,44 @@ impl<'r> Descent<'r, '_> {
         (self.offset, self.height) = (offset, self.height - 1);
         match from {
             Medium::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
+            Medium::DiskUncached if self.height == 0 => {}
             // Branches are read so often that they stay in memory.
-            Medium::Disk if !run.blob.was_read(offset) => {
+            Medium::Disk | Medium::DiskUncached if !run.blob.was_read(offset) => {
                 run.blob.request(offset..offset + BRANCH_BYTES);
             }
             _ => run.load_slots(offset),
         }
     }
 
-    /// The newest entry of the key.
+    /// The direct read of the leaf, unless it is in the page cache or is requested for that.
+    fn read_if_missing(&self) -> Option<Read<'r>> {
+        let (blob, leaf) = (&self.runs.last()?.blob, self.offset..leaf_end(self.offset));
+        let read = blob.read_if_missing(&leaf)?;
+        MISSING_LEAVES.set((MISSING_LEAVES.get() + 1) % ADMITTED_ONE_OF);
+        if MISSING_LEAVES.get() == 0 {
+            blob.request(leaf);
+            return None;
+        }
+        Some(read)
+    }
+
+    /// The leaf in a copy of its pages. `None` if it is longer or damaged, which a read of the mapping then reports.
+    fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<Node<'c>> {
+        let (blob, skipped) = (&self.runs.last()?.blob, self.offset % PAGE_BYTES);
+        let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
+        let leaf =
+            pages.all(|(begin, page)| blob.is_intact(begin, page)).then(|| &copy[skipped..])?;
+        Node::parse(None, leaf.get(..Node::length(leaf))?)
+    }
+
+    /// The newest entry of the key. `copy` has the pages of its leaf.
     #[inline]
-    pub(crate) fn entry(&self) -> Option<Entry<'r>> {
-        let (leaf, _) = self.runs.last()?.node(self.offset);
+    fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Option<Entry<'c>>
+    where
+        'r: 'c,
+    {
+        let run = self.runs.last()?;
+        let leaf = copy.and_then(|it| self.leaf_in(it)).unwrap_or_else(|| run.node(self.offset).0);
         let index = leaf.before(self.key, ChangeId::MAX);
         let entry = (index < leaf.len()).then(|| leaf.entry(index));
         entry.filter(|entry| entry.key == self.key).or_else(|| {
@@ -104,6 +141,22 @@ pub(crate) fn descend<'r, 'k>(
         descents.iter().for_each(Descent::load_cells);
     }
     descents
+}
+
+/// Passes the newest entry of each key to `take`.
+#[inline]
+pub(crate) fn newest_entries(
+    descents: &[Descent<'_, '_>],
+    from: Medium,
+    mut take: impl FnMut(&[u8], Option<Entry<'_>>),
+) {
+    if from != Medium::DiskUncached {
+        return descents.iter().for_each(|it| take(it.key, it.entry(None)));
+    }
+    let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();
+    direct::read_all(&reads, |copies| {
+        descents.iter().zip(copies).for_each(|(it, copy)| take(it.key, it.entry(*copy)));
+    });
 }
 
 impl Run {

@@ -115,3 +115,32 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
     assert!(!has_keys() && block_on(crate::open(&disk)).unwrap().live_keys() == 0);
 }
+
+#[test]
+fn leaves_that_are_not_cached_give_the_same_entries() {
+    // The usual directory for temporary files may have no direct reads.
+    let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
+    let directory = directory.unwrap();
+    let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
+    let (mut engine, mut revision) = (Engine::new(), 0);
+    // Some leaves are longer than a read.
+    let key = |number| [key(number), vec![0; if number % 999 == 0 { 9000 } else { 0 }]].concat();
+    (0..30_000).step_by(2).for_each(|it| write(&mut engine, &mut revision, &key(it), Some(b"")));
+    block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+    drop(engine);
+    for first in [0, 1, 998] {
+        let mut engine = block_on(crate::open(&disk)).unwrap();
+        for file in std::fs::read_dir(directory.path()).unwrap() {
+            let file = std::fs::File::open(file.unwrap().path()).unwrap();
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        }
+        engine.expect_scattered_reads(true);
+        let numbers = (first..30_000).step_by(333);
+        let keys: Vec<_> = numbers.clone().map(key).collect();
+        engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Medium::DiskUncached));
+        for (number, key) in numbers.zip(&keys) {
+            let found = engine.place(key).1.map(|entry| entry.id.revision);
+            assert_eq!(found, (number % 2 == 0).then_some(number / 2 + 1), "{number}");
+        }
+    }
+}

@@ -287,6 +287,7 @@ const PROGRAMS_WITHOUT_TESTS: [&str; 3] =
 const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
+    "src/engine/direct.rs",              // reads past the page cache, with the kernel's AIO
     "src/tree/map.rs",                   // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
@@ -619,6 +620,7 @@ fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
         .any(|prefix| source.path.starts_with(prefix));
     // Checkpoints are written through the disk's seam, and mapped.
     let does_io = [
+        "src/engine/direct.rs",
         "src/engine/directory.rs",
         "src/engine/map.rs",
         "src/engine/transfer.rs",
