@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use prost::Message;
 
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "rpc.proto",
     "kv.proto",
     "auth.proto",
@@ -18,6 +18,7 @@ const SOURCES: [&str; 9] = [
     "election.proto",
     "health.proto",
     "migration.proto",
+    "repair.proto",
     "reflection.proto",
     "reflection_v1alpha.proto",
 ];

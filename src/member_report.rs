@@ -47,6 +47,9 @@ pub struct MemberReport {
     pub version: String,
     #[prost(bool, tag = "11")]
     pub is_disk_full: bool,
+    /// Damage in the member's files that is not repaired yet.
+    #[prost(string, tag = "21")]
+    pub damage: String,
 }
 
 /// The newest report of a member, or why there is none.

@@ -99,6 +99,7 @@ methods! {
     MigrationFinish Unary "/urdpb.Migration/Finish"
     MigrationAbort Unary "/urdpb.Migration/Abort"
     MigrationRelease Unary "/urdpb.Migration/Release"
+    Scrub Unary "/urdpb.Repair/Scrub"
     HealthCheck Unary "/grpc.health.v1.Health/Check"
     HealthList Unary "/grpc.health.v1.Health/List"
     HealthWatch Answers "/grpc.health.v1.Health/Watch"

@@ -26,6 +26,7 @@ pub mod quota;
 pub mod read;
 pub(crate) mod reply;
 pub(crate) mod scope;
+pub mod scrubs;
 pub(crate) mod service;
 pub mod slow;
 pub mod state;

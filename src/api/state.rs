@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::busiest::Sampler;
 use super::cors::Origins;
 use super::limits::Limits;
+use super::scrubs::Scrubs;
 use super::slow::SlowCalls;
 use super::v2::{hub as v2_hub, logins::Logins};
 use super::v3::watch::hub::Hub;
@@ -39,6 +40,8 @@ pub struct ShardState {
     pub v2_logins: Logins,
     /// Counters for v2's statistics. All shards share them.
     pub v2_tally: Arc<v2_hub::Tally>,
+    /// Scrubs and damage. All shards share them.
+    pub scrubs: Arc<Scrubs>,
     /// Turns of large reads.
     pub turns: Turns,
 }

@@ -32,6 +32,7 @@ fn is_change(method: Method) -> bool {
         // The same holds for a request that only lists alarms.
         | Method::Alarm
         | Method::Defragment
+        | Method::Scrub
         | Method::MoveLeader
         | Method::Downgrade
         | Method::AuthEnable

@@ -21,6 +21,13 @@ pub struct Archive {
     pub retention: Duration,
 }
 
+impl Archive {
+    /// The archive, as `urdutl` takes it.
+    pub fn place(&self) -> String {
+        self.directory.display().to_string()
+    }
+}
+
 pub(super) fn build(
     settings: &Settings,
     warnings: &mut Vec<String>,

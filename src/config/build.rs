@@ -60,6 +60,11 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         auto_compaction: auto_compaction(settings, warnings)?,
         quota_bytes: quota_bytes(settings)?,
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
+        scrub_interval: settings.read("scrub-interval", values::duration_with_days)?,
+        auto_rejoin: settings.read("auto-rejoin", values::boolean)?,
+        leader_priority: settings.read("leader-priority", |text| {
+            text.parse().map_err(|_| format!("must be a number from 0 to {}", u32::MAX))
+        })?,
         compress_values: settings.read("compress-values", values::boolean)?,
         snapshot_count: snapshot_count(settings)?,
         snapshot_catchup_entries: number(settings, "snapshot-catchup-entries")?

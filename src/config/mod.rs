@@ -143,6 +143,12 @@ pub struct Config {
     pub quota_bytes: i64,
     /// `--auto-disarm`: whether the NOSPACE alarm is disarmed once there is room.
     pub auto_disarm: bool,
+    /// `--scrub-interval`; zero for never.
+    pub scrub_interval: Duration,
+    /// `--auto-rejoin`.
+    pub auto_rejoin: bool,
+    /// `--leader-priority`.
+    pub leader_priority: u32,
     /// `--compress-values`: whether this member compresses long values.
     pub compress_values: bool,
     /// `--snapshot-count`: log entries after which a checkpoint begins.

@@ -1,8 +1,8 @@
 //! The bytes of a run or a segment: in the heap, or in a file with a checksum for each page.
 
 use std::ops::Range;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use memmap2::Advice;
 
@@ -20,6 +20,20 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 
 pub(crate) type Checked<T> = Result<T, Box<Damage>>;
 
+/// The number of pages that reads may still verify although they were verified before.
+static RECHECKS: AtomicI64 = AtomicI64::new(0);
+
+/// Lets the next reads verify this many pages again: a page can change, for example when the kernel reads it from the disk again.
+/// Under full load that would double the cost of a look-up, so the owner gives an allowance at intervals.
+pub fn allow_rechecks(pages: u32) {
+    RECHECKS.store(pages.into(), Relaxed);
+}
+
+#[inline]
+fn may_recheck() -> bool {
+    RECHECKS.load(Relaxed) > 0 && RECHECKS.fetch_sub(1, Relaxed) > 0
+}
+
 /// Identifies a file and its contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileId {
@@ -34,6 +48,16 @@ pub(crate) enum Storage {
     Mapped(Map),
 }
 
+impl Storage {
+    #[inline]
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Heap(bytes) => bytes,
+            Self::Mapped(map) => map.bytes(),
+        }
+    }
+}
+
 pub(crate) struct Blob {
     storage: Storage,
     body_bytes: usize,
@@ -46,6 +70,8 @@ struct Origin {
     name: String,
     /// A bit for each page of the body that has been verified.
     verified: Box<[AtomicU64]>,
+    /// [`Blob::get`] verifies nothing.
+    is_trusted: bool,
 }
 
 impl Blob {
@@ -58,22 +84,24 @@ impl Blob {
     pub(crate) fn of_file(name: String, number: u64, storage: Storage) -> Checked<Self> {
         let mut blob = Self { storage, body_bytes: 0, file: None };
         let bytes = blob.all().len();
-        let trailer = || {
-            let mut input = Input(blob.all().last_chunk::<TRAILER_BYTES>()?);
-            let (body, fingerprint) = (usize::try_from(input.u64()?).ok()?, input.u32()?);
-            let fits = input.0 == MAGIC && body < bytes && file_bytes(body) == bytes;
-            fits.then_some((body, fingerprint))
-        };
-        let Some((body_bytes, fingerprint)) = trailer() else {
+        let fits = |(body, _): &(usize, u32)| *body < bytes && file_bytes(*body) == bytes;
+        let Some((body_bytes, fingerprint)) = trailer(blob.all()).filter(fits) else {
             let what = "the file does not end with a valid trailer".to_owned();
             let offset = bytes.saturating_sub(TRAILER_BYTES) as u64;
             return Err(Box::new(Damage { file: name, offset, what }));
         };
         let verified = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
         let id = FileId { number, bytes: bytes as u64, fingerprint };
-        blob.file = Some(Box::new(Origin { id, name, verified: verified.collect() }));
+        blob.file =
+            Some(Box::new(Origin { id, name, verified: verified.collect(), is_trusted: false }));
         blob.body_bytes = body_bytes;
         Ok(blob)
+    }
+
+    /// For a reader that has other checksums, and has to read beside damage.
+    pub(crate) fn trusted(mut self) -> Self {
+        self.file.iter_mut().for_each(|file| file.is_trusted = true);
+        self
     }
 
     pub(crate) fn file(&self) -> Option<FileId> {
@@ -91,10 +119,7 @@ impl Blob {
 
     #[inline]
     pub(crate) fn all(&self) -> &[u8] {
-        match &self.storage {
-            Storage::Heap(bytes) => bytes,
-            Storage::Mapped(map) => map.bytes(),
-        }
+        self.storage.bytes()
     }
 
     #[cold]
@@ -110,14 +135,14 @@ impl Blob {
         bytes.ok_or_else(|| self.damage(range.start, "a reference beyond the end of the file"))
     }
 
-    /// Bytes of the body. Each page is verified at its first read.
+    /// Bytes of the body. Each page is verified at its first read, and at later ones as [allowed](allow_rechecks).
     #[inline]
     pub(crate) fn get(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.unverified(range.clone())?;
         if let Some(file) = &self.file {
             for page in pages(&range) {
                 let (word, bit) = (&file.verified[page / 64], 1 << (page % 64));
-                if word.load(Relaxed) & bit == 0 {
+                if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.is_trusted {
                     self.verify_page(page)?;
                     word.fetch_or(bit, Relaxed);
                 }
@@ -213,6 +238,18 @@ fn pages(range: &Range<usize>) -> Range<usize> {
     range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
 }
 
+/// The length of the body and the fingerprint, from the last bytes of a file.
+fn trailer(last: &[u8]) -> Option<(usize, u32)> {
+    let mut input = Input(last.last_chunk::<TRAILER_BYTES>()?);
+    let found = (usize::try_from(input.u64()?).ok()?, input.u32()?);
+    (input.0 == MAGIC).then_some(found)
+}
+
+/// The length of the body, from the last bytes of a file.
+pub(crate) fn body_bytes(last: &[u8]) -> Option<usize> {
+    trailer(last).map(|(bytes, _)| bytes)
+}
+
 fn file_bytes(body_bytes: usize) -> usize {
     (body_bytes + 4 * body_bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES).next_multiple_of(PAGE_BYTES)
 }
@@ -253,7 +290,7 @@ impl Sealer {
         last
     }
 
-    fn add(&mut self, bytes: &[u8]) {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
         assert!(self.offset.is_multiple_of(PAGE_BYTES as u64), "invariant: pieces are whole pages");
         let checksums =
             bytes.chunks(PAGE_BYTES).flat_map(|page| crc32fast::hash(page).to_le_bytes());

@@ -1,5 +1,7 @@
 //! Bytes that are not what was written.
 
+use std::sync::OnceLock;
+
 use thiserror::Error;
 
 pub(crate) const REMEDY: &str =
@@ -13,6 +15,21 @@ pub struct Damage {
     pub what: String,
 }
 
+/// The process's reaction to damage in its files.
+pub struct Observer {
+    /// An export has failed.
+    pub found: fn(&Damage),
+    /// A read cannot go on.
+    pub stuck: fn(&Damage) -> !,
+}
+
+static OBSERVER: OnceLock<Observer> = OnceLock::new();
+
+/// Only the first call counts.
+pub fn observe(observer: Observer) {
+    OBSERVER.get_or_init(|| observer);
+}
+
 /// The value of a read that has no way to report damage.
 #[track_caller]
 pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
@@ -23,6 +40,13 @@ impl Damage {
     #[cold]
     #[track_caller]
     pub(crate) fn abort(&self) -> ! {
-        panic!("{self}; {REMEDY}")
+        match OBSERVER.get() {
+            Some(observer) => (observer.stuck)(self),
+            None => panic!("{self}; {REMEDY}"),
+        }
+    }
+
+    pub(crate) fn report(&self) {
+        OBSERVER.get().inspect(|observer| (observer.found)(self));
     }
 }

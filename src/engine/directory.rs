@@ -84,6 +84,11 @@ pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
     let is_old = |page: &&[u8]| manifest::format(page).is_some_and(|format| format < FORMAT);
     let has_files = listed.iter().any(|file| file_number(&file.name).is_some());
+    // A manifest whose format is damaged must not pass for a tree: its files would be deleted.
+    let last = disk.map(CHECKPOINT_FILE, file.bytes.saturating_sub(64)..file.bytes).map_err(&io)?;
+    if has_files && crate::blob::body_bytes(last.as_ref()).is_some() {
+        return Ok(false);
+    }
     let is_later = pages.first().and_then(|page| manifest::format(page)) >= Some(FORMAT);
     Ok(pages.iter().any(is_old) || !is_later && !has_files)
 }
@@ -125,21 +130,25 @@ pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, Failure> {
     read_named(disk, CHECKPOINT_FILE).await
 }
 
-pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, Failure> {
+/// A manifest with its file, and each file that it lists.
+pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
+
+/// `None` if there is no manifest.
+pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loaded>, Failure> {
     let listed = disk.list().await.map_err(Failure::of(disk, "find", name))?;
     let load = |name: &str| {
         let bytes = listed.iter().find(|file| file.name == name).map(|file| file.bytes);
         bytes.filter(|bytes| *bytes > 0).map(|bytes| storage(disk, name, bytes)).transpose()
     };
-    let Some(own) = load(name)? else { return Ok(Engine::new()) };
-    let beginning = match &own {
-        Storage::Heap(bytes) => bytes,
-        Storage::Mapped(map) => map.bytes(),
-    };
-    if let Some(found) = manifest::format(beginning).filter(|found| *found > FORMAT) {
+    let Some(own) = load(name)? else { return Ok(None) };
+    let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
+    let own = Blob::of_file(disk.path(name), 0, own);
+    // Damage may have changed the number.
+    if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
+    {
         return Err(Failure::Newer { file: disk.path(name), found });
     }
-    let own = Blob::of_file(disk.path(name), 0, own)?;
+    let own = own?;
     let manifest = Manifest::decode(&own)?;
     let mut blobs = Vec::new();
     for file in &manifest.files {
@@ -148,12 +157,15 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
             let what = "the checkpoint lists this file, which is missing or empty".to_owned();
             Box::new(Damage { file: disk.path(&name), offset: 0, what })
         };
-        blobs.push(Blob::of_file(
-            disk.path(&name),
-            file.id.number,
-            load(&name)?.ok_or_else(missing)?,
-        )?);
+        let storage = load(&name)?.ok_or_else(missing);
+        blobs.push(storage.and_then(|it| Blob::of_file(disk.path(&name), file.id.number, it)));
     }
+    Ok(Some((own, manifest, blobs)))
+}
+
+pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, Failure> {
+    let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
+    let blobs = blobs.into_iter().collect::<Checked<_>>()?;
     let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
     let mut engine = Engine::of(manifest.assemble(&own, blobs)?, next_file);
     engine.plan.checkpoint = manifest.number;

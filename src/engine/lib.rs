@@ -23,7 +23,8 @@
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
 //! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
 //!
-//! A read of damaged bytes panics with file and offset. Jobs, [`Export`] and [`Reader::check`] return a [`Damage`] instead.
+//! A read of damaged bytes calls the [`Observer`], or panics with file and offset. Jobs, [`Export`] and [`Reader::check`] return a
+//! [`Damage`] instead. [`Salvage`] builds a damaged directory anew.
 
 mod blob;
 mod change;
@@ -42,13 +43,16 @@ mod output;
 mod plan;
 mod reader;
 mod run;
+mod salvage;
+mod scrub;
 mod staging;
 #[cfg(test)]
 mod tests;
 mod transfer;
 
+pub use blob::allow_rechecks;
 pub use change::ChangeId;
-pub use damage::Damage;
+pub use damage::{Damage, Observer, observe};
 pub use directory::{CHECKPOINT_FILE, Failure, is_tree, open, read, remove, remove_files, replace};
 pub use engine::{Engine, Place};
 pub use history::{Change, Changes, Replaced};
@@ -57,6 +61,8 @@ pub use job::{Done, Job, Kind};
 pub use plan::{Finished, Wanted};
 pub use reader::{Reader, Snapshot, Statistics};
 pub use run::{Entry, Medium};
+pub use salvage::{Replacements, Salvage};
+pub use scrub::{StoredFile, verify_file};
 pub use staging::{Incoming, Staging};
 pub use transfer::{CHUNK_BYTES, Export, Import};
 pub use urd_wal::disk::Disk;

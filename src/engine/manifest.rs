@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::blob::{Blob, Checked, FileId, Sealer};
+use crate::damage::Damage;
 use crate::history::{History, Marks, Part, Segment};
 use crate::index::Index;
 use crate::numbers::{Input, put_numbers};
@@ -96,30 +97,27 @@ impl Manifest {
 
     /// The data in `blobs`, which are the listed files. `own` is the manifest's file.
     pub(crate) fn assemble(&self, own: &Blob, blobs: Vec<Blob>) -> Checked<Reader> {
+        self.assemble_what_opens(own, blobs, Err)
+    }
+
+    /// Like [`Manifest::assemble`]. It leaves a damaged file out if `on_damage` accepts that.
+    pub(crate) fn assemble_what_opens(
+        &self,
+        own: &Blob,
+        blobs: Vec<Blob>,
+        mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
+    ) -> Checked<Reader> {
         let (mut parts, mut keys, mut tables) = (Vec::<Part>::new(), Vec::new(), Vec::new());
-        for (Listed { role, id, marks }, blob) in self.files.iter().zip(blobs) {
-            if blob.file() != Some(*id) {
-                return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
-            }
-            if *role != Role::History {
-                let run = Run::open(blob)?;
-                let runs = if *role == Role::Keys { &mut keys } else { &mut tables };
-                runs.extend((!run.is_empty()).then(|| Arc::new(run)));
-                continue;
-            }
-            let mut part = Part::new(Segment::open(blob)?);
-            let (segment, records) = (&part.segment, part.segment.records().len());
-            let fits = |marks: &Arc<Marks>| {
-                marks.bits.len() == records.div_ceil(64)
-                    && marks.count < records as u64
-                    && marks.bytes < segment.blob.len() as u64
+        for (listed, blob) in self.files.iter().zip(blobs) {
+            let runs = if listed.role == Role::Keys { &mut keys } else { &mut tables };
+            let added = if blob.file() != Some(listed.id) {
+                Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"))
+            } else if listed.role == Role::History {
+                part(listed, blob, parts.last()).map(|part| parts.push(part))
+            } else {
+                Run::open(blob).map(|run| runs.extend((!run.is_empty()).then(|| Arc::new(run))))
             };
-            let follows = parts.last().is_none_or(|before| before.segment.last < segment.first);
-            if !follows || !marks.as_ref().is_none_or(fits) {
-                return Err(segment.blob.damage(0, "it does not fit its place in the checkpoint"));
-            }
-            part.marks.clone_from(marks);
-            parts.push(part);
+            added.or_else(&mut on_damage)?;
         }
         let index = |runs| Index::of(runs).ok_or_else(|| own.damage(0, "a run is missing"));
         Ok(Reader {
@@ -130,6 +128,22 @@ impl Manifest {
             expects_scattered_reads: Arc::default(),
         })
     }
+}
+
+fn part(listed: &Listed, blob: Blob, before: Option<&Part>) -> Checked<Part> {
+    let mut part = Part::new(Segment::open(blob)?);
+    let (segment, records) = (&part.segment, part.segment.records().len());
+    let fits = |marks: &Arc<Marks>| {
+        marks.bits.len() == records.div_ceil(64)
+            && marks.count < records as u64
+            && marks.bytes < segment.blob.len() as u64
+    };
+    let follows = before.is_none_or(|before| before.segment.last < segment.first);
+    if !follows || !listed.marks.as_ref().is_none_or(fits) {
+        return Err(segment.blob.damage(0, "it does not fit its place in the checkpoint"));
+    }
+    part.marks.clone_from(&listed.marks);
+    Ok(part)
 }
 
 fn listed(input: &mut Input<'_>) -> Option<Listed> {

@@ -148,6 +148,11 @@ impl Reader {
         self.history.find(id).map(|(records, index)| insist(records.read(index)).0)
     }
 
+    /// The encoded change, for a [`Salvage`](crate::Salvage) of another directory. `None` if it is missing or damaged.
+    pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
+        self.history.record(id)
+    }
+
     /// The changes from `from` on that no compaction has removed.
     pub fn changes(&self, from: ChangeId) -> Changes<'_> {
         self.history.changes(from)

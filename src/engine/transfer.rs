@@ -98,7 +98,9 @@ impl Export {
                 break;
             };
             output.number = self.files as u64;
-            if let Some((offset, piece)) = output.next_piece(self.data_bytes)? {
+            if let Some((offset, piece)) =
+                output.next_piece(self.data_bytes).inspect_err(|damage| damage.report())?
+            {
                 self.ready = (output.role as u32, offset, piece.into());
             } else {
                 self.manifest.files[self.files].id =

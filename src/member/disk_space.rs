@@ -125,14 +125,14 @@ impl<W: World> Member<W> {
 
     /// Transfers leadership if the log cannot grow.
     pub(super) fn leave_a_full_disk(&mut self) {
-        let (term, space) = (self.driver.term(), &mut self.upkeep.space);
+        let (term, space) = (self.driver.term(), &self.upkeep.space);
         if space.is_log_full()
             && space.left_in.is_none_or(|left_in| left_in == term)
             && !self.driver.is_transferring()
-            && let Some(successor) = self.driver.successor()
+            && let Some(successor) = self.driver.successor(|id| self.priority_of(id))
         {
             tracing::warn!(%successor, "the disk is full: transferring leadership");
-            space.left_in = Some(term);
+            self.upkeep.space.left_in = Some(term);
             self.driver.transfer_leader(successor);
         }
     }

@@ -12,6 +12,7 @@ use slab::Slab;
 
 use super::Member;
 use super::peer_request::{ChangeAnswer, PeerRequest, PeerResponse};
+use super::priority::Priorities;
 use super::proposals::Proposal;
 use super::world::{Connection, Key, RequestId, Response, Ticket, World};
 use crate::error::{Rejected, Unavailable};
@@ -35,6 +36,7 @@ pub(super) struct Membership {
     transfers: Vec<Transfer>,
     /// No learner is promoted by itself before this.
     pub(super) promote_from: Option<Instant>,
+    pub(super) priorities: Priorities,
     /// When to raise the cluster version.
     upgrade: Upgrade,
     upgrade_after: Duration,
@@ -75,6 +77,7 @@ impl Membership {
             of_peers: VecDeque::new(),
             transfers: Vec::new(),
             promote_from: None,
+            priorities: Priorities::default(),
             upgrade: Upgrade::new(upgrade_after),
             upgrade_after,
         }

@@ -36,11 +36,13 @@ mod membership;
 pub mod peer_request;
 mod peers;
 pub mod prefetch;
+mod priority;
 mod promotion;
 mod proposals;
 mod quota;
 pub mod raft;
 mod reads;
+pub mod repair;
 pub(crate) mod slow;
 pub mod snapshots;
 pub mod stages;
@@ -106,6 +108,8 @@ pub struct Settings {
     pub strict_reconfig_check: bool,
     /// The feature gate `AutoPromoteLearners`: all learners become voters once they have caught up.
     pub promotes_learners: bool,
+    /// `--leader-priority`.
+    pub priority: u32,
     /// `--v2-history`.
     pub v2_history: u64,
     /// `--snapshot-count`.
@@ -316,6 +320,7 @@ impl<W: World> Member<W> {
         self.respond(applied, published);
         self.respond_about_leases();
         self.send_notices();
+        self.send_offered_snapshots();
         self.report_defragmentation();
         self.follow_transfers();
         self.prepare_segment();
@@ -364,6 +369,7 @@ impl<W: World> Member<W> {
         self.leave_a_full_disk();
         self.watch_quota(now);
         self.promote_learners(now);
+        self.transfer_by_priority(now);
         Ok(())
     }
 

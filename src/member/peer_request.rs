@@ -12,12 +12,18 @@
 //!             response:  hash u32 | compacted i64 | revision i64
 //! report      request:   empty
 //!             response:  `MemberReport`
+//! repair      see `repair::pieces`
+//! differs     request:   empty
+//!             response:  empty
+//! rejoin      request:   a `Member` with its name and its peer URLs
+//!             response:  the list of members, as for `Kind::Members`
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::repair::Wanted;
 use crate::error::Unavailable;
-use crate::ids::LeaseId;
+use crate::ids::{LeaseId, MemberId};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// The number of a request's kind.
@@ -33,30 +39,41 @@ pub enum Kind {
     Members = 4,
     /// For a [`MemberReport`](crate::member_report::MemberReport).
     Report = 5,
+    /// For what a member under [repair](super::repair) lacks.
+    Repair = 6,
+    /// The leader reports that the receiver's data differ from those of a majority.
+    Differs = 7,
+    /// To replace a member that has lost its directory; to the leader. A process that is not a member sends it.
+    Rejoin = 8,
 }
 
 impl Kind {
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Leases, Self::ChangeMembers, Self::Hash, Self::Members, Self::Report]
+        use Kind::{ChangeMembers, Differs, Hash, Leases, Members, Rejoin, Repair, Report};
+        [Leases, ChangeMembers, Hash, Members, Report, Repair, Differs, Rejoin]
             .into_iter()
             .find(|kind| *kind as u8 == byte)
     }
 }
 
-/// A request to the leader.
+/// A request that the member responds to in a pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     Leases(Vec<LeaseRequest>),
     /// Propose this change, whose name and batch are in `Bytes`.
     ChangeMembers(Bytes),
+    /// This member is under repair.
+    Repair(MemberId, Wanted),
 }
 
-/// The leader's response.
+/// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerResponse {
     /// One for each request.
     Leases(Vec<LeaseResponse>),
     ChangeMembers(ChangeAnswer),
+    /// `None` if the member does not have it.
+    Repair(Option<Bytes>),
 }
 
 impl PeerRequest {
@@ -64,15 +81,17 @@ impl PeerRequest {
         match self {
             Self::Leases(requests) => (Kind::Leases, encode_leases(&requests)),
             Self::ChangeMembers(context) => (Kind::ChangeMembers, context),
+            Self::Repair(from, wanted) => (Kind::Repair, wanted.encode(from)),
         }
     }
 
-    /// `None` if the request is malformed, or not for the leader.
+    /// `None` if the request is malformed, or of a kind that needs no pass.
     pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
         match kind {
             Kind::Leases => decode_leases(body).map(Self::Leases),
             Kind::ChangeMembers => Some(Self::ChangeMembers(body)),
-            Kind::Hash | Kind::Members | Kind::Report => None,
+            Kind::Repair => Wanted::decode(&body).map(|(from, wanted)| Self::Repair(from, wanted)),
+            Kind::Hash | Kind::Members | Kind::Report | Kind::Differs | Kind::Rejoin => None,
         }
     }
 }
@@ -82,6 +101,7 @@ impl PeerResponse {
         match self {
             Self::Leases(responses) => encode_lease_answers(responses),
             Self::ChangeMembers(outcome) => encode_change_answer(*outcome),
+            Self::Repair(bytes) => bytes.clone().unwrap_or_default(),
         }
     }
 
@@ -90,7 +110,8 @@ impl PeerResponse {
         match kind {
             Kind::Leases => decode_lease_answers(body).map(Self::Leases),
             Kind::ChangeMembers => decode_change_answer(&body).map(Self::ChangeMembers),
-            Kind::Hash | Kind::Members | Kind::Report => None,
+            Kind::Repair => Some(Self::Repair(Some(body).filter(|body| !body.is_empty()))),
+            Kind::Hash | Kind::Members | Kind::Report | Kind::Differs | Kind::Rejoin => None,
         }
     }
 }

@@ -118,6 +118,10 @@ impl<W: World> Member<W> {
             PeerEvent::Request { ticket, request: PeerRequest::ChangeMembers(context) } => {
                 self.membership.peer_wants(now, ticket, context);
             }
+            PeerEvent::Request { ticket, request: PeerRequest::Repair(from, wanted) } => {
+                let response = PeerResponse::Repair(self.serve_repair(from, wanted));
+                self.world.respond_to_peer(ticket, response);
+            }
             PeerEvent::Response { id: RequestId::Leases(number), response } => {
                 let responses = match response {
                     Some(PeerResponse::Leases(responses)) => responses,

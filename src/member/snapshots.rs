@@ -21,6 +21,7 @@ use raft::eraftpb::Message;
 use urd_engine::{Engine, Incoming};
 use urd_wal::disk::Disk;
 
+use super::repair::Orders;
 use super::world::{Event, Measurement, World};
 use super::{Failure, Member};
 use crate::ids::MemberId;
@@ -45,11 +46,12 @@ pub struct Installed {
 pub(super) struct Snapshots<D: Disk> {
     arrived: Option<Box<Arrived<D>>>,
     is_installing: bool,
+    pub(super) orders: Orders,
 }
 
 impl<D: Disk> Default for Snapshots<D> {
     fn default() -> Self {
-        Self { arrived: None, is_installing: false }
+        Self { arrived: None, is_installing: false, orders: Orders::new() }
     }
 }
 
@@ -119,7 +121,9 @@ impl<W: World> Member<W> {
         let Arrived { message, incoming } = *arrived;
         if !self.driver.wants_snapshot(&message) {
             // The log already has what the snapshot would bring. raft reports that to the leader.
-            self.driver.step(message)?;
+            if !message.reject {
+                self.driver.step(message)?;
+            }
             self.world.spawn(async move {
                 // The next snapshot is written to files of the same names.
                 incoming.discard().await;

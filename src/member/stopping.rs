@@ -99,7 +99,7 @@ impl<W: World> Member<W> {
 
     /// Whether another member leads, or none takes over in time. The first call begins the transfer.
     fn has_transferred(&mut self) -> bool {
-        let Some(successor) = self.driver.successor() else { return true };
+        let Some(successor) = self.driver.successor(|id| self.priority_of(id)) else { return true };
         let now = self.world.now();
         let patience = (2 * self.settings.election_timeout).min(limits::LEADER_TRANSFER_TIMEOUT);
         let until = *self.stopping.transfer_until.get_or_insert(now + patience);

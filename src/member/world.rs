@@ -141,6 +141,8 @@ pub struct Connection {
     pub age: Duration,
     /// The highest cluster version that the peer understands; `None` if it has not reported one.
     pub understands: Option<Version>,
+    /// Its `--leader-priority`.
+    pub priority: u32,
 }
 
 /// Measurements for the metrics and the log. They have no influence on what the member does.

@@ -23,6 +23,7 @@ mod peers;
 mod process;
 pub(crate) mod proxy;
 mod reads;
+mod scrubs;
 mod server;
 mod snapshots;
 mod stages;
@@ -35,6 +36,7 @@ pub use self::calls::{Calls, ClientVersion, MethodStatistics, Moment};
 pub use self::clients::NetworkChange;
 use self::page::Page;
 use crate::api::limits::Limits;
+use crate::api::scrubs::Scrubs;
 use crate::api::v2::Tally;
 use crate::archive::Status;
 use crate::fair::Memory;
@@ -55,6 +57,7 @@ pub struct Metrics {
     migration: migration::Migration,
     peers: peers::Peers,
     reads: reads::Reads,
+    pub scrubs: Arc<Scrubs>,
     server: server::Server,
     snapshots: snapshots::Snapshots,
     stages: stages::Stages,
@@ -76,6 +79,7 @@ impl Metrics {
             migration: migration::Migration::default(),
             peers: peers::Peers::default(),
             reads: reads::Reads::new(shards),
+            scrubs: Arc::default(),
             server: server::Server::default(),
             snapshots: snapshots::Snapshots::default(),
             stages: stages::Stages::default(),
@@ -110,6 +114,7 @@ impl Metrics {
         self.stages.show(&mut page);
         self.disk.show(&mut page, identity.member, published);
         self.snapshots.show(&mut page);
+        scrubs::show(&mut page, &self.scrubs);
         archive::show(&mut page, &self.archive);
         observers::show(&mut page, &self.audit, &self.traces);
         self.store.show(&mut page, published);

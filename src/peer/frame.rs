@@ -177,6 +177,14 @@ pub(super) fn put_welcome(out: &mut Vec<u8>, understood: Range) {
     out.put_u8(understood.highest.0);
 }
 
+/// The priority of a member whose release has none.
+pub(super) const PRIORITY_DEFAULT: u32 = 1;
+
+/// Reads the listening side's priority, which follows the versions in a WELCOME's body.
+pub(super) fn priority(body: &[u8]) -> u32 {
+    body.get(2..).and_then(|mut rest| rest.try_get_u32_le().ok()).unwrap_or(PRIORITY_DEFAULT)
+}
+
 /// Reads from a WELCOME's body which versions the listening side understands. The first version sends an empty body; later
 /// ones may append to it.
 pub(super) fn welcome(body: &[u8]) -> Result<Range, Malformed> {

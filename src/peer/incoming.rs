@@ -70,7 +70,10 @@ impl Shared {
     ) -> Result<(), Broken> {
         let mut out = Vec::new();
         let understood = self.options.understood;
-        frame::put(&mut out, Kind::Welcome, |out| frame::put_welcome(out, understood));
+        frame::put(&mut out, Kind::Welcome, |out| {
+            frame::put_welcome(out, understood);
+            out.extend_from_slice(&self.options.priority.to_le_bytes());
+        });
         writer.write(&out, self.options.handshake_timeout).await?;
         let peer = peers.get(hello.from);
         let _counted = Counted::new(self, peer.as_ref(), &hello);

@@ -32,20 +32,20 @@ impl From<Broken> for Ended {
     }
 }
 
-/// Connects to `address` and sends `hello`. Returns the versions that the other program understands as well.
+/// Connects to `address` and sends `hello`. Returns the versions that the other program understands as well, and its priority.
 pub(super) async fn dial(
     address: &Address,
     identity: Option<&Identity>,
     hello: Hello,
     time: Duration,
-) -> Result<(Reader, Writer, Range), Ended> {
+) -> Result<(Reader, Writer, (Range, u32)), Ended> {
     let failed = |broken: Broken| Ended::Broken(format!("{address}: {broken}"));
     let greeted = greet(address, identity, hello, time).await;
     let (reader, writer, kind, body) = greeted.map_err(failed)?;
     match kind {
         Kind::Welcome => {
             let understood = frame::welcome(&body).map_err(|malformed| failed(malformed.into()))?;
-            Ok((reader, writer, understood))
+            Ok((reader, writer, (understood, frame::priority(&body))))
         }
         Kind::Refusal => {
             let (reason, text) =
@@ -76,7 +76,8 @@ async fn greet(
 impl Remote {
     /// Starts a task for each connection.
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
-        for purpose in [Purpose::Control, Purpose::Bulk, Purpose::Request] {
+        let all = [Purpose::Control, Purpose::Bulk, Purpose::Request].into_iter();
+        for purpose in all.filter(|it| *it == Purpose::Request || !shared.options.is_absent) {
             let (peer, shared) = (Rc::clone(self), Rc::clone(shared));
             runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
                 .detach();
@@ -132,7 +133,9 @@ impl Remote {
         let address =
             address.ok_or_else(|| Ended::Broken("the member has no address".to_owned()))?;
         let (hello, time) = (shared.hello(self.id, purpose), shared.options.handshake_timeout);
-        let (reader, writer, understood) = dial(address, shared.identity(), hello, time).await?;
+        let (reader, writer, (understood, priority)) =
+            dial(address, shared.identity(), hello, time).await?;
+        self.priority.set(priority);
         self.understood.set(Some(understood));
         shared.check_versions(self.id, understood).map_err(Ended::Broken)?;
         Ok((reader, writer))

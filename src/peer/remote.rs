@@ -34,6 +34,7 @@ pub(super) struct Remote {
     pub(super) incoming_since: Cell<Option<Instant>>,
     /// The versions that the peer's program understands, as sent on its last connection.
     pub(super) understood: Cell<Option<Range>>,
+    pub(super) priority: Cell<u32>,
     /// The peer was removed. Its connections end when everything in the queues is written.
     pub(super) is_leaving: Cell<bool>,
     /// Wakes the tasks of connections from the peer, which may have to end.
@@ -55,6 +56,7 @@ impl Remote {
             outgoing_since: Cell::new(None),
             incoming_since: Cell::new(None),
             understood: Cell::new(None),
+            priority: Cell::new(0),
             is_leaving: Cell::new(false),
             left: Notify::new(),
             logged: Logged::default(),

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 
 use super::error::Refusal;
-use super::frame::{self, Hello, Kind, Purpose};
+use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
 use crate::ids::{ClusterId, MemberId};
@@ -30,6 +30,10 @@ pub struct Options {
     pub member: MemberId,
     /// The versions that this program understands: [`UNDERSTOOD`], except in tests.
     pub understood: Range,
+    /// `--leader-priority`.
+    pub priority: u32,
+    /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
+    pub is_absent: bool,
     /// Seed for the jitter of retries.
     pub seed: u64,
     /// Time between two pings on a connection.
@@ -62,6 +66,8 @@ impl Options {
             cluster,
             member,
             understood: UNDERSTOOD,
+            priority: PRIORITY_DEFAULT,
+            is_absent: false,
             seed,
             ping_interval: election_timeout / 4,
             silence_max: election_timeout * 2,

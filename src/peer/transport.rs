@@ -157,6 +157,16 @@ impl Transport {
         self.peers.get(peer)?.connected_since()
     }
 
+    /// Whether a process at the peer's address accepts connections as that member.
+    pub fn answers(&self, peer: MemberId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.outgoing_since.get().is_some())
+    }
+
+    /// The `--leader-priority` of a connected peer.
+    pub fn priority(&self, peer: MemberId) -> u32 {
+        self.peers.get(peer).map_or(0, |peer| peer.priority.get())
+    }
+
     pub fn statistics(&self, peer: MemberId) -> Option<Rc<Statistics>> {
         Some(Rc::clone(&self.peers.get(peer)?.statistics))
     }

@@ -12,6 +12,7 @@ use super::discovery;
 use super::error::RunError;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
+use super::repair::{rejoin, restart};
 use super::resolver::Resolver;
 use super::stop::Stop;
 use crate::config::{ClusterState, Config, Discovery};
@@ -75,13 +76,21 @@ impl Claim {
         let checked = config.validate_first_start(|urls, others| resolver.are_same(urls, others));
         stop.check()?;
         checked?;
-        let (identity, running) = match config.initial_cluster_state {
-            ClusterState::New => (of_new_cluster(config, certificates, stop)?, None),
-            ClusterState::Existing => {
-                let running = discovery::members(config, certificates, stop)?;
-                (bootstrap::join(&running, config, &resolver)?, Some(running))
-            }
-        };
+        let first = config.identity().member;
+        let rejoined = config.auto_rejoin.then(|| rejoin::ask(config, first, certificates, stop));
+        let (identity, running) =
+            match (rejoined.transpose()?.flatten(), config.initial_cluster_state) {
+                (Some((running, own)), _) => {
+                    tracing::info!(member = %own, "joining the cluster as a new member");
+                    (StoredIdentity::new(running.cluster.0, own.0, Vec::new()), Some(running))
+                }
+                _ if restart::ORIGIN.has_opened => return Err(RunError::Wiped),
+                (None, ClusterState::New) => (of_new_cluster(config, certificates, stop)?, None),
+                (None, ClusterState::Existing) => {
+                    let running = discovery::members(config, certificates, stop)?;
+                    (bootstrap::join(&running, config, &resolver)?, Some(running))
+                }
+            };
         stop.check()?;
         Ok(Self { identity, running, first_flags: FirstFlags::default(), is_first: true })
     }

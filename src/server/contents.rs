@@ -18,7 +18,9 @@ use super::data_dir::{
     CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, StoredIdentity, etcd_paths,
     flat, has_log, io_error, is_of_log, log_owner, make_private, names,
 };
+use super::repair::known::{Known, MEMBERS};
 use crate::config::{self, Config, MEMBER, command_line};
+use crate::member::repair::marker::Marker;
 
 /// The configuration with the data directory to use. Without `--data-dir` that is etcd's default, if it exists or this program
 /// is called `etcd`, unless Urd's default has a member.
@@ -53,8 +55,22 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
         data_dir.move_to_member(config.wal_dir.as_deref())?;
     }
     data_dir.link_flat();
+    let known = Known::read(&config.state_dir());
+    known.iter().try_for_each(|known| known.restore_identity(&config.state_dir()))?;
+    let has_peers = known.is_some_and(|known| known.members().len() > 1);
     match data_dir.stored_identity()? {
-        Some(_) => check_later_start(config),
+        Some(_) => match check_later_start(config) {
+            // An empty `--wal-dir` is more likely a disk that is not mounted.
+            Err(DataDirError::NoLog { directory, other: None })
+                if has_peers && config.wal_dir.is_none() =>
+            {
+                make_private(&config.tree_dir())?;
+                let marker = config.tree_dir().join(Marker::Check.file_name());
+                tracing::error!("{} has no log", directory.display());
+                fs::write(&marker, "").map_err(|source| io_error("create", &marker, source))
+            }
+            checked => checked,
+        },
         None => check_first_start(config),
     }
 }
@@ -188,8 +204,11 @@ fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    let has_served = config::tree_dir(state).join(CHECKPOINT_FILE).exists();
-    if !is_readable || !has_served || has_log(&directory) {
+    let has_served =
+        config::tree_dir(state).join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
+    // A repair has removed the log, and was interrupted.
+    let is_replaced = config::tree_dir(state).join(Marker::Replace.file_name()).exists();
+    if !is_readable || !has_served || is_replaced || has_log(&directory) {
         return Ok(());
     }
     let other = Some(config::log_dir(state, None)).filter(|default| has_log(default));

@@ -1,5 +1,6 @@
-//! Compares the data of the members. The leader raises the alarm CORRUPT for a member whose hash of the keys' history differs
-//! from its own. From then on the cluster refuses writes.
+//! The leader's comparison of the members' data. A member whose hash of the keys' history differs from a majority's replaces its
+//! data. Without such a majority, or if the member's release cannot do that, the leader raises the alarm CORRUPT for it. From then
+//! on the cluster refuses writes.
 //!
 //! As in etcd there are two checks: of the newest revision (`--corrupt-check-time`), and of the last compacted revision
 //! (`--compact-hash-check-time`), whose hashes can be compared even if a member lags. A member that does not have the revision
@@ -8,15 +9,19 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message as _;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-use super::hasher::{Hasher, has_same};
+use super::hasher::Hasher;
+use super::repair::divergence;
 use super::response_log::log_response;
 use super::shard::Shard;
+use super::stop::Stop;
 use crate::api::node::{Log, State, linearizable};
 use crate::ids::MemberId;
+use crate::member::peer_request;
 use crate::peer::Transport;
 use crate::runtime;
 use crate::store::View;
@@ -39,19 +44,30 @@ enum Which {
 }
 
 /// Starts the checks.
-pub fn start(shard: &Rc<Shard>, transport: &Rc<Transport>, hasher: &Rc<Hasher>, checks: Checks) {
+pub fn start(
+    (shard, stop): (&Rc<Shard>, &Stop),
+    transport: &Rc<Transport>,
+    hasher: &Rc<Hasher>,
+    checks: Checks,
+) {
     for (which, interval) in [(Which::Newest, checks.newest), (Which::Compacted, checks.compacted)]
     {
         if !interval.is_zero() {
             let (shard, transport) = (Rc::clone(shard), Rc::clone(transport));
-            runtime::spawn_local(run(shard, transport, Rc::clone(hasher), which, interval))
-                .detach();
+            runtime::spawn_local(run(
+                (shard, stop.clone()),
+                transport,
+                Rc::clone(hasher),
+                which,
+                interval,
+            ))
+            .detach();
         }
     }
 }
 
 async fn run(
-    shard: Rc<Shard>,
+    (shard, stop): (Rc<Shard>, Stop),
     transport: Rc<Transport>,
     hasher: Rc<Hasher>,
     which: Which,
@@ -74,7 +90,7 @@ async fn run(
         if revision <= compared {
             continue;
         }
-        if compare(&shard, &transport, &hasher, &view, revision).await {
+        if compare((&shard, &stop), &transport, &hasher, &view, revision).await {
             compared = revision;
         }
     }
@@ -82,32 +98,34 @@ async fn run(
 
 /// Compares all members. Returns whether all of them have responded.
 async fn compare(
-    shard: &Rc<Shard>,
+    (shard, stop): (&Rc<Shard>, &Stop),
     transport: &Transport,
     hasher: &Hasher,
     view: &View,
     revision: i64,
 ) -> bool {
-    let Ok(own) = hasher.hash(view.clone(), revision).await else { return false };
-    let mut all = true;
-    for member in view.members().iter().map(|member| MemberId(member.id)) {
-        if member == shard.shared().identity.member {
-            continue;
-        }
-        match has_same(transport, member, own, shard.shared().limits.request_timeout()).await {
-            None => all = false,
-            Some(true) => {}
-            Some(false) => {
-                tracing::error!(
-                    %member,
-                    revision,
-                    "a member holds other data than this one, which leads: raising the alarm CORRUPT"
-                );
-                raise(shard, member);
-            }
+    let Some(poll) = divergence::poll(shard, transport, hasher, (view, revision)).await else {
+        return false;
+    };
+    let (own, right) = (shard.shared().identity.member, poll.majority.unwrap_or(poll.hashes[0].1));
+    let timeout = shard.shared().limits.request_timeout();
+    for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != right) {
+        let request =
+            || transport.request(member, peer_request::Kind::Differs as u8, Bytes::new(), timeout);
+        if member == own {
+            divergence::replace_own(stop);
+        } else if poll.majority.is_some() && request().await.is_ok() {
+            tracing::error!(%member, revision, "a member has other data than most, and replaces them");
+        } else {
+            tracing::error!(
+                %member,
+                revision,
+                "a member holds other data than this one, which leads: raising the alarm CORRUPT"
+            );
+            raise(shard, member);
         }
     }
-    all
+    poll.hashes.len() == view.members().len()
 }
 
 fn raise(shard: &Rc<Shard>, member: MemberId) {

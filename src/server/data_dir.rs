@@ -33,7 +33,7 @@ pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
 pub use self::flat::Layout;
 pub(super) use self::identity::IDENTITY;
-use self::identity::store;
+pub(super) use self::identity::store as store_identity;
 pub use self::identity::{StoredIdentity, refuse_first_release};
 use crate::config::state_dir;
 pub use crate::storage::CHECKPOINT_FILE;
@@ -165,17 +165,21 @@ impl DataDir {
     /// Stores the identity of a first start.
     pub fn claim(&self, fresh: &StoredIdentity) -> Result<(), DataDirError> {
         make_private(&self.state_dir())?;
-        store(&self.state_dir(), fresh)
+        store_identity(&self.state_dir(), fresh)
     }
 
     /// The identity on disk, if a member was started here before.
     pub fn stored_identity(&self) -> Result<Option<StoredIdentity>, DataDirError> {
-        let path = self.state_dir().join(IDENTITY);
-        match fs::read(&path) {
-            Ok(bytes) => identity::parse(&path, &bytes).map(Some),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(io_error("read", &path, source)),
-        }
+        read_identity(&self.state_dir())
+    }
+}
+
+pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, DataDirError> {
+    let path = state_dir.join(IDENTITY);
+    match fs::read(&path) {
+        Ok(bytes) => identity::parse(&path, &bytes).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(io_error("read", &path, source)),
     }
 }
 
@@ -196,7 +200,7 @@ pub(super) fn has_log(directory: &Path) -> bool {
 }
 
 /// Writes `NAME.new` and renames it, so that the file is never incomplete.
-fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+pub(super) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
     let write = || {
         let mut file = File::create(&new)?;

@@ -98,28 +98,50 @@ fn others(config: &Config) -> impl Iterator<Item = Address> {
 }
 
 fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberList, RunError> {
+    let request = (Kind::Members, Bytes::from_static(member_list::REQUEST));
+    match ask_each(others(config).collect(), request, identity, stop)? {
+        Ok(members) => Ok(members),
+        Err(reasons) => Err(match etcd::find(config, identity, stop)? {
+            Some((url, version)) => RunError::MemberIsEtcd { url, version },
+            None => RunError::NothingToJoin { reasons },
+        }),
+    }
+}
+
+/// Sends a request to each address, until the response is a list of members. Otherwise returns the reasons.
+///
+/// # Errors
+/// A signal ended the start.
+pub(super) fn ask_each(
+    addresses: Vec<Address>,
+    (kind, body): (Kind, Bytes),
+    identity: &Arc<Identity>,
+    stop: &Stop,
+) -> Result<Result<MemberList, String>, RunError> {
     let mut reasons = Vec::new();
-    for address in others(config) {
+    for address in addresses {
         let text = address.to_string();
         // A signal cannot interrupt the lookup of a name, for which the executor would wait.
-        let identity = Arc::clone(identity);
-        let responded = stop.unless_set(2 * PATIENCE, move || request(&address, &identity))?;
+        let (identity, body) = (Arc::clone(identity), body.clone());
+        let responded =
+            stop.unless_set(2 * PATIENCE, move || request(&address, &identity, kind, body))?;
         match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {
-            Ok(members) => return Ok(members),
+            Ok(members) => return Ok(Ok(members)),
             Err(reason) if reason.starts_with(&text) => reasons.push(reason),
             Err(reason) => reasons.push(format!("{text}: {reason}")),
         }
     }
-    if let Some((url, version)) = etcd::find(config, identity, stop)? {
-        return Err(RunError::MemberIsEtcd { url, version });
-    }
-    Err(RunError::NothingToJoin { reasons: reasons.join("; ") })
+    Ok(Err(reasons.join("; ")))
 }
 
-fn request(address: &Address, identity: &Identity) -> Result<MemberList, String> {
+fn request(
+    address: &Address,
+    identity: &Identity,
+    kind: Kind,
+    body: Bytes,
+) -> Result<MemberList, String> {
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
-    let body = Bytes::from_static(member_list::REQUEST);
-    let responded = request_once(address, Some(identity), Kind::Members as u8, body, PATIENCE);
+    let responded = request_once(address, Some(identity), kind as u8, body, PATIENCE);
     let response = executor.run(responded).map_err(|error| error.to_string())?;
     MemberList::decode(&response).map_err(|error| error.to_string())
 }

@@ -56,7 +56,7 @@ pub enum RunError {
     Join { cluster: String, reason: String },
     #[error(
         "member {0} has already been bootstrapped (its data directory is gone: remove the member, add it again, and start it \
-         with --initial-cluster-state=existing)"
+         with --initial-cluster-state=existing; or give all members --auto-rejoin)"
     )]
     AlreadyBootstrapped(MemberId),
     #[error(transparent)]
@@ -91,6 +91,13 @@ pub enum RunError {
          directories, or restore all members from the same backup"
     )]
     OtherData { own: MemberId, members: String, revision: i64 },
+    #[error("cannot repair this member's files: {0}")]
+    Repair(String),
+    #[error(
+        "the data directory was removed while this member ran: put it back or restore a backup. In a cluster, replace the \
+         member or use --auto-rejoin"
+    )]
+    Wiped,
     #[error("--migrate-from: {0}")]
     Migration(#[from] crate::client::StartError),
     #[error(

@@ -48,13 +48,13 @@ impl Hasher {
     }
 }
 
-/// Whether `member` has the same hash as `own`. `None` if it does not respond, lacks the revision, or has compacted another one.
-pub async fn has_same(
+/// The hash of `member` to compare with `own`. `None` if it does not respond, lacks the revision, or has compacted another one.
+pub async fn hash_of(
     transport: &Transport,
     member: MemberId,
     own: HashAnswer,
     timeout: Duration,
-) -> Option<bool> {
+) -> Option<u32> {
     let revision = own.revision;
     let body = Bytes::copy_from_slice(&revision.to_le_bytes());
     let response = transport.request(member, Kind::Hash as u8, body, timeout).await;
@@ -68,5 +68,5 @@ pub async fn has_same(
     if other.hash != own.hash {
         tracing::warn!(%member, revision, own = own.hash, other = other.hash, "the hashes of the keys differ");
     }
-    Some(other.hash == own.hash)
+    Some(other.hash)
 }

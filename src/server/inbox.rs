@@ -28,6 +28,8 @@ pub struct Inbox {
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
     /// The log's last entry, and the bytes of entries in memory, as of the last pass.
     pub log: Cell<(Index, usize)>,
+    /// The durable end of each segment of the log, as of the last heartbeat.
+    pub log_parts: RefCell<Vec<urd_wal::Position>>,
     pub prefetcher: Prefetcher,
 }
 
@@ -40,6 +42,7 @@ impl Inbox {
             tickets: RefCell::default(),
             snapshot_outcome: RefCell::default(),
             log: Cell::default(),
+            log_parts: RefCell::default(),
             prefetcher,
         }
     }

@@ -2,16 +2,19 @@
 //!
 //! etcd compares before raft starts, so members that start together compare nothing. Here the check runs beside raft, and waits
 //! for a majority. It compares the data that the start has found. If the other members have compacted that revision or lack it,
-//! it compares again once this member has caught up. The member ends unless more members have its data than other data.
+//! it compares again once this member has caught up. If a majority has the same other data, the member replaces its own. Otherwise
+//! it ends unless more members have its data than other data.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::error::RunError;
-use super::hasher::{Hasher, has_same};
+use super::hasher::{Hasher, hash_of};
 use super::member_reports;
 use super::publish::is_published;
+use super::repair::divergence;
+use super::repair::restart::{self, Cause};
 use super::shard::Shard;
 use crate::api::node::{State, linearizable};
 use crate::ids::MemberId;
@@ -64,6 +67,11 @@ pub async fn run(
             tally.same.max(tally.different.len()) > view.members().conf().0.len() / 2;
         let is_tied = tally.same == tally.different.len();
         if (has_majority && !is_tied) || compared == members {
+            if tally.different.len() > tally.same
+                && divergence::is_outvoted(shard, transport, hasher, &view).await
+            {
+                restart::now(Cause::Differs, divergence::REASON);
+            }
             break tally;
         }
         if tally.different.is_empty() && opened.take().is_some() {
@@ -135,7 +143,9 @@ async fn compare(
             let other = member_reports::request(&transport, member).await.unwrap_or_default();
             let is_same = match contradict((applied, revision), (other.applied, other.revision)) {
                 true => Some(false),
-                false => has_same(&transport, member, own, timeout).await,
+                false => {
+                    hash_of(&transport, member, own, timeout).await.map(|hash| hash == own.hash)
+                }
             };
             (is_same, other.revision)
         });
@@ -154,7 +164,7 @@ async fn compare(
     // If this member is ahead of all others, it may have a larger backup of other data. An earlier revision shows that.
     for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
         if let Ok(own) = hasher.hash(view.clone(), reached).await
-            && has_same(transport, member, own, timeout).await == Some(false)
+            && hash_of(transport, member, own, timeout).await.is_some_and(|hash| hash != own.hash)
         {
             tally.different.push(member);
         }

@@ -22,10 +22,12 @@ use super::listen::{Listeners, Listening};
 use super::memory_pressure::Prefetcher;
 use super::mesh::{Outbox, ToLog, ToShard};
 use super::open_data::{Data, MemberDriver};
-use super::peer_port::PeerPort;
+use super::peer_port;
 use super::peer_service::PeerService;
 use super::placement::Placement;
 use super::port::Port;
+use super::repair::rejoin::Rejoins;
+use super::repair::scrubber::Scrubber;
 use super::shard::{Shard, Shared};
 use super::snapshots::Receiver;
 use super::stop::Stop;
@@ -39,12 +41,11 @@ use super::{
 use crate::api::quota;
 use crate::archive::Queue;
 use crate::config::Config;
-use crate::config::network::PeerTimeouts;
 use crate::ids::Index;
 use crate::limits;
 use crate::member::raft;
 use crate::member::{Bounds, End, Member, Quota, Settings};
-use crate::peer::{self, Transport};
+use crate::peer::Transport;
 use crate::runtime::channel::{ReceivingEnd, SendingEnd};
 use crate::runtime::{self, Task};
 use crate::store::View;
@@ -101,8 +102,8 @@ impl LogExecutor {
             EndRecorder::start(&self.config.state_dir(), driver.durable_end(), &self.cpus);
         let hasher = Rc::new(Hasher::new(&self.cpus));
         let (transport, peer_ports) =
-            self.connect_peers(&inbox, disk.clone(), &frontend, &driver, &hasher);
-        corruption::start(&local, &transport, &hasher, self.corruption_checks());
+            self.connect_peers((&inbox, &local), disk.clone(), &frontend, &driver, &hasher);
+        self.start_checks(&local, &inbox, &transport, &hasher);
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
         let opened = (!is_checked.get()).then(|| driver.publish());
         let check = check_data(&local, Rc::clone(&transport), &hasher, opened, &is_checked);
@@ -141,7 +142,7 @@ impl LogExecutor {
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
         ports.iter().for_each(|port| port.post(ToShard::End));
-        finish(peer_ports).await;
+        peer_port::finish(peer_ports).await;
         ended
     }
 
@@ -209,46 +210,54 @@ impl LogExecutor {
     /// Starts the connections with other members. Returns the tasks that accept them as well.
     fn connect_peers(
         &mut self,
-        inbox: &Rc<Inbox>,
+        (inbox, local): (&Rc<Inbox>, &Rc<Shard>),
         disk: runtime::Disk,
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
         hasher: &Rc<Hasher>,
     ) -> (Rc<Transport>, Vec<Task<()>>) {
+        let rejoins = self.config.auto_rejoin.then(|| Rc::new(Rejoins::new(local)));
         let service = PeerService {
+            rejoins: rejoins.clone(),
+            stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
             snapshots: Receiver::new(disk, Arc::clone(&self.shared)),
             hasher: Rc::clone(hasher),
         };
-        let transport = Transport::start(self.peer_options(), Rc::new(service));
-        let own = self.shared.identity.member;
+        let ids @ (_, own) = (self.shared.identity.cluster, self.shared.identity.member);
+        let options = options::peer(&self.config, ids, self.raft.start_id, &self.peer_identity);
+        let transport = Transport::start(options, Rc::new(service));
+        rejoins.inspect(|it| _ = it.transport.set(Rc::downgrade(&transport)));
         transport.set_peers(&match (driver.members().is_empty(), &self.claim.running) {
             (true, Some(running)) => member_list::peers(running.members.iter(), own),
             _ => member_list::peers(driver.members().iter(), own),
         });
         let listeners = std::mem::take(&mut self.listeners.peers);
-        let accepting = accept_peers(listeners, &transport, frontend);
+        let accepting = peer_port::accept_all(listeners, &transport, Some(frontend));
         (transport, accepting)
     }
 
-    fn peer_options(&self) -> peer::Options {
-        let (identity, election_timeout) = (&self.shared.identity, self.config.election_timeout);
-        let usual = peer::Options::new(
-            identity.cluster,
-            identity.member,
-            self.raft.start_id,
-            election_timeout,
-        );
-        let PeerTimeouts { read, write } = self.config.network.peers;
-        // A connection without other messages has a ping in each interval.
-        let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
-        peer::Options {
-            identity: Some(Arc::clone(&self.peer_identity)),
-            silence_max: read.map_or(usual.silence_max, bounded),
-            stall_max: write.map_or(usual.stall_max, bounded),
-            ..usual
-        }
+    /// Starts the tasks that look for damage and for other data.
+    fn start_checks(
+        &self,
+        local: &Rc<Shard>,
+        inbox: &Rc<Inbox>,
+        transport: &Rc<Transport>,
+        hasher: &Rc<Hasher>,
+    ) {
+        corruption::start((local, &self.stop), transport, hasher, self.corruption_checks());
+        let scrubber = Scrubber {
+            shard: Rc::clone(local),
+            transport: Rc::clone(transport),
+            hasher: Rc::clone(hasher),
+            inbox: Rc::clone(inbox),
+            config: self.config.clone(),
+            identity: self.claim.identity.clone(),
+            stop: self.stop.clone(),
+            pool: runtime::Pool::in_background("urd-scrub", 1, self.cpus.clone()),
+        };
+        runtime::spawn_local(scrubber.run()).detach();
     }
 
     fn corruption_checks(&self) -> corruption::Checks {
@@ -274,6 +283,7 @@ impl LogExecutor {
             election_timeout: config.election_timeout,
             strict_reconfig_check: config.strict_reconfig_check,
             promotes_learners: config.promotes_learners,
+            priority: config.leader_priority,
             v2_history: config.v2_history,
             checkpoint_entries: config.snapshot_count,
             quota: Quota {
@@ -337,35 +347,9 @@ fn accept_clients(
     accepting.collect()
 }
 
-/// Accepts connections on peer addresses until the tasks are cancelled.
-fn accept_peers(
-    listeners: Vec<Listening>,
-    transport: &Rc<Transport>,
-    frontend: &Rc<Frontend>,
-) -> Vec<Task<()>> {
-    let accepting = listeners.into_iter().map(|(bound, options)| {
-        let (transport, frontend) = (Rc::clone(transport), Rc::clone(frontend));
-        let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
-        runtime::spawn_local(accept(bound.listen(), move |accepted| {
-            let port = Rc::clone(&port);
-            let stream = accepted.bind_to_executor();
-            runtime::spawn_local(async move { port.serve(stream).await }).detach();
-        }))
-    });
-    accepting.collect()
-}
-
 /// Lets the shards come before the executor's thread for blocking work.
 async fn lower_blocking_work(cpus: Vec<usize>) {
     if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
         tracing::info!(%error, "blocking work runs at the shards' own priority");
     }
-}
-
-/// Ends the tasks that accept peers, and waits until the thread for blocking work is idle: it needs the executor until then.
-async fn finish(peer_ports: Vec<Task<()>>) {
-    for port in peer_ports {
-        port.cancel().await;
-    }
-    runtime::spawn_blocking(|| ()).await;
 }

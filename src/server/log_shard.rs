@@ -75,6 +75,7 @@ impl Heartbeat {
         if passed > 2 * self.interval && driver.leads() && !driver.is_alone() {
             shared.metrics.heartbeat_late();
         }
+        world.inbox.log_parts.replace(driver.durable_parts());
         shared.metrics.disk_transfers(driver.disk_transfers());
         let waited = self.interval * driver.write_ticks();
         let begun = (!waited.is_zero()).then(|| now.checked_sub(waited)).flatten();

@@ -95,5 +95,6 @@ pub fn own(shared: &Shared) -> MemberReport {
         started: shared.started,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_disk_full: published.is_disk_full,
+        damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
     }
 }

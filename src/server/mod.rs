@@ -11,7 +11,7 @@
 //! 1. The system: limits and processors (`resources`, `cpus`), and io_uring or epoll ([`runtime`](crate::runtime)).
 //! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
-//!    Data of an etcd are converted then ([`takeover`]).
+//!    Data of an etcd are converted then ([`takeover`]), and damaged files are repaired (`repair`).
 //! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!
@@ -69,6 +69,7 @@ mod placement;
 mod port;
 mod progress;
 mod publish;
+mod repair;
 mod resolver;
 mod resources;
 mod response_log;

@@ -16,7 +16,6 @@ use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
 use urd_engine::Engine;
 use urd_wal::disk::plain::PlainDisk;
-use urd_wal::{AppendError, Log};
 
 use super::data_dir::{
     self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
@@ -25,14 +24,11 @@ use super::data_dir::{
 use super::{bootstrap, contents};
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 use crate::limits;
-use crate::member::raft::entry::{encode_hard_state, encode_head};
+use crate::member::raft::entry;
 use crate::random;
 use crate::storage;
 use crate::store::{Fault, Store};
 use crate::tree::Format;
-
-/// Entries are joined to writes of about this size.
-const WRITE_BYTES: usize = 1 << 20;
 
 /// The place and identity of a new member.
 #[derive(Clone, Debug)]
@@ -272,40 +268,10 @@ async fn write_log(
     let salt = random::unpredictable().map_err(|error| text(&error))?;
     let options =
         urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, ..urd_wal::Options::new(salt) };
-    let (mut log, _) = Log::open(disk, options).await.map_err(|error| text(&error))?;
-    log.restart(applied);
-    let hard_state = encode_hard_state(hard_state);
-    let heads: Vec<Vec<u8>> = entries.iter().map(encode_head).collect();
-    let records = entries.iter().zip(&heads);
-    let records: Vec<urd_wal::Entry<'_>> = records
-        .map(|(entry, head)| urd_wal::Entry { index: entry.index, payload: [head, &entry.data] })
-        .collect();
-    let mut rest = &records[..];
-    loop {
-        let mut bytes = 0;
-        let fitting = rest.iter().take_while(|record| {
-            let before = bytes;
-            bytes += record.payload.iter().map(|part| part.len()).sum::<usize>();
-            before < WRITE_BYTES
-        });
-        let (next, later) = rest.split_at(fitting.count());
-        match log.append(Some(&hard_state), next) {
-            Err(AppendError::NotReady) => {
-                let prepare = log.prepare().ok_or_else(|| text(&AppendError::NotReady))?;
-                log.prepared(prepare.run().await).map_err(|error| text(&error))?;
-                continue;
-            }
-            write => {
-                let written = write.map_err(|error| text(&error))?.done.await;
-                log.completed(written.map_err(|error| text(&error))?);
-            }
-        }
-        rest = later;
-        if rest.is_empty() {
-            break;
-        }
-    }
-    log.close().await.map_err(|error| text(&error))
+    let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
+    let payloads: Vec<_> =
+        entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();
+    entry::write_log((disk, options), applied, hard_state, &payloads).await
 }
 
 #[cfg(test)]

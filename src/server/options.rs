@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use urd_proto::etcdserverpb::Member as ProtoMember;
@@ -21,17 +22,18 @@ use crate::api::slow::SlowLog;
 use crate::auth;
 use crate::client::Client;
 use crate::config::Config;
+use crate::config::network::PeerTimeouts;
 use crate::identity::Identity;
 use crate::ids::{ClusterId, Index, MemberId, Term};
 use crate::limits;
 use crate::member::raft;
 use crate::metrics::Metrics;
 use crate::migrate::Migration;
-use crate::net;
 use crate::published::Published;
 use crate::random;
 use crate::store::Store;
 use crate::url;
+use crate::{net, peer, tls};
 
 /// Shared by all shards of the member.
 pub fn shared(
@@ -105,6 +107,7 @@ pub fn raft(config: &Config, member: MemberId) -> Result<raft::Options, RunError
         member,
         election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
         pre_vote: config.pre_vote,
+        is_reluctant: config.leader_priority == 0,
         force_new_cluster: config.force_new_cluster,
         start_id: random::unpredictable().map_err(RunError::Random)?,
         request_ticks: u64::try_from(
@@ -115,6 +118,25 @@ pub fn raft(config: &Config, member: MemberId) -> Result<raft::Options, RunError
         window_entries: config.snapshot_catchup_entries,
         flow: raft::Flow::default(),
     })
+}
+
+pub fn peer(
+    config: &Config,
+    (cluster, member): (ClusterId, MemberId),
+    seed: u64,
+    certificate: &Arc<tls::Identity>,
+) -> peer::Options {
+    let usual = peer::Options::new(cluster, member, seed, config.election_timeout);
+    let PeerTimeouts { read, write } = config.network.peers;
+    // A connection without other messages has a ping in each interval.
+    let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
+    peer::Options {
+        identity: Some(Arc::clone(certificate)),
+        priority: config.leader_priority,
+        silence_max: read.map_or(usual.silence_max, bounded),
+        stall_max: write.map_or(usual.stall_max, bounded),
+        ..usual
+    }
 }
 
 pub fn net(config: &Config, shared: &Shared) -> net::Options {

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 
+use super::accept::accept;
 use super::frontend::Frontend;
+use super::listen::Listening;
 use crate::limits;
 use crate::net::{self, ListenerOptions};
 use crate::peer::{self, PROTOCOL, Stream, Transport};
-use crate::runtime::{self, TcpStream};
+use crate::runtime::{self, Task, TcpStream};
 use crate::tls::Identity;
 
 /// First bytes that show the protocol.
@@ -22,11 +24,38 @@ const PROTOCOL_BYTES: usize = 4;
 /// Pause before looking again if fewer bytes have arrived. Clients hardly ever send fewer in their first packet.
 const PAUSE: Duration = Duration::from_millis(10);
 
-pub(super) struct PeerPort {
-    pub(super) options: ListenerOptions,
-    pub(super) transport: Rc<Transport>,
-    pub(super) frontend: Rc<Frontend>,
-    pub(super) handshakes: Cell<usize>,
+struct PeerPort {
+    options: ListenerOptions,
+    transport: Rc<Transport>,
+    /// Without it, HTTP is not served.
+    frontend: Option<Rc<Frontend>>,
+    handshakes: Cell<usize>,
+}
+
+/// Accepts connections on peer addresses until the tasks are cancelled.
+pub(super) fn accept_all(
+    listeners: Vec<Listening>,
+    transport: &Rc<Transport>,
+    frontend: Option<&Rc<Frontend>>,
+) -> Vec<Task<()>> {
+    let accepting = listeners.into_iter().map(|(bound, options)| {
+        let (transport, frontend) = (Rc::clone(transport), frontend.cloned());
+        let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
+        runtime::spawn_local(accept(bound.listen(), move |accepted| {
+            let port = Rc::clone(&port);
+            let stream = accepted.bind_to_executor();
+            runtime::spawn_local(async move { port.serve(stream).await }).detach();
+        }))
+    });
+    accepting.collect()
+}
+
+/// Ends the tasks that accept peers, and waits until the thread for blocking work is idle: it needs the executor until then.
+pub(super) async fn finish(accepting: Vec<Task<()>>) {
+    for task in accepting {
+        task.cancel().await;
+    }
+    runtime::spawn_blocking(|| ()).await;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +67,7 @@ enum Protocol {
 }
 
 impl PeerPort {
-    pub(super) async fn serve(&self, stream: TcpStream) {
+    async fn serve(&self, stream: TcpStream) {
         // `None` if the client has sent too little in time, or has disconnected.
         let Some(protocol) = in_time(recognize(&stream)).await.flatten() else { return };
         match (protocol, &self.options.identity) {
@@ -51,7 +80,9 @@ impl PeerPort {
             }
             // A TLS client on an address without TLS gets the error that clients get.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
-                self.frontend.serve(stream, self.options.clone()).await;
+                if let Some(frontend) = &self.frontend {
+                    frontend.serve(stream, self.options.clone()).await;
+                }
             }
         }
     }
@@ -65,7 +96,13 @@ impl PeerPort {
         }
         let address = stream.peer_addr().ok().map(|address| address.ip());
         self.handshakes.set(self.handshakes.get() + 1);
-        let handshake = self.frontend.handshake(peer::accept_tls(stream, identity));
+        let handshake = async {
+            let handshake = peer::accept_tls(stream, identity);
+            match &self.frontend {
+                Some(frontend) => frontend.handshake(handshake).await,
+                None => handshake.await,
+            }
+        };
         // Boxed, so that connections without TLS need less memory.
         let accepted = Box::pin(in_time(handshake)).await;
         self.handshakes.set(self.handshakes.get() - 1);
@@ -81,8 +118,8 @@ impl PeerPort {
             self.transport.serve(stream, objection);
         } else if let Some(objection) = objection {
             tracing::debug!(?address, "rejected connection on peer endpoint: {objection}");
-        } else {
-            self.frontend.serve_encrypted(stream, self.options.clone()).await;
+        } else if let Some(frontend) = &self.frontend {
+            frontend.serve_encrypted(stream, self.options.clone()).await;
         }
     }
 }

@@ -7,16 +7,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
+use tokio::sync::oneshot;
 
 use super::hasher::Hasher;
 use super::inbox::Inbox;
+use super::repair::divergence;
+use super::repair::rejoin::Rejoins;
 use super::shard::Shared;
 use super::snapshots::Receiver;
+use super::stop::Stop;
 use super::{member_list, member_reports};
 use crate::ids::MemberId;
 use crate::member::PeerEvent;
 use crate::member::peer_request::{Kind, PeerRequest};
 use crate::peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
+use crate::runtime;
 
 /// See the module's page.
 pub struct PeerService {
@@ -24,6 +29,9 @@ pub struct PeerService {
     pub shared: Arc<Shared>,
     pub snapshots: Rc<Receiver>,
     pub hasher: Rc<Hasher>,
+    /// `None` without `--auto-rejoin`.
+    pub rejoins: Option<Rc<Rejoins>>,
+    pub stop: Stop,
 }
 
 impl Handler for PeerService {
@@ -38,6 +46,20 @@ impl Handler for PeerService {
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         match (Kind::from_byte(kind), from) {
             (Some(Kind::Members), _) => self.list_members(&body),
+            (Some(Kind::Rejoin), _) => match &self.rejoins {
+                Some(rejoins) => {
+                    // The changes go on if the requester gives up.
+                    let (rejoins, (sender, response)) = (Rc::clone(rejoins), oneshot::channel());
+                    runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
+                        .detach();
+                    Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
+                }
+                None => refuse("it runs without --auto-rejoin"),
+            },
+            (Some(Kind::Differs), Some(_)) => {
+                divergence::replace_own(&self.stop);
+                Box::pin(async { Ok(Bytes::new()) })
+            }
             (Some(Kind::Hash), Some(_)) => self.hash(&body),
             (Some(Kind::Report), Some(_)) => self.report(),
             (Some(kind), Some(_)) => self.hand_over(kind, body),

@@ -87,6 +87,13 @@ impl ServiceManager {
         self.send("WATCHDOG=1");
     }
 
+    /// A process that waits after a restart for a repair is still watched.
+    pub fn note_waiting(&self) {
+        if self.watchdog.is_some() {
+            self.note_progress();
+        }
+    }
+
     fn send(&self, state: &str) {
         let Some(address) = &self.socket else { return };
         let sent = UnixDatagram::unbound().and_then(|socket| {

@@ -20,6 +20,7 @@ use super::listen::{self, Listeners};
 use super::log_executor::{LogEnd, LogExecutor};
 use super::memory_limit;
 use super::mesh::{self, Link, Outbox, ToShard};
+use super::repair::{restart, session};
 use super::service_manager::ServiceManager;
 use super::shard::{Shard, Shared};
 use super::stop::Stop;
@@ -40,7 +41,16 @@ pub fn run(config: &Config) -> Result<(), RunError> {
     runtime::keep_free_memory();
     let stop = Stop::on_signals().map_err(RunError::Signals)?;
     let manager = ServiceManager::of_environment();
-    match start(config, &stop, &manager) {
+    let mut config = contents::with_data_dir(config);
+    config.force_new_cluster &= !restart::ORIGIN.has_opened;
+    restart::prepare(config.tree_dir(), &stop).map_err(RunError::Signals)?;
+    let ended = start(&config, &stop, &manager);
+    match &ended {
+        Ok(End::Removed) => {}
+        Ok(End::Stopped) | Err(RunError::Stopped) => restart::after(None),
+        Err(error) => restart::after(Some(error)),
+    }
+    match ended {
         Ok(End::Stopped) => tracing::info!("stopped"),
         // This is a success, so that a service manager does not start the member again.
         Ok(End::Removed) => tracing::warn!(
@@ -66,7 +76,6 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     runtime::choose(config.io, cpus.len() + 1)?;
 
     // 2. The data directory. Its lock is held until the end of this function.
-    let config = &contents::with_data_dir(config);
     manager.starting("waiting for another process that uses the data directory");
     let mut data_dir = lock(config, stop)?;
     takeover::finish_interrupted(config)?;
@@ -76,17 +85,26 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     };
 
     // 3. The certificates, and the listeners for metrics.
-    let is_first_start = of_etcd.is_none() && data_dir.stored_identity()?.is_none();
+    let stored = if of_etcd.is_none() { data_dir.stored_identity()? } else { None };
+    let is_first_start = of_etcd.is_none() && stored.is_none();
+    stored.iter().for_each(|identity| session::count_peers(config, identity));
+    let damaged = stored.filter(|_| session::is_due(config));
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::for_metrics(config, &certificates, stop)?;
     let reason = if of_etcd.is_some() { takeover::STATUS } else { STARTING };
+    let reason = if damaged.is_some() { session::STATUS } else { reason };
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
     if let Some(of_etcd) = of_etcd {
         // A start that cannot listen leaves the data to etcd.
         drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
         of_etcd.run(stop)?;
         contents::prepare(config, &mut data_dir)?;
+    }
+    if let Some(identity) = damaged
+        && let Some(end) = session::run(config, &identity, (&certificates, &cpus), (stop, manager))?
+    {
+        return Ok(end);
     }
 
     // 4. The identity.
@@ -101,17 +119,8 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let listeners = Listeners::open(config, metrics, &certificates, stop)?;
     contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
 
-    let peer_identity = certificates.peer;
-    let config = config.clone();
-    let prepared = Prepared {
-        config,
-        claim,
-        cpus,
-        listeners,
-        early_probes,
-        peer_identity,
-        stop: stop.clone(),
-    };
+    let (peer_identity, config, stop) = (certificates.peer, config.clone(), stop.clone());
+    let prepared = Prepared { config, claim, cpus, listeners, early_probes, peer_identity, stop };
     prepared.run(etcd, manager)
 }
 

@@ -23,9 +23,9 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// to the process group.
 const REPEAT_TIME: Duration = Duration::from_secs(1);
 
-/// Set when a signal has arrived.
+/// Set when a signal has arrived, or the member stops itself. The second flag is for signals only.
 #[derive(Clone, Debug, Default)]
-pub struct Stop(Arc<AtomicBool>);
+pub struct Stop(Arc<AtomicBool>, Arc<AtomicBool>);
 
 impl Stop {
     /// Handles SIGTERM and SIGINT. Another signal after [`REPEAT_TIME`] ends the process at once, with exit code 1, in case the
@@ -35,6 +35,7 @@ impl Stop {
         let mut signals = Signals::new([SIGTERM, SIGINT])?;
         for signal in [SIGTERM, SIGINT] {
             flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_overdue))?;
+            flag::register(signal, Arc::clone(&stop.1))?;
             flag::register(signal, Arc::clone(&stop.0))?;
         }
         let arm = move || {
@@ -49,6 +50,15 @@ impl Stop {
 
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
+    }
+
+    pub fn is_signalled(&self) -> bool {
+        self.1.load(Ordering::Relaxed)
+    }
+
+    /// Stops the member as a signal would.
+    pub fn request(&self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 
     /// The flag itself, for code that does not use [`Stop`].

@@ -2,10 +2,12 @@
 //! after a signal.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use super::error::RunError;
+use super::repair::restart;
 use super::service_manager::ServiceManager;
 use super::shard::Shared;
 use super::stop::{POLL_INTERVAL, Stop};
@@ -48,13 +50,19 @@ impl Supervisor<'_> {
                 None => POLL_INTERVAL,
             };
             match self.reports.recv_timeout(pause) {
-                Ok(Report::Opened) => is_open = true,
+                Ok(Report::Opened) => {
+                    is_open = true;
+                    restart::HAS_OPENED.store(true, SeqCst);
+                }
                 Ok(Report::Ready) => {
                     is_ready = true;
+                    restart::HAS_SERVED.store(true, SeqCst);
                     let clients = &self.shared.advertised.client_ur_ls;
                     tracing::info!(%member, ?clients, "ready to serve client requests");
                     self.manager.ready(&format!("serving clients at {}", clients.join(",")));
                 }
+                // The service goes on in the next process.
+                Ok(Report::Stopping) if self.stop.is_set() && !self.stop.is_signalled() => {}
                 Ok(Report::Stopping) => {
                     if !self.stop.is_set() {
                         // The process will end successfully, so the service manager must see a successful start first.
@@ -67,6 +75,9 @@ impl Supervisor<'_> {
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(RunError::Executor { what: "the log shard's thread ended".into() });
                 }
+            }
+            if !is_ready && restart::ORIGIN.has_opened {
+                self.manager.note_waiting();
             }
             if is_open {
                 self.manager.starting("waiting for a leader: most members have to run");

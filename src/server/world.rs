@@ -246,7 +246,9 @@ impl World for ServerWorld {
 
     fn connection(&self, member: MemberId) -> Option<Connection> {
         let age = self.transport.connected_since(member)?.elapsed();
-        Some(Connection { age, understands: self.transport.highest_version(member) })
+        let (understands, priority) =
+            (self.transport.highest_version(member), self.transport.priority(member));
+        Some(Connection { age, understands, priority })
     }
 
     fn follow_members(&self, members: &Members, leads: bool) {

@@ -71,7 +71,7 @@ impl View {
         Self(Arc::new(parts))
     }
 
-    pub(super) fn snapshot(&self) -> &Snapshot {
+    pub(crate) fn snapshot(&self) -> &Snapshot {
         &self.0.snapshot
     }
 

@@ -237,7 +237,11 @@ impl SegmentHeader {
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
         let version = word(segment_header::VERSION);
-        if version > VERSION {
+        // A header whose checksum fits this version has a damaged number.
+        let mut repaired = *record;
+        put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
+        let (covered, _) = repaired.split_at(segment_header::CRC);
+        if version > VERSION && crc32fast::hash(covered) != word(segment_header::CRC) {
             return Err(HeaderFault::Newer { found: version });
         }
         let found = word(segment_header::CRC);

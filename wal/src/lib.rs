@@ -27,6 +27,7 @@
 //! | `format` | the layout: encoding and verifying. No I/O |
 //! | `scan` | reads one segment up to the first flaw, and collects the sync markers after it |
 //! | `recover` | scan, decide (the table), report, repair |
+//! | `salvage` | reads the sound writes of a damaged log; verifies the segments of an open one |
 //! | `segment` | segment files: names, creation, reuse |
 //! | `writer` | lays out one write; the window of writes in flight |
 //! | `index` | the place of each entry |
@@ -57,6 +58,7 @@ mod index;
 mod log;
 mod options;
 mod recover;
+pub mod salvage;
 mod scan;
 mod segment;
 mod writer;

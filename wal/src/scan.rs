@@ -225,7 +225,7 @@ impl SegmentScan {
 }
 
 /// The head of a write of this segment, if `bytes` begins with a sound one.
-fn head_at(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead> {
+pub(crate) fn head_at(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead> {
     if !format::may_be_write_head(bytes, header.id) {
         return None;
     }
@@ -283,7 +283,7 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>>
 }
 
 /// The frames after the head of a write with their offsets, all sound and chained.
-fn inner_frames<'a>(
+pub(crate) fn inner_frames<'a>(
     whole: &'a [u8],
     head: &Frame<'a>,
     header: &SegmentHeader,

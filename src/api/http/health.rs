@@ -52,9 +52,8 @@ impl Check {
 
     async fn run<N: Log>(self, node: &Rc<N>) -> Result<(), String> {
         match self {
-            // Members that differ raise this alarm. Damage on the disk stops the member.
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
-                [] => Ok(()),
+                [] => unless(damage(&**node)),
                 _ => Err("alarm activated: CORRUPT".to_owned()),
             },
             Self::DiskSpace if node.published().is_disk_full => {
@@ -75,6 +74,11 @@ impl Check {
             }
         }
     }
+}
+
+/// It does not name the file: anybody may ask.
+fn damage(node: &impl Log) -> Option<&'static str> {
+    node.state().scrubs.get().damage.map(|_| "this member's files are damaged")
 }
 
 fn unless(obstacle: Option<&str>) -> Result<(), String> {
@@ -183,6 +187,7 @@ async fn find_fault<N: Log>(node: &Rc<N>, parameters: &Parameters<'_>) -> String
     }
     let check = match parameters.values("serializable").next() {
         Some("true") => Check::SerializableRead,
+        _ if damage(&**node).is_some() => return "DAMAGED FILES".to_owned(),
         _ if published.leader.is_none() => return "RAFT NO LEADER".to_owned(),
         _ => Check::LinearizableRead,
     };

@@ -103,6 +103,7 @@ fn need(method: Method, message: &Bytes) -> Need {
         | Method::MemberUpdate
         | Method::MemberPromote
         | Method::Defragment
+        | Method::Scrub
         | Method::Hash
         | Method::HashKv
         | Method::Snapshot

@@ -138,6 +138,7 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         | Method::MigrationRelease => {
             migration::call(node, method, &message, reply);
         }
+        Method::Scrub => crate::api::scrubs::call(node, &message, reply),
         Method::HealthCheck => health::check(&**node, &message, reply),
         Method::HealthList => health::list(&**node, &message, reply),
         Method::HealthWatch => health::watch(node, &message, reply),
@@ -238,7 +239,7 @@ async fn await_feature<N: Tasks>(node: &Rc<N>, feature: Feature, what: &str) -> 
 }
 
 /// Decodes a request other than a transaction.
-fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
+pub(super) fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
     M::decode(message.clone()).map_err(malformed)
 }
 

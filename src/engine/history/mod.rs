@@ -223,6 +223,13 @@ impl History {
         (is_there && !part.is_some_and(|part| part.is_dead(index))).then_some((records, index))
     }
 
+    /// The bytes of a record, also of a dead one. `None` if it is missing or damaged.
+    pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
+        let (number, index) = self.locate(id).ok()?;
+        let records = self.get(number).map(|it| it.0).filter(|records| index < records.len())?;
+        records.read(index).ok().filter(|(change, _)| change.id == id).map(|(_, record)| record)
+    }
+
     pub(crate) fn changes(&self, from: ChangeId) -> Changes<'_> {
         let (number, index) = insist(self.locate(from));
         Changes { history: self, number, index }

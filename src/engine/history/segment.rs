@@ -50,7 +50,7 @@ impl<'a> Change<'a> {
     }
 
     #[inline]
-    fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
         let mut input = Input(record);
         if input.u32()? != record_checksum(id, input.0) {
             return None;
@@ -217,6 +217,13 @@ impl Segment {
         }
         (segment.first, segment.last) = (first, last);
         Ok(segment)
+    }
+
+    /// The bytes from which the id of a record follows: its slot, and the footer.
+    pub(crate) fn places_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
+        let footer = self.blob.len() - FOOTER_BYTES;
+        let slot = footer - (self.count - index) * SLOT_BYTES;
+        [slot..slot + SLOT_BYTES, footer..self.blob.len()].into_iter()
     }
 
     #[inline]

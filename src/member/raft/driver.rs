@@ -6,6 +6,7 @@ mod elections;
 mod incoming;
 mod membership;
 mod proposals;
+mod repairs;
 mod snapshots;
 mod speeds;
 mod stall;
@@ -158,7 +159,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             reads: ReadIndex::new(options.member, options.start_id),
             changes,
             removal,
-            election_timeout: ElectionTimeout::new(options.member, options.start_id),
+            election_timeout: ElectionTimeout::new(options),
             last_leader: 0,
             clock,
         };

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use thiserror::Error;
+use urd_wal::disk::Disk;
+use urd_wal::{AppendError, Log};
 
 use super::conf_state;
 use super::pending::ProposalId;
@@ -20,6 +22,9 @@ use crate::version::NEWER;
 
 /// Size of an entry's head without the context.
 pub const HEAD_BYTES: usize = 13;
+
+/// Bytes of entries in one write of a new log, unless one entry is longer.
+const WRITE_BYTES: usize = 1 << 20;
 
 /// Size of an encoded hard state.
 pub const HARD_STATE_BYTES: usize = 24;
@@ -129,6 +134,49 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
         return Err(malformed("term or commit index out of range"));
     }
     Ok(HardState { term, vote, commit, ..HardState::default() })
+}
+
+/// Writes a log into a directory without one: `hard_state`, and the entries after `base`, each in two parts.
+///
+/// # Errors
+/// The log's error.
+pub async fn write_log<D: Disk>(
+    (disk, options): (D, urd_wal::Options),
+    base: u64,
+    hard_state: &HardState,
+    payloads: &[[&[u8]; 2]],
+) -> Result<(), String> {
+    let text = |error: &dyn std::error::Error| error.to_string();
+    let (mut log, _) = Log::open(disk, options).await.map_err(|error| text(&error))?;
+    log.restart(base);
+    let hard_state = encode_hard_state(hard_state);
+    let numbered = (base + 1..).zip(payloads);
+    let records: Vec<_> =
+        numbered.map(|(index, &payload)| urd_wal::Entry { index, payload }).collect();
+    let (mut rest, room) = (&records[..], WRITE_BYTES.min(log.append_bytes_max()));
+    loop {
+        let mut bytes = 0;
+        let fitting = rest.iter().take_while(|record| {
+            bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
+            bytes <= room
+        });
+        let (next, later) = rest.split_at(fitting.count().max(1).min(rest.len()));
+        match log.append(Some(&hard_state), next) {
+            Err(AppendError::NotReady) => {
+                let prepare = log.prepare().ok_or_else(|| text(&AppendError::NotReady))?;
+                log.prepared(prepare.run().await).map_err(|error| text(&error))?;
+                continue;
+            }
+            write => {
+                let written = write.map_err(|error| text(&error))?.done.await;
+                log.completed(written.map_err(|error| text(&error))?);
+            }
+        }
+        rest = later;
+        if rest.is_empty() {
+            return log.close().await.map_err(|error| text(&error));
+        }
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ pub struct Options {
     pub election_ticks: usize,
     /// Whether a member asks for pre-votes before it increases its term.
     pub pre_vote: bool,
+    /// Whether this member lets others campaign first.
+    pub is_reluctant: bool,
     /// Whether [`Driver::force_new_cluster`](super::Driver::force_new_cluster) follows. Then the start applies all durable
     /// entries, so that no entry can change the members later.
     pub force_new_cluster: bool,

@@ -40,6 +40,15 @@ impl StoredIdentity {
         Self { format: FORMAT, cluster_id, member_id, initial_members }
     }
 
+    /// Whether this is the `complete` one as it was stored, in any format.
+    pub(in crate::server) fn is_like(&self, complete: &Self) -> bool {
+        let mut stored = Self { format: complete.format, ..self.clone() };
+        if let Some(own) = complete.initial_members.iter().find(|it| it.id == complete.member_id) {
+            stored.complete(&own.name, &own.peer_urls);
+        }
+        stored == *complete
+    }
+
     /// Adds this member's name and URLs, which format 1 does not have.
     pub fn complete(&mut self, name: &str, peer_urls: &[String]) {
         for member in &mut self.initial_members {
@@ -51,7 +60,10 @@ impl StoredIdentity {
     }
 }
 
-pub(super) fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirError> {
+pub(in crate::server) fn store(
+    directory: &Path,
+    identity: &StoredIdentity,
+) -> Result<(), DataDirError> {
     let json =
         serde_json::to_vec_pretty(identity).expect("invariant: strings and numbers are JSON");
     super::replace(directory, IDENTITY, &json)

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use urd_wal::{LostEnd, Position, SegmentId};
 
-use super::error::DataDirError;
+use super::error::{DataDirError, io_error};
 
 pub(super) const LOG_END: &str = "log-end";
 /// The beginning of the file: its kind, and the number of its format.
@@ -42,6 +42,17 @@ pub fn read(state_dir: &Path) -> Result<Position, String> {
         Err(error) => error.to_string(),
     };
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
+}
+
+/// Removes the file durably, before a new log is written.
+pub(in crate::server) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
+    let path = state_dir.join(LOG_END);
+    match fs::remove_file(&path) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            Err(io_error("remove", &path, source))
+        }
+        _ => super::sync(state_dir),
+    }
 }
 
 /// The error for a log that ends before the position in the file of `state_dir`.

@@ -316,6 +316,7 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
     let mut hub = Hub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
     hub.count_in(Arc::clone(shared.metrics.memory()));
     ShardState {
+        scrubs: Arc::clone(&shared.metrics.scrubs),
         identity: shared.identity,
         limits: shared.limits,
         started: shared.started,

@@ -287,6 +287,7 @@ const PROGRAMS_WITHOUT_TESTS: [&str; 3] =
 const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
+    "src/server/repair/restart.rs",      // the handler of SIGBUS
     "src/engine/direct.rs",              // reads past the page cache, with the kernel's AIO
     "src/tree/map.rs",                   // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer

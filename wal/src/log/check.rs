@@ -5,6 +5,7 @@
 use super::Log;
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{CheckError, OpenError};
+use crate::format::Position;
 use crate::index::Index;
 use crate::recover::{self, Scan};
 use crate::scan::SegmentScan;
@@ -40,6 +41,13 @@ pub(super) fn checked(scan: &Scan) -> Checked {
 }
 
 impl<D: Disk> Log<D> {
+    /// The end of the durable writes in each segment.
+    pub fn durable_parts(&self) -> Vec<Position> {
+        let end = self.window.durable_end();
+        let begun = self.segments.iter().filter(|segment| segment.header.id <= end.segment);
+        begun.map(|segment| segment.end_position().min(end)).collect()
+    }
+
     /// Reads everything again and compares it with memory. While writes are in flight, only the
     /// durable end is compared. Must not run together with a [`Prepare`](crate::Prepare), which removes files.
     pub async fn check(&self) -> Result<Checked, CheckError> {

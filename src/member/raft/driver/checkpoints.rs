@@ -56,8 +56,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// The position before which the log is durable.
-    pub(crate) fn durable_end(&self) -> urd_wal::Position {
+    pub fn durable_end(&self) -> urd_wal::Position {
         self.log.durable_end()
+    }
+
+    /// See [`Log::durable_parts`](urd_wal::Log::durable_parts).
+    pub(crate) fn durable_parts(&self) -> Vec<urd_wal::Position> {
+        self.log.durable_parts()
     }
 
     /// The part of the log that a restart would replay, if a checkpoint in progress succeeds.

@@ -4,6 +4,7 @@ use raft::{Progress, Raft, StateRole};
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
+use super::super::options::Options;
 use super::super::window::Window;
 use super::Driver;
 use crate::ids::{Index, MemberId, Term};
@@ -15,23 +16,26 @@ pub(super) struct ElectionTimeout {
     /// The term and role for which `ticks` was drawn, and whether the disk was slow.
     role: (u64, StateRole, bool),
     ticks: usize,
+    /// This member has the priority 0.
+    is_reluctant: bool,
 }
 
 impl ElectionTimeout {
-    pub(super) fn new(member: MemberId, start_id: u64) -> Self {
+    pub(super) fn new(options: &Options) -> Self {
+        let Options { member, start_id, is_reluctant, .. } = *options;
         // Members must not draw the same timeouts, even if their ids and starts are similar.
         let random = SplitMix64::new(SplitMix64::new(member.0).next() ^ start_id);
-        Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0 }
+        Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
     }
 
-    /// Sets the timeout in raft-rs, which draws one at each change of its role. With a slow disk it is one of the longer ones, so
-    /// that members with faster disks are elected first.
+    /// Sets the timeout in raft-rs, which draws one at each change of its role. With a slow disk or the priority 0 it is one of the
+    /// longer ones, so that other members are elected first.
     pub(super) fn apply(&mut self, raft: &mut Raft<Window>, is_disk_slow: bool) {
         let role = (raft.term, raft.state, is_disk_slow);
         if self.role != role {
             self.role = role;
             let timeout = raft.election_timeout();
-            let least = if is_disk_slow { timeout / 2 } else { 0 };
+            let least = if is_disk_slow || self.is_reluctant { timeout / 2 } else { 0 };
             let extra = self.random.next() % (timeout - least) as u64;
             self.ticks = timeout + least + extra as usize;
         }
@@ -108,15 +112,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raft.lead_transferee.is_some()
     }
 
-    /// The best target for a leadership transfer: of the voters that responded lately, the one with the longest log. One with a
-    /// slow disk is the last choice.
-    pub(crate) fn successor(&self) -> Option<MemberId> {
-        if self.node.raft.state != StateRole::Leader {
-            return None;
-        }
-        let is_fast = |id| self.has_fast_disk(MemberId(id));
-        self.longest_log(|id, progress| progress.recent_active && is_fast(id))
-            .or_else(|| self.longest_log(|_, progress| progress.recent_active))
+    /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and then
+    /// with the longest log. One with a slow disk is the last choice.
+    pub(crate) fn successor(&self, priority: impl Fn(MemberId) -> Option<u32>) -> Option<MemberId> {
+        let active = self.other_voters().filter(|(_, progress)| progress.recent_active);
+        let active = active.map(|(id, progress)| (MemberId(id), progress.matched));
+        let best =
+            active.max_by_key(|&(id, matched)| (self.has_fast_disk(id), priority(id), matched, id));
+        best.map(|(id, _)| id).filter(|_| self.node.raft.state == StateRole::Leader)
     }
 
     /// The other voter with the longest log, of those that `may` take over. Prefers one that responded lately.

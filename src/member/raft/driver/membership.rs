@@ -96,7 +96,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if others == 0 || others > 1 && self.removal.transferred_in == self.term() {
             return false;
         }
-        if let Some(successor) = self.successor() {
+        if let Some(successor) = self.successor(|_| None) {
             self.removal.transferred_in = self.term();
             self.transfer_leader(successor);
         }

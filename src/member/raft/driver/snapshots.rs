@@ -36,6 +36,11 @@ impl Retention {
         });
     }
 
+    /// Keeps the entries after a snapshot for its receiver.
+    pub(super) fn keep_after(&mut self, member: MemberId, snapshot: Index) {
+        self.catching_up.insert(member, snapshot);
+    }
+
     pub(super) fn clear(&mut self) {
         self.catching_up.clear();
     }
@@ -52,7 +57,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             let (index, view) = (message.get_snapshot().get_metadata().index, self.published());
             assert_eq!(index, view.applied().0, "raft-rs orders the newest published view");
             let view = view.clone();
-            self.retention.catching_up.insert(MemberId(message.to), Index(index));
+            self.retention.keep_after(MemberId(message.to), Index(index));
             output.snapshots.push((message, view));
         }
     }
@@ -118,7 +123,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let raft = &self.node.raft;
         let metadata = message.get_snapshot().get_metadata();
         let conf = metadata.get_conf_state();
-        message.term >= raft.term
+        // One that is marked was meant for a repair.
+        !message.reject
+            && message.term >= raft.term
             && (raft.state != StateRole::Leader || message.term > raft.term)
             && metadata.index > raft.raft_log.committed
             && !raft.raft_log.match_term(metadata.index, metadata.term)

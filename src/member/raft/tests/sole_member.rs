@@ -40,6 +40,7 @@ fn options_of(start: u64) -> Options {
         member: MemberId(1),
         election_ticks: 10,
         pre_vote: true,
+        is_reluctant: false,
         force_new_cluster: false,
         start_id: start,
         request_ticks: 50,

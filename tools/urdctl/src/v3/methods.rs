@@ -20,18 +20,20 @@ pub(crate) struct Method<Q, A> {
     types: PhantomData<fn(Q) -> A>,
 }
 
-const fn of_migration<Q, A>(path: &'static str, effect: Effect) -> Method<Q, A> {
+const fn of_urd<Q, A>(path: &'static str, effect: Effect) -> Method<Q, A> {
     Method { path, effect, types: PhantomData }
 }
 
 pub(crate) const MIGRATION_STATUS: Method<urdpb::StatusRequest, urdpb::StatusResponse> =
-    of_migration("/urdpb.Migration/Status", Effect::Read);
+    of_urd("/urdpb.Migration/Status", Effect::Read);
 pub(crate) const MIGRATION_FINISH: Method<urdpb::FinishRequest, urdpb::FinishResponse> =
-    of_migration("/urdpb.Migration/Finish", Effect::Change);
+    of_urd("/urdpb.Migration/Finish", Effect::Change);
 pub(crate) const MIGRATION_ABORT: Method<urdpb::AbortRequest, urdpb::AbortResponse> =
-    of_migration("/urdpb.Migration/Abort", Effect::Change);
+    of_urd("/urdpb.Migration/Abort", Effect::Change);
 pub(crate) const MIGRATION_RELEASE: Method<urdpb::ReleaseRequest, urdpb::ReleaseResponse> =
-    of_migration("/urdpb.Migration/Release", Effect::Change);
+    of_urd("/urdpb.Migration/Release", Effect::Change);
+pub(crate) const SCRUB: Method<urdpb::ScrubRequest, urdpb::ScrubResponse> =
+    of_urd("/urdpb.Repair/Scrub", Effect::Change);
 
 macro_rules! methods {
     ($($name:ident: $service:literal / $method:literal, $request:ident -> $response:ident, $effect:ident;)*) => {

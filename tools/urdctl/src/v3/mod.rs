@@ -35,6 +35,7 @@ mod print;
 mod queue;
 mod revert;
 mod role;
+mod scrub;
 mod session;
 mod snapshot;
 mod txn;
@@ -84,6 +85,7 @@ enum Commands {
     #[command(subcommand)]
     Alarm(alarm::AlarmCommand),
     Defrag(defrag::DefragArgs),
+    Scrub(scrub::ScrubArgs),
     /// Print the health, the status, or a hash of the data of each endpoint
     Endpoint(endpoint::EndpointArgs),
     MoveLeader(move_leader::MoveLeaderArgs),
@@ -91,7 +93,7 @@ enum Commands {
     #[command(subcommand)]
     Member(member::MemberCommand),
     /// Save a member's data as a file. `snapshot status` and `snapshot restore` run urdutl
-    #[command(subcommand)]
+    #[command(subcommand, alias = "s")]
     Snapshot(snapshot::SnapshotCommand),
     /// Prepare a downgrade to an older version
     #[command(subcommand)]
@@ -161,6 +163,7 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Revert(args) => revert::run(global, args).await,
         Commands::Lease(command) => lease::run(global, command).await,
         Commands::Alarm(command) => alarm::run(global, command).await,
+        Commands::Scrub(args) => scrub::run(global, args).await,
         Commands::Defrag(args) => defrag::run(global, args).await,
         Commands::Endpoint(args) => endpoint::run(global, args).await,
         Commands::MoveLeader(args) => move_leader::run(global, args).await,

@@ -90,6 +90,7 @@ impl Member {
         let now = 1_700_000_000 * NANOSECONDS;
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
         let state = ShardState {
+            scrubs: Default::default(),
             identity: Identity { cluster: ClusterId(1), member: MemberId(1) },
             limits,
             started: now,

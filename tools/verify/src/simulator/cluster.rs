@@ -2,6 +2,7 @@
 
 mod ending;
 mod injection;
+mod repairs;
 mod room;
 
 use std::collections::BTreeMap;
@@ -75,6 +76,11 @@ enum Event {
         member: u64,
         life: u64,
         job: u64,
+    },
+    /// The repair of a member takes its next step.
+    Repair {
+        member: u64,
+        life: u64,
     },
     /// A member runs a pass.
     Pass {
@@ -226,13 +232,9 @@ impl Cluster {
             Event::Tick { member, life } => self.tick(member, life),
             Event::Message { message, program, state } => self.arrive(message, program, state),
             Event::Verdict { sent, to, is_taken } => self.report_snapshot(sent, to, is_taken),
-            Event::PeerCall { from, call } => {
-                let to = call.to;
-                self.change(to, |process| process.take_call(from, &call))
-            }
-            Event::PeerReply { to, number, reply } => {
-                self.change(to, |process| process.take_reply(number, reply.as_ref()))
-            }
+            Event::PeerCall { from, call } => self.take_call(from, &call),
+            Event::PeerReply { to, number, reply } => self.take_reply(to, number, reply),
+            Event::Repair { member, life } => self.poll_repair(member, life),
             Event::Refused { member } => {
                 self.change(member, |process| process.push_peer(PeerEvent::Removed))
             }
@@ -474,6 +476,10 @@ impl Cluster {
             self.at(until, Event::Message { message, program, state });
             return Ok(());
         }
+        if let (Some(mailbox), Some(view)) = (self.mailbox(to), &state) {
+            self.offer(&mailbox, message, view.clone());
+            return Ok(());
+        }
         let is_cut = self.network.is_cut(from, to, self.now);
         // Members refuse each other if one's program is too old for the other.
         let is_refused = !program.talks_to(self.program(to));
@@ -588,6 +594,11 @@ impl Cluster {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
+            // The server repairs itself then. The planted bug has to show in the data.
+            End::Fatal(_) if self.settings.canary == Some(Canary::VoteTooEarly) => {
+                self.lose(id, Loss::Kill);
+                Ok(())
+            }
             End::Disk(_) if member.is_disk_bad => {
                 self.lose(id, Loss::Kill);
                 Ok(())
@@ -618,6 +629,9 @@ impl Cluster {
         if member.process.is_some() || member.hurt.is_some() || member.is_gone {
             return Ok(());
         }
+        if member.damage.needs_repair {
+            return if member.damage.repair.is_none() { self.begin_repair(id) } else { Ok(()) };
+        }
         // The others would refuse an older program.
         member.is_raised |= is_raised;
         let now = member.clock(self.origin, self.now);
@@ -632,7 +646,7 @@ impl Cluster {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
-            Start::Refused(reason) if member.is_flipped || member.is_in_doubt => {
+            Start::Refused(reason) if member.is_in_doubt => {
                 member.hurt = Some(reason);
                 Ok(())
             }
@@ -657,6 +671,7 @@ impl Cluster {
         let unreported = member.process.as_ref().map(Process::unreported);
         member.lose(loss, &self.settings, &mut self.rng);
         self.break_transfers(id, unreported);
+        self.report_transfers(id);
         self.watchers.leave(id);
         let down = match self.rng.u32(0..3) {
             _ if self.settings.faults.back_at_once => MILLISECOND,
@@ -740,6 +755,7 @@ impl Cluster {
         if self.is_calm {
             self.end_removed();
             self.upgrade_refused();
+            self.mend_stopped_cluster();
         }
         self.make_room();
         self.after(self.settings.tick, Event::Admin);

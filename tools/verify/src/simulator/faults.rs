@@ -23,7 +23,8 @@ pub enum Fault {
     StallLeader,
     Full,
     Fail,
-    Flip,
+    Damage,
+    DamageAll,
     Lie,
     NoSpace,
     Transfer,
@@ -32,6 +33,10 @@ pub enum Fault {
     Stop,
     /// A process is killed right after it votes; see [`Faults::votes`].
     Vote,
+    /// No fault: a member has ended a repair.
+    Repaired,
+    /// No fault: after [`Fault::DamageAll`] the members lacked a sound copy, and waited.
+    NoSoundCopy,
 }
 
 /// How often each fault was injected.
@@ -53,7 +58,7 @@ impl Faults {
             (Fault::Slow, self.slow),
             (Fault::Full, self.full),
             (Fault::Fail, self.fail),
-            (Fault::Flip, self.flip),
+            (Fault::Damage, self.damage),
             (Fault::Lie, self.lie),
             (Fault::NoSpace, self.no_space),
             (Fault::Transfer, self.transfer),
@@ -62,6 +67,7 @@ impl Faults {
             (Fault::Stop, self.stop),
             (Fault::Stall, self.stall),
             (Fault::StallLeader, self.stall_leader),
+            (Fault::DamageAll, self.damage_all),
         ];
         let sum: u32 = weights.iter().map(|(_, weight)| weight).sum();
         let mut at = rng.u32(0..sum.max(1));

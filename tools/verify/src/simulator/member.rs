@@ -18,6 +18,7 @@ use urd_proto::etcdserverpb::Member as Record;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Recovered, Waiting};
 
+use super::damage::Damage;
 use super::job::Job;
 use super::process::{MemberDriver, Process};
 use super::settings::{Canary, Settings, Time};
@@ -70,8 +71,7 @@ pub(super) struct Member {
     pub(super) stalled_until: Time,
     /// The disk is full or has failed.
     pub(super) is_disk_bad: bool,
-    /// A bit of its files was flipped since the last start.
-    pub(super) is_flipped: bool,
+    pub(super) damage: Damage,
     /// The disk has reported writes as durable that are not, since the last loss of power.
     pub(super) has_lied: bool,
     /// Such writes may be lost, and the member has not started since.
@@ -102,7 +102,7 @@ impl Member {
             slow: (1, 0),
             stalled_until: 0,
             is_disk_bad: false,
-            is_flipped: false,
+            damage: Damage::default(),
             has_lied: false,
             is_in_doubt: false,
             hurt: None,
@@ -133,6 +133,7 @@ impl Member {
     pub(super) fn close(&mut self) -> Result<bool, String> {
         let Some(process) = self.process.take() else { return Ok(true) };
         self.is_raised |= process.is_raised();
+        self.damage.known_end.set(process.driver().durable_end());
         let closed = drive(&self.disk, process.into_driver().close());
         closed.map_or(Ok(false), |closed| closed.map(|()| true).map_err(|it| it.to_string()))
     }
@@ -140,7 +141,8 @@ impl Member {
     /// Ends the process.
     pub(super) fn lose(&mut self, loss: Loss, settings: &Settings, rng: &mut Rng) {
         self.is_raised |= self.process.as_ref().is_some_and(Process::is_raised);
-        self.process = None;
+        self.process.take().inspect(|it| self.damage.known_end.set(it.driver().durable_end()));
+        self.damage.repair = None;
         self.jobs.clear();
         self.life += 1;
         self.wakes_at = None;
@@ -166,6 +168,7 @@ impl Member {
     /// The member was removed from the cluster, and its data are deleted.
     pub(super) fn leave(&mut self) {
         self.is_gone = true;
+        self.damage.end();
         self.process = None;
         self.jobs.clear();
         self.disk = MemoryDisk::new(BLOCK);
@@ -185,33 +188,6 @@ impl Member {
         }
     }
 
-    /// Flips a bit in a byte that is not zero. Returns whether there is one.
-    ///
-    /// No log can detect damage to its last write if it was not followed by a sync marker: that looks like a write that a loss of
-    /// power has cut short. Such a bit is not flipped.
-    pub(super) fn flip(&mut self, settings: &Settings, rng: &mut Rng) -> bool {
-        let names = self.disk.names();
-        if names.is_empty() {
-            return false;
-        }
-        let name = &names[rng.usize(..names.len())];
-        let bytes = self.disk.bytes(name);
-        let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-        if used.is_empty() {
-            return false;
-        }
-        let flipped = self.disk.copy();
-        flipped.corrupt(name, used[rng.usize(..used.len())], 1 << rng.u32(0..8));
-        let end = |disk| log_end(disk, settings).and_then(Result::ok);
-        if end(flipped.copy()).is_some_and(|left| end(self.disk.copy()) != Some(left)) {
-            return false;
-        }
-        self.disk = flipped;
-        self.set_up_disk(settings, rng);
-        self.is_flipped = true;
-        true
-    }
-
     /// Starts a process with the data on the disk.
     pub(super) fn start(
         &mut self,
@@ -226,8 +202,7 @@ impl Member {
             true => SEGMENT_BYTES_MIN,
             false => settings.segment_bytes,
         };
-        let flipped = self.is_flipped;
-        let opening = Opening { id: self.id, first, settings, segment_bytes, flipped };
+        let opening = Opening { id: self.id, first, settings, segment_bytes };
         let opened = drive(&self.disk, opening.open(&self.disk, options, rng));
         match opened {
             None => Start::Lost,
@@ -239,7 +214,7 @@ impl Member {
                 let shared = (settings, &self.sites);
                 match Process::new(self.id, shared, (driver, entries), files, program, rng) {
                     Ok(process) => {
-                        (self.is_flipped, self.is_in_doubt) = (false, false);
+                        self.is_in_doubt = false;
                         self.process = Some(process);
                         Start::Runs
                     }
@@ -258,6 +233,7 @@ impl Member {
             member: MemberId(self.id),
             election_ticks: settings.election_ticks,
             pre_vote: settings.pre_vote,
+            is_reluctant: settings.priority(self.id) == 0,
             force_new_cluster: false,
             start_id: start,
             request_ticks: settings.patience / settings.tick,
@@ -307,8 +283,6 @@ struct Opening<'a> {
     first: &'a [Record],
     settings: &'a Settings,
     segment_bytes: u32,
-    /// Whether to verify all pages, as an operator would after damage.
-    flipped: bool,
 }
 
 impl Opening<'_> {
@@ -320,10 +294,6 @@ impl Opening<'_> {
     ) -> Result<(MemberDriver, AppliedEntries), String> {
         let mut engine = storage::open(disk, u64::MAX).await.map_err(|error| error.to_string())?;
         let has_checkpoint = engine.statistics().checkpoint > 0;
-        // Otherwise a damaged page would stop the process when it is read.
-        if self.flipped {
-            engine.check().map_err(|damage| damage.to_string())?;
-        }
         if self.settings.canary == Some(Canary::ApplyTwice) && has_checkpoint {
             forget_last(&mut engine);
         }

@@ -391,6 +391,7 @@ fn member_settings(
         election_timeout,
         strict_reconfig_check: true,
         promotes_learners: false,
+        priority: settings.priority(id),
         v2_history: settings.space.v2_history,
         checkpoint_entries: if is_due { 1 } else { settings.checkpoint_entries },
         quota: member::Quota {

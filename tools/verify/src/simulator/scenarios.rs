@@ -126,8 +126,12 @@ pub const ALL: &[Scenario] = &[
     }),
     Scenario::new("the-last-write-of-a-log-is-damaged", |settings| {
         (settings.clients, settings.think) = (2, 40 * settings.tick);
-        (settings.faults.flip, settings.faults.kill) = (10, 3);
+        (settings.faults.damage, settings.faults.kill) = (10, 3);
     }),
+    Scenario::new("files-are-damaged", |settings| {
+        (settings.faults.damage, settings.faults.isolate, settings.faults.kill) = (10, 2, 2);
+    }),
+    Scenario::new("all-members-are-damaged", |settings| settings.faults.damage_all = 1),
     Scenario::new("a-disk-lies", |settings| {
         busy(settings);
         (settings.faults.lie, settings.faults.power, settings.faults.blackout) = (10, 5, 3);

@@ -40,6 +40,8 @@ pub enum Canary {
     ReadWithoutPermission,
     /// New data are published one pass after the responses that depend on them.
     RespondBeforePublish,
+    /// A member that has lost its log takes any member's snapshot, and votes before it has caught up.
+    VoteTooEarly,
 }
 
 /// Delays and losses of messages.
@@ -95,8 +97,10 @@ pub struct Faults {
     pub full: u32,
     /// One operation of a disk fails.
     pub fail: u32,
-    /// A bit of a file flips while its member is down.
-    pub flip: u32,
+    /// Files of a member are damaged, cut short or removed while it is down.
+    pub damage: u32,
+    /// A bit flips on every member.
+    pub damage_all: u32,
     /// A disk reports writes as durable, and loses them with its power.
     pub lie: u32,
     /// The alarm NOSPACE is raised.
@@ -208,6 +212,12 @@ impl Settings {
         *pick(&mut Rng::with_seed(self.seed ^ 0x0051_1ce5), &[600, 3000, 4 << 20, 4 << 20])
     }
 
+    /// A member's `--leader-priority`. They differ in a quarter of the runs with several kinds of faults.
+    pub(super) fn priority(&self, member: u64) -> u32 {
+        let differ = self.seed % 4 == 3 && self.faults.kill > 0 && self.canary.is_none();
+        if differ { Rng::with_seed(self.seed ^ member << 32).u32(0..3) } else { 1 }
+    }
+
     /// The settings of `seed`.
     #[must_use]
     pub fn of(seed: u64, canary: Option<Canary>) -> Self {
@@ -247,6 +257,8 @@ impl Settings {
             settings.users = rng.u32(0..3) == 0;
         }
         settings.faults.stall_leader = Rng::with_seed(!seed).u32(0..4);
+        settings.faults.damage_all =
+            if canary.is_none() { (seed % 5).saturating_sub(2) as u32 } else { 0 };
         settings.segment_bytes = settings.segment_bytes.max(SEGMENT_BYTES_MIN);
         settings.sharpen();
         settings
@@ -290,9 +302,19 @@ impl Settings {
             Some(Canary::LoseVote) => {
                 (self.members, self.duration) = (3, 1000 * self.tick);
                 (faults.isolate, faults.split, faults.votes) = (20, 10, 90);
-                (faults.flip, faults.replace, faults.back_at_once) = (0, 0, true);
+                (faults.damage, faults.replace, faults.back_at_once) = (0, 0, true);
                 (self.pre_vote, self.election_ticks) = (false, 5);
                 (self.links.late, self.links.late_max) = (300, 4 * self.tick);
+            }
+            Some(Canary::VoteTooEarly) => {
+                (self.members, self.duration) = (3, 1000 * self.tick);
+                *faults = Faults {
+                    damage: 20,
+                    isolate: 10,
+                    cut: 20,
+                    back_at_once: true,
+                    ..Faults::default()
+                };
             }
             Some(Canary::ApplyTwice | Canary::SkipTailCheck) => {
                 (faults.kill, faults.power) = (20, 10);
@@ -345,7 +367,8 @@ impl Faults {
             stall_leader: 0,
             full: weight() / 2,
             fail: weight() / 2,
-            flip: weight() / 2,
+            damage: weight(),
+            damage_all: 0,
             lie: 0,
             no_space: 0,
             transfer: weight(),

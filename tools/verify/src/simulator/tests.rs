@@ -111,6 +111,21 @@ fn finds_a_vote_that_is_lost() {
 }
 
 #[test]
+fn finds_a_repaired_member_that_votes_too_early() {
+    finds(Canary::VoteTooEarly, 0);
+}
+
+#[test]
+fn damage_on_one_member_and_on_all_is_repaired() {
+    for name in ["files-are-damaged", "all-members-are-damaged"] {
+        let scenario = scenarios::Scenario::find(name).expect("it is there");
+        let mut sum = super::Report::default();
+        (0..4).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
+        assert!(sum.faults[&Fault::Repaired] > 5, "{sum:?}");
+    }
+}
+
+#[test]
 fn finds_an_entry_that_is_applied_twice() {
     finds(Canary::ApplyTwice, 0);
 }

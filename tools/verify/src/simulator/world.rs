@@ -331,7 +331,11 @@ impl World for SimulatedWorld {
         let ticks = 2 * self.settings.election_ticks as u64;
         let is_connected = silence < Duration::from_micros(ticks * self.settings.tick);
         let age = Duration::from_secs(10);
-        is_connected.then_some(Connection { age, understands: Some(version) })
+        is_connected.then_some(Connection {
+            age,
+            understands: Some(version),
+            priority: self.settings.priority(member.0),
+        })
     }
 
     fn follow_members(&self, _: &Members, _: bool) {}

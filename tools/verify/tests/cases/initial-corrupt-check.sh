@@ -1,5 +1,5 @@
 #!/bin/bash
-# One of three members is restored from the wrong backup. With InitialCorruptCheck it ends, and the others serve.
+# One of three members is restored from the wrong backup. With InitialCorruptCheck it never serves these data.
 . "$(dirname "$0")/preamble.sh"
 URDUTL=$(dirname "$URD")/urdutl
 has_raised_version() { ! curl -s "http://127.0.0.1:$C/version" | grep -q '"urdcluster":2}'; }
@@ -24,17 +24,15 @@ one_of_three 1 --feature-gates=InitialCorruptCheck=true
 one_of_three 0 --feature-gates=InitialCorruptCheck=true
 healthy || wrong "members with the same data do not serve: $(last_words "$T/m0.log")"
 grep -q "initial corruption check passed" "$T/m0.log" || wrong "nothing was compared"
-restore 2 other
-for flag in --feature-gates=InitialCorruptCheck=true --experimental-initial-corrupt-check; do
-    one_of_three 2 $flag
-    C=$((C + 20)) healthy && wrong "$flag: the member with other data serves"
-    runs && wrong "$flag: it does not end: $(last_words "$T/m2.log")"
-    wait "$pid" && wrong "$flag: exit code 0"
-    tail -n 1 "$T/m2.log" | grep -q "found data inconsistency with peers" || wrong "$flag: $(last_words "$T/m2.log")"
-done
 # A backup with more revisions than the others have.
-rm -r "$T/m2" && restore 2 longer
-one_of_three 2 --feature-gates=InitialCorruptCheck=true
+restore 2 longer
+one_of_three 2 --experimental-initial-corrupt-check
 eventually eval '! runs' || wrong "the member with a longer history does not end: $(last_words "$T/m2.log")"
-[ "$(grep -c "found data inconsistency" "$T/m2.log")" = 3 ] || wrong "a longer history: $(last_words "$T/m2.log")"
+wait "$pid" && wrong "exit code 0"
+tail -n 1 "$T/m2.log" | grep -q "found data inconsistency with peers" || wrong "a longer history: $(last_words "$T/m2.log")"
+rm -r "$T/m2" && restore 2 other
+one_of_three 2 --feature-gates=InitialCorruptCheck=true
+C=$((C + 20)) healthy || wrong "the member with other data is not repaired: $(last_words "$T/m2.log")"
+value=$(ETCDCTL_ENDPOINTS=127.0.0.1:$((C + 20)) etcdctl get key --consistency=s --print-value-only)
+[ "$value" = right ] || wrong "it serves $value"
 [ "$(etcdctl get key --print-value-only)" = right ] || wrong "the others have lost their data"

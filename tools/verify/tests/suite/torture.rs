@@ -40,6 +40,13 @@ fn a_short_run_finds_no_error() {
     }
 }
 
+#[test]
+fn damaged_members_become_whole_without_a_command() {
+    if is_possible() {
+        torture(&["--damage".as_ref(), "4".as_ref()]);
+    }
+}
+
 /// `torture` also fails if more requests failed than the changes of the leader explain.
 #[test]
 fn members_of_the_first_release_are_replaced_and_go_back_under_load() {

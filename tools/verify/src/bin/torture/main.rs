@@ -10,6 +10,7 @@
 //! | [`record`] | requests, responses and events |
 //! | [`faults`] | injects faults one after the other |
 //! | [`upgrade`] | replaces the program of one member after the other instead |
+//! | [`damage`] | damages the files of one member after the other instead |
 //! | [`verdict`] | waits until the cluster has recovered, and runs the checkers |
 //!
 //! Exit codes: 0, no error; 1, a guarantee was broken, or the cluster did not recover; 2, the command line is wrong; 3,
@@ -20,6 +21,7 @@
 
 mod bulk;
 mod cluster;
+mod damage;
 mod faults;
 mod leases;
 mod line;
@@ -60,6 +62,9 @@ struct Cli {
     /// back. Prints what that costs the clients
     #[arg(long, value_name = "PATH", conflicts_with_all = ["minutes", "seconds", "only"])]
     upgrade_from: Option<PathBuf>,
+    /// Instead of faults, this many rounds of flipped bits, files that are cut or removed, and wiped directories
+    #[arg(long, value_name = "ROUNDS", conflicts_with_all = ["minutes", "seconds", "only", "upgrade_from"])]
+    damage: Option<u32>,
     /// Keep the members' directories and logs
     #[arg(long)]
     keep: bool,

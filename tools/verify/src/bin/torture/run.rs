@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, SETTLE_TIMEOUT};
 use crate::faults::Breaker;
 use crate::load;
 use crate::record::Record;
-use crate::{upgrade, verdict};
+use crate::{damage, upgrade, verdict};
 
 /// Time with load before the first fault and after the last.
 const CALM: Duration = Duration::from_secs(2);
@@ -54,8 +54,9 @@ async fn perform(cli: &Cli, seed: u64, directory: &Path) -> Result<(), String> {
     let network = cli.network.as_ref().map(|prefix| Network::new(prefix, members));
     // With few entries between checkpoints, lagging members get snapshots instead of the log.
     let entries = [200, 2_000, 20_000][rng.usize(..3)];
-    let arguments =
+    let mut arguments =
         vec![format!("--snapshot-count={entries}"), "--corrupt-check-time=5s".to_owned()];
+    arguments.extend(cli.damage.iter().flat_map(|_| damage::FLAGS).map(str::to_owned));
     println!("seed {seed}, {members} members of {} with {}", urd.display(), arguments.join(" "));
     let old = match &cli.upgrade_from {
         Some(old) => Some(std::fs::canonicalize(old).map_err(|error| error.to_string())?),
@@ -97,7 +98,10 @@ async fn torture(
     rng: Rng,
 ) -> Result<(), String> {
     Timer::new(CALM).await;
-    Breaker::new(cluster, record, rng, &cli.only).run(cli.duration()).await?;
+    match cli.damage {
+        Some(rounds) => damage::run(cluster, record, rounds, rng).await?,
+        None => Breaker::new(cluster, record, rng, &cli.only).run(cli.duration()).await?,
+    }
     let mended = Instant::now();
     cluster.wait_until_healthy(SETTLE_TIMEOUT).await?;
     let took = mended.elapsed().as_secs_f64();

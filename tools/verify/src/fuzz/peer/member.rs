@@ -65,6 +65,7 @@ impl Member {
             member: MemberId(id),
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
+            is_reluctant: false,
             force_new_cluster: false,
             start_id: 1,
             request_ticks: REQUEST_TICKS,

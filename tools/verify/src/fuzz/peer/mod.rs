@@ -180,14 +180,14 @@ fn take(
 /// Decodes a request or response that is not part of raft.
 fn ask(kind: u8, body: Bytes, outcome: &mut Outcome) {
     let decoded = match Kind::from_byte(kind) {
-        Some(kind @ (Kind::Leases | Kind::ChangeMembers)) => {
+        Some(kind @ (Kind::Leases | Kind::ChangeMembers | Kind::Repair)) => {
             PeerRequest::decode(kind, body.clone()).is_some()
                 || PeerResponse::decode(kind, body).is_some()
         }
         Some(Kind::Hash) => HashAnswer::decode(&body).is_some(),
         Some(Kind::Report) => MemberReport::decode(body).is_ok(),
         Some(Kind::Members) => member_list::is_request(&body) || MemberList::decode(&body).is_ok(),
-        None => false,
+        Some(Kind::Differs | Kind::Rejoin) | None => false,
     };
     outcome.once(if decoded { "understood" } else { "not-understood" });
 }

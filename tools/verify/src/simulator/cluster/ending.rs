@@ -131,6 +131,10 @@ impl Cluster {
                     process.view.members().iter().map(|it| it.id).collect::<Vec<_>>()
                 ),
                 (None, Some(reason)) => format!("{id} is hurt: {reason}"),
+                (None, None) if member.damage.needs_repair => {
+                    let setback = self.mailbox(*id).map(|it| it.state.borrow().setback.clone());
+                    format!("{id} repairs: {:?}", setback.flatten())
+                }
                 (None, None) if member.is_gone => format!("{id} is gone"),
                 (None, None) => format!("{id} is down"),
             };

@@ -66,11 +66,12 @@ impl Cluster {
             Fault::Stall => return self.stall(),
             Fault::StallLeader => return self.stall_leader(),
             Fault::Full | Fault::Fail => self.break_disk(fault, id, until),
-            Fault::Flip => return self.flip(id),
+            Fault::Damage => return self.damage(id),
+            Fault::DamageAll => return self.damage_all(running),
             Fault::Lie => return self.lie(id, until),
             Fault::NoSpace => self.raise_alarm(id, until),
             Fault::Transfer => return self.transfer(running),
-            Fault::Vote => return false,
+            Fault::Vote | Fault::Repaired | Fault::NoSoundCopy => return false,
             Fault::Replace => self.admin.unwanted = Some(id),
             Fault::Defragment | Fault::Stop => {
                 let process = self.members.get_mut(&id).and_then(|it| it.process.as_mut());
@@ -204,19 +205,10 @@ impl Cluster {
         self.alarms_until = self.alarms_until.max(until);
     }
 
-    fn flip(&mut self, id: u64) -> bool {
-        if !self.may_lose(id) {
-            return false;
-        }
-        self.lose(id, Loss::Kill);
-        let Some(member) = self.members.get_mut(&id) else { return false };
-        member.flip(&self.settings, &mut self.rng)
-    }
-
     /// Whether the cluster still has all data if this member loses some.
-    fn may_lose(&self, id: u64) -> bool {
+    pub(super) fn may_lose(&self, id: u64) -> bool {
         let may_be_hurt = |it: &Member| {
-            let is_damaged = it.is_flipped || it.has_lied || it.is_in_doubt;
+            let is_damaged = it.damage.needs_repair || it.has_lied || it.is_in_doubt;
             it.hurt.is_some() || is_damaged || it.is_gone
         };
         let is_hurt = |id: &u64| self.members.get(id).is_none_or(may_be_hurt);

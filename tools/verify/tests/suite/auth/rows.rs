@@ -91,7 +91,8 @@ fn of(method: Method) -> Vec<Asked> {
         Method::MigrationStatus
         | Method::MigrationFinish
         | Method::MigrationAbort
-        | Method::MigrationRelease => Vec::new(),
+        | Method::MigrationRelease
+        | Method::Scrub => Vec::new(),
         // etcd has no reflection. The case `reflection` tests it.
         Method::Reflection | Method::ReflectionAlpha => Vec::new(),
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {

@@ -1,127 +1,289 @@
-//! A member whose disk has flipped a bit: it reports where and does not start, and the commands of `docs/clusters.md`
-//! replace it.
+//! Members whose files are damaged or missing repair them, or say what is lost.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use super::load::Load;
 use crate::harness::{
-    Cluster, Program, built, etcdctl_path, only_urd, put_request, store_files, wait_for,
+    Cluster, Program, SETTLE_TIMEOUT, assert_logged, built, get_request, incompressible, only_urd,
+    put_request, store_files, wait_for,
 };
 
-const PAGE_BYTES: u64 = 4096;
-/// Time until there is a checkpoint.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
+const REASON: &str = "etcd does not repair itself";
+const REPAIRED: &str = "repaired the files";
+const NAMES: [&str; 3] = ["first", "second", "third"];
 
-fn flip_bit(path: &Path, offset: u64) {
-    let mut bytes = std::fs::read(path).expect("read a file of ours");
-    bytes[usize::try_from(offset).expect("an offset in a file")] ^= 4;
-    std::fs::write(path, bytes).expect("write a file of ours");
+fn value(name: &str) -> Vec<u8> {
+    format!("the {name} value to be hurt").into_bytes()
 }
 
-/// Runs a command of that page for `endpoint`, and returns its output.
-fn etcdctl(endpoint: &str, arguments: &[&str]) -> String {
-    let mut command = Command::new(etcdctl_path());
-    command.env("ETCDCTL_API", "3").arg(format!("--endpoints={endpoint}")).args(arguments);
-    // The leader refuses a change of the membership until it has been connected to the others for a while.
-    let output = wait_for("a change of the membership", CHECKPOINT_TIMEOUT, || {
-        let output = command.output().expect("run etcdctl");
-        if !output.status.success() {
-            println!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-            std::thread::sleep(Duration::from_millis(200));
+/// Flips a bit of `text` in each file of a member's directory with this ending. Returns the last such file.
+fn flip(data: &Path, (directory, ending): (&str, &str), text: &[u8]) -> PathBuf {
+    let files = std::fs::read_dir(data.join("member/urd").join(directory)).expect("list it");
+    let files = files.map(|entry| entry.expect("an entry").path());
+    let flipped = files.filter(|path| path.to_string_lossy().ends_with(ending)).filter(|path| {
+        let bytes = std::fs::read(path).unwrap_or_default();
+        let Some(at) = bytes.windows(text.len()).position(|it| it == text) else { return false };
+        let file = std::fs::File::options().write(true).open(path).expect("open it");
+        file.write_all_at(&[bytes[at] ^ 4], at as u64).and_then(|()| file.sync_all()).is_ok()
+    });
+    flipped.max().expect("a file has the text")
+}
+
+const HISTORY: (&str, &str) = ("tree", ".history");
+const INDEX: (&str, &str) = ("tree", ".keys");
+const LOG: (&str, &str) = ("wal", ".segment");
+
+/// Puts the values, with others after each.
+async fn fill(cluster: &Cluster) {
+    let mut client = cluster.client(&cluster.wait_for_leader().await).await;
+    for name in NAMES {
+        client.put(put_request(name, &value(name))).await.expect("put");
+        for number in 0..5 {
+            client
+                .put(put_request(&format!("{name}{number}"), &incompressible(1000)))
+                .await
+                .expect("put");
         }
-        output.status.success().then_some(output)
-    });
-    String::from_utf8(output.stdout).expect("etcdctl prints text")
+    }
+    cluster.assert_equal().await;
 }
 
-/// A page of the tables that a start reads: the file and the offset.
-fn page_of_the_checkpoint(data: &Path) -> (PathBuf, u64) {
-    // Afterwards the manifest lists all files.
-    let defragmented =
-        Command::new(built("urdutl")).args(["defrag", "--data-dir"]).arg(data).status();
-    assert!(defragmented.expect("run urdutl").success());
-    (store_files(data, ".tables").pop().expect("a run of the tables").0, 0)
+/// Returns whether it has succeeded, and its output.
+fn urdctl(cluster: &Cluster, name: &str, arguments: &[&str]) -> (bool, String) {
+    let mut command = Command::new(built("urdctl"));
+    command.arg(format!("--endpoints={}", cluster.endpoint(name))).args(arguments);
+    let output = command.output().expect("run urdctl");
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
+    )
 }
 
-/// The offset of a value in a member's log, with other entries after it.
-fn place_in_the_log(data: &Path, value: &[u8]) -> (PathBuf, u64) {
-    let segments =
-        std::fs::read_dir(data.join("member/urd/wal")).expect("list a directory of ours");
-    let segments = segments.map(|entry| entry.expect("an entry").path());
-    let mut found = segments.filter(|path| path.extension().is_some_and(|it| it == "segment"));
-    let place = found.find_map(|path| {
-        let bytes = std::fs::read(&path).expect("read a file of ours");
-        let at = bytes.windows(value.len()).position(|window| window == value)?;
-        Some((path, at as u64))
-    });
-    place.expect("the value is in the log")
+/// Afterwards the store's files have all values.
+fn write_files(cluster: &Cluster) {
+    for name in cluster.names() {
+        assert!(urdctl(cluster, &name, &["defrag", "--command-timeout=60s"]).0);
+    }
 }
 
-/// Damages a member under load, checks that it refuses to start, and replaces it.
-async fn replace_the_damaged(arguments: &[&str], damage: impl FnOnce(&Path) -> (PathBuf, u64)) {
-    let mut cluster = Cluster::start(Program::Subject, 3, arguments);
+async fn assert_whole(cluster: &mut Cluster) {
+    for member in cluster.names() {
+        cluster.wait_until_healthy(&member);
+        for name in NAMES {
+            let found = cluster.client(&member).await.range(get_request(name)).await.expect("get");
+            assert_eq!(found.kvs[0].value, value(name), "{member}");
+        }
+        let (is_sound, output) = urdctl(cluster, &member, &["scrub"]);
+        assert!(is_sound && output.contains("has no damage"), "{output}");
+    }
+    cluster.assert_equal().await;
+}
+
+fn await_repairs(cluster: &Cluster, name: &str, count: usize) {
+    let is_done = || (cluster.log(name).matches(REPAIRED).count() >= count).then_some(());
+    if crate::harness::try_wait_for(SETTLE_TIMEOUT, is_done).is_none() {
+        panic!("repair {count} is missing:\n{}", cluster.log(name));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_member_repairs_what_a_scrub_or_a_read_finds() {
+    if only_urd(REASON) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    fill(&cluster).await;
+    write_files(&cluster);
+    let hurt = cluster.wait_for_leader().await;
+    let data = cluster.data(&hurt);
+    let path = flip(&data, HISTORY, &value("first"));
+    let (is_sound, output) = urdctl(&cluster, &hurt, &["scrub"]);
+    assert!(
+        !is_sound && output.contains(&format!("{}: damaged at offset 0", path.display())),
+        "{output}"
+    );
+    await_repairs(&cluster, &hurt, 1);
+    assert_whole(&mut cluster).await;
+
+    // These pages were read before.
+    flip(&data, INDEX, b"second");
+    let (is_read, output) = urdctl(&cluster, &hurt, &["get", "second"]);
+    assert!(!is_read || output.contains("the second value"), "{output}");
+    await_repairs(&cluster, &hurt, 2);
+    assert_whole(&mut cluster).await;
+
+    for (path, _) in store_files(&data, ".history") {
+        std::fs::File::create(path).expect("cut it short");
+    }
+    urdctl(&cluster, &hurt, &["get", "third"]);
+    await_repairs(&cluster, &hurt, 3);
+    assert_whole(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_repairs_damaged_and_missing_files_under_load() {
+    if only_urd(REASON) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    fill(&cluster).await;
     let load = Load::start(&cluster, 4);
-    load.wait_for_progress(100).await;
     let hurt = cluster.follower().await;
     let data = cluster.data(&hurt);
-    let mut client = cluster.client(&hurt).await;
-    client.put(put_request("before", b"the value to be hurt")).await.expect("put");
-    load.wait_for_progress(200).await;
-    if !arguments.is_empty() {
-        let checkpoint = data.join("member/urd/tree/checkpoint");
-        wait_for("a checkpoint", CHECKPOINT_TIMEOUT, || {
-            let bytes = std::fs::metadata(&checkpoint).ok()?.len();
-            (bytes > 0).then_some(())
-        });
-        load.wait_for_progress(400).await;
+    let remove =
+        |name: &str| std::fs::remove_dir_all(data.join("member/urd").join(name)).expect("remove");
+    let harms: [&dyn Fn(); 4] = [
+        &|| drop(flip(&data, LOG, &value("second"))),
+        &|| remove("wal"),
+        &|| remove("tree"),
+        &|| {
+            std::fs::write(data.join("member/urd/identity.json"), "").expect("write");
+            std::fs::remove_file(store_files(&data, ".tables").remove(0).0).expect("remove");
+        },
+    ];
+    for (before, harm) in harms.into_iter().enumerate() {
+        load.wait_for_progress(100).await;
+        cluster.kill(&hurt);
+        harm();
+        cluster.launch(&hurt);
+        await_repairs(&cluster, &hurt, before + 1);
+        cluster.wait_until_healthy(&hurt);
     }
-    cluster.kill(&hurt);
-    let (path, at) = damage(&data);
-    flip_bit(&path, at);
-
-    cluster.launch(&hurt);
-    cluster.wait_exit(&hurt);
-    let log = cluster.log(&hurt);
-    let named = format!("{}: damaged at offset ", path.display());
-    let offset = log.split(&named).nth(1).and_then(|rest| rest.split(':').next());
-    let offset: Option<u64> = offset.and_then(|digits| digits.parse().ok());
-    let offset = offset.unwrap_or_else(|| panic!("without {named:?}:\n{log}"));
-    assert!(offset <= at && at - offset < PAGE_BYTES, "{offset}, the bit is at {at}");
-
-    let by = cluster.names().into_iter().find(|name| *name != hurt).expect("there are others");
-    let by = cluster.endpoint(&by);
-    let list = etcdctl(&by, &["member", "list"]);
-    let line = list.lines().find(|line| line.contains(&hurt)).expect("it is a member");
-    let id = line.split(',').next().expect("the id comes first").to_owned();
-    let peer = cluster.peer_url(&hurt);
-    etcdctl(&by, &["member", "remove", &id]);
-    std::fs::remove_dir_all(&data).expect("remove the damaged directory");
-    let added = etcdctl(&by, &["member", "add", &hurt, &format!("--peer-urls={peer}")]);
-    let initial = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-    let initial = initial.expect("etcdctl says what to start it with").trim_matches('"');
-    cluster.set_initial(&hurt, initial, "existing");
-    cluster.restart(&hurt);
-
-    load.wait_for_progress(200).await;
     load.check(&cluster).await;
-    let answer = cluster.client(&hurt).await.range(crate::harness::get_request("before")).await;
-    assert_eq!(answer.expect("a get").kvs[0].value, &b"the value to be hurt"[..]);
+    assert_whole(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_damaged_checkpoint_is_replaced() {
-    if only_urd("its directory is its own") {
+async fn different_damage_on_all_members_is_repaired() {
+    if only_urd(REASON) {
         return;
     }
-    replace_the_damaged(&["--snapshot-count=100"], page_of_the_checkpoint).await;
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    fill(&cluster).await;
+    for (before, files) in [LOG, HISTORY].into_iter().enumerate() {
+        (files == HISTORY).then(|| write_files(&cluster));
+        cluster.names().iter().for_each(|name| cluster.kill(name));
+        for (member, name) in cluster.names().iter().zip(NAMES) {
+            flip(&cluster.data(member), files, &value(name));
+            // So no member runs, from which another one could have a snapshot.
+            std::fs::write(cluster.data(member).join("member/urd/tree/repair.check"), "")
+                .expect("write");
+        }
+        cluster.names().iter().for_each(|name| cluster.launch(name));
+        cluster.names().iter().for_each(|name| await_repairs(&cluster, name, before + 1));
+        assert_whole(&mut cluster).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_damaged_log_is_replaced() {
-    if only_urd("its directory is its own") {
+async fn a_member_without_its_log_gives_no_majority_to_one_that_lags() {
+    if only_urd(REASON) {
         return;
     }
-    replace_the_damaged(&[], |data| place_in_the_log(data, b"the value to be hurt")).await;
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let [lagging, hurt, whole] = &cluster.names()[..] else { panic!("three members") };
+    cluster.kill(lagging);
+    let mut client = cluster.client(&cluster.wait_for_leader_but(lagging).await).await;
+    for name in NAMES {
+        client.put(put_request(name, &value(name))).await.expect("put");
+    }
+    wait_for("the file of members", SETTLE_TIMEOUT, || {
+        std::fs::metadata(cluster.data(hurt).join("member/urd/members")).ok()
+    });
+    [hurt, whole].iter().for_each(|name| cluster.kill(name));
+    std::fs::remove_dir_all(cluster.data(hurt).join("member/urd/wal")).expect("remove");
+    [lagging, hurt].iter().for_each(|name| cluster.launch(name));
+    assert_logged("Acknowledged writes may be missing here", || cluster.log(hurt));
+    assert!(!cluster.is_healthy(lagging) && !cluster.is_healthy(hurt));
+    cluster.launch(whole);
+    assert_whole(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_builds_its_index_anew_and_asks_for_a_backup_of_a_value() {
+    if only_urd(REASON) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 1, &[]);
+    fill(&cluster).await;
+    write_files(&cluster);
+    let name = cluster.names().remove(0);
+    let data = cluster.data(&name);
+    flip(&data, INDEX, b"third");
+    assert!(!urdctl(&cluster, &name, &["scrub"]).0);
+    await_repairs(&cluster, &name, 1);
+    assert_whole(&mut cluster).await;
+
+    let path = flip(&data, HISTORY, &value("second"));
+    assert!(!urdctl(&cluster, &name, &["scrub"]).0);
+    assert!(!cluster.is_healthy(&name));
+    assert!(urdctl(&cluster, &name, &["get", "first"]).1.contains("the first value"), "it goes on");
+    assert!(!urdctl(&cluster, &name, &["get", "second", "--command-timeout=1s"]).0);
+    cluster.wait_exit(&name);
+    let log = cluster.log(&name);
+    let last = log.lines().last().unwrap_or_default();
+    assert!(
+        last.contains(&*path.to_string_lossy()) && last.contains("restore the newest backup"),
+        "{log}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wiped_member_replaces_its_former_self() {
+    if only_urd(REASON) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &["--auto-rejoin"]);
+    fill(&cluster).await;
+    let [wiped, down, _] = &cluster.names()[..] else { panic!("three members") };
+    let id = async |cluster: &Cluster| {
+        cluster.status(wiped).await.and_then(|it| it.header).map(|it| it.member_id)
+    };
+    for is_other_down in [false, true] {
+        let former = id(&cluster).await.expect("it runs");
+        cluster.kill(wiped);
+        is_other_down.then(|| cluster.kill(down));
+        std::fs::remove_dir_all(cluster.data(wiped)).expect("remove");
+        cluster.launch(wiped);
+        if is_other_down {
+            assert_logged("cannot replace the former member yet", || cluster.log(wiped));
+            cluster.launch(down);
+        }
+        assert_whole(&mut cluster).await;
+        assert_ne!(id(&cluster).await, Some(former));
+        let list = urdctl(&cluster, wiped, &["member", "list"]).1;
+        assert!(
+            list.lines().count() == 3 && list.lines().all(|it| it.ends_with("false")),
+            "{list}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_member_with_the_highest_priority_leads() {
+    if only_urd("etcd has no priorities") {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let [low, middle, high] = &cluster.names()[..] else { panic!("three members") };
+    for (name, priority) in [(high, 7), (middle, 2), (low, 0)] {
+        cluster.stop(name);
+        cluster.launch_with(name, &[&format!("--leader-priority={priority}")]);
+        cluster.wait_until_healthy(name);
+    }
+    let leads = async |cluster: &Cluster, name: &String| {
+        let give_up = std::time::Instant::now() + SETTLE_TIMEOUT;
+        while cluster.leader().await.as_ref() != Some(name) {
+            assert!(std::time::Instant::now() < give_up, "{name} does not lead");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    leads(&cluster, high).await;
+    cluster.kill(high);
+    leads(&cluster, middle).await;
+    cluster.launch_with(high, &["--leader-priority=7"]);
+    leads(&cluster, high).await;
 }

@@ -196,12 +196,6 @@ impl Cluster {
         self.members[self.place(name)].peer_url()
     }
 
-    /// Sets `--initial-cluster` and `--initial-cluster-state` for the next starts.
-    pub(crate) fn set_initial(&mut self, name: &str, cluster: &str, state: &'static str) {
-        let place = self.place(name);
-        self.members[place].initial = (cluster.to_owned(), state);
-    }
-
     pub(crate) fn is_healthy(&self, name: &str) -> bool {
         health(&self.endpoint(name)).is_ok()
     }

@@ -1,0 +1,168 @@
+//! Builds a damaged directory anew from its history and its tables.
+//!
+//! The index follows from the history. A damaged record can come from another directory, since it is the same wherever its id is.
+//! The manifest, the tables and the ids of the records cannot be replaced.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use urd_wal::disk::{Disk, ReadDisk};
+
+use crate::blob::{Blob, Checked};
+use crate::change::ChangeId;
+use crate::damage::Damage;
+use crate::directory::{self, CHECKPOINT_FILE, Failure};
+use crate::engine::Engine;
+use crate::history::{Change, Part};
+use crate::output::Role;
+use crate::plan::Wanted;
+use crate::reader::Reader;
+use crate::staging::{Incoming, Staging};
+
+/// Records of other directories, as [`Reader::record`] returns them.
+pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
+
+/// The history and the tables of a directory, without its index.
+#[derive(Clone)]
+pub struct Salvage {
+    data: Arc<Reader>,
+    /// The first file that could not be opened.
+    lost: Option<Box<Damage>>,
+}
+
+impl Salvage {
+    /// Reads the manifest, and opens the files that it can. Changes nothing.
+    pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, Failure> {
+        let Some((own, mut manifest, blobs)) = directory::load(disk, CHECKPOINT_FILE).await? else {
+            let what = "the file is missing or empty".to_owned();
+            return Err(
+                Box::new(Damage { file: disk.path(CHECKPOINT_FILE), offset: 0, what }).into()
+            );
+        };
+        let (mut lost, mut kept) = (None, Vec::new());
+        for (file, blob) in std::mem::take(&mut manifest.files).into_iter().zip(blobs) {
+            match blob {
+                _ if file.role == Role::Keys => {}
+                Ok(blob) => {
+                    // Records have their own checksums.
+                    kept.push(if file.role == Role::History { blob.trusted() } else { blob });
+                    manifest.files.push(file);
+                }
+                Err(damage) => lost = lost.or(Some(damage)),
+            }
+        }
+        let data = manifest.assemble_what_opens(&own, kept, |damage| {
+            lost.get_or_insert(damage);
+            Ok(())
+        });
+        Ok(Self { data: Arc::new(data?), lost })
+    }
+
+    /// See [`Reader::record`].
+    pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
+        self.data.record(id)
+    }
+
+    /// The damaged records that are needed. It reads all files but the index.
+    ///
+    /// # Errors
+    /// Damage that no records mend.
+    pub fn missing(&self) -> Checked<Vec<ChangeId>> {
+        self.lost.clone().map_or(Ok(()), Err)?;
+        for run in &self.data.tables.runs {
+            run.blob.verified(0..run.blob.len())?;
+        }
+        let mut missing = Vec::new();
+        for part in self.data.history.parts() {
+            let records = part.segment.records();
+            for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
+                if records.read_next(index).is_err() {
+                    missing.push(records.id(index)?);
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Writes the data beside the damaged ones. `replacements` has the [missing](Salvage::missing) records.
+    pub async fn rebuild<D: Disk>(
+        &self,
+        disk: &D,
+        replacements: Replacements,
+    ) -> Result<Incoming<D>, Failure> {
+        let staging = Staging::begin(disk.clone()).await?;
+        match self.copy(disk, Arc::new(replacements), staging.engine()).await {
+            Ok(engine) => staging.finish(engine).await,
+            Err(failure) => {
+                staging.discard().await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn copy<D: Disk>(
+        &self,
+        disk: &D,
+        replacements: Arc<Replacements>,
+        mut engine: Engine,
+    ) -> Result<Engine, Failure> {
+        for part in self.data.history.parts() {
+            let (part, replacements) = (part.clone(), Arc::clone(&replacements));
+            let copy = move || copy_part(&part, &replacements, &mut engine).map(|()| engine);
+            engine = disk.compute(copy).await?;
+            engine.relieve(disk).await?;
+        }
+        let mut from = Some(Vec::new());
+        while let Some(key) = from {
+            let data = Arc::clone(&self.data);
+            (from, engine) =
+                disk.compute(move || (copy_tables(&data, &key, &mut engine), engine)).await;
+            engine.relieve(disk).await?;
+        }
+        engine
+            .settle(disk, Wanted { compacted: self.data.compacted(), ..Wanted::default() })
+            .await?;
+        Ok(engine)
+    }
+}
+
+fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> Checked<()> {
+    let records = part.segment.records();
+    for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
+        let change = records.read_next(index).map(|(change, _)| change).or_else(|damage| {
+            let other = replacements.get(&records.id(index)?).filter(|it| is_same(part, index, it));
+            other.and_then(|it| Change::decode(records.id(index).ok()?, it)).ok_or(damage)
+        })?;
+        let Change { id, key, is_live, head, value, .. } = change;
+        if engine.history.last() >= Some(id) {
+            return Err(part.segment.blob.damage(0, "a record is out of order"));
+        }
+        let (place, _) = engine.place(key);
+        if is_live {
+            engine.put(place, id, key, head, value)
+        } else {
+            engine.delete(place, id, key)
+        }
+    }
+    Ok(())
+}
+
+/// Whether `other` is the damaged record. It was asked for by an id that may be damaged, too.
+fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
+    let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
+    let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
+    let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
+    // A record begins with the checksum of its id and its rest.
+    let halves = own.split_at_checked(4).zip(other.split_at_checked(4));
+    is_id_sound || halves.is_some_and(|(own, other)| own.0 == other.0 || own.1 == other.1)
+}
+
+/// Copies records from `key` on until the engine is full. Returns the key of the next one.
+fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
+    let mut cursor = data.cursor_at(key);
+    while cursor.valid() && !engine.is_full() {
+        engine.insert(cursor.key(), cursor.value());
+        cursor.next();
+    }
+    cursor.valid().then(|| cursor.key().to_vec())
+}

@@ -1,0 +1,71 @@
+//! Verifies a file as the disk has it, without a mapping.
+
+use std::io;
+
+use crate::blob::{PAGE_BYTES, Sealer};
+use crate::damage::Damage;
+use crate::output::Role;
+use crate::reader::Reader;
+
+/// A file that a snapshot reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredFile {
+    pub name: String,
+    /// The checksum of its pages' checksums.
+    pub fingerprint: u32,
+}
+
+impl StoredFile {
+    /// Whether the file follows from others.
+    pub fn is_index(&self) -> bool {
+        self.name.ends_with(".keys")
+    }
+}
+
+impl Reader {
+    /// The runs and segments that are in files.
+    pub fn files(&self) -> Vec<StoredFile> {
+        let segments = self.history.parts().map(|part| (Role::History, &part.segment.blob));
+        let keys = self.keys.runs.iter().map(|run| (Role::Keys, &run.blob));
+        let tables = self.tables.runs.iter().map(|run| (Role::Tables, &run.blob));
+        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob)| {
+            let file = blob.file()?;
+            Some(StoredFile { name: role.file_name(file.number), fingerprint: file.fingerprint })
+        });
+        files.collect()
+    }
+}
+
+/// Verifies all bytes of a run, a segment or a manifest, and returns its fingerprint. `read` appends the next bytes of `file`, and
+/// none at its end. `last` has its last page.
+pub fn verify_file(
+    file: &str,
+    last: &[u8],
+    mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
+) -> Result<u32, Box<Damage>> {
+    let damage = |offset: usize, what: &str| {
+        Box::new(Damage { file: file.to_owned(), offset: offset as u64, what: what.to_owned() })
+    };
+    let body_bytes = crate::blob::body_bytes(last);
+    let body_bytes = body_bytes.ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
+    let (mut sealer, mut rest) = (Sealer::default(), Vec::new());
+    let whole = body_bytes / PAGE_BYTES * PAGE_BYTES;
+    loop {
+        let offset = sealer.offset as usize;
+        if read(&mut rest).map_err(|error| damage(offset, &error.to_string()))? == 0 {
+            break;
+        }
+        let pages = rest.len().min(whole - offset) / PAGE_BYTES * PAGE_BYTES;
+        sealer.add(&rest[..pages]);
+        rest.drain(..pages);
+    }
+    let tail = rest.get(..body_bytes - whole).filter(|_| sealer.offset == whole as u64);
+    let tail = tail.ok_or_else(|| damage(0, "it is shorter than its trailer says"))?.to_vec();
+    let expected = sealer.finish(tail);
+    if expected == rest {
+        return Ok(sealer.fingerprint);
+    }
+    let same = expected.iter().zip(&rest).take_while(|(one, other)| one == other).count();
+    let page = (same - (body_bytes - whole)) / 4;
+    Err(damage(body_bytes.min(page * PAGE_BYTES), "the checksum of the page is wrong"))
+}

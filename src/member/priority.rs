@@ -1,0 +1,76 @@
+//! Transfers leadership to the healthy voter with the highest `--leader-priority`.
+//!
+//! A voter is healthy while it is connected, serves clients, and has acknowledged what was committed an election timeout ago. It has
+//! to stay so for a while. That time doubles with each transfer, so leadership does not flap if the voter keeps giving it back.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::Member;
+use super::world::World;
+use crate::ids::{Index, MemberId};
+use crate::store::members::is_started;
+
+/// The first wait, in election timeouts.
+const WAIT: u32 = 5;
+/// How often the wait doubles at most.
+const DOUBLINGS_MAX: u32 = 7;
+/// The wait is the first one again after this long without a transfer.
+const CALM: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Priorities {
+    /// Since when the voters with a higher priority are healthy.
+    healthy: BTreeMap<MemberId, Instant>,
+    /// A commit index that healthy voters have, and the next one with its time.
+    marks: (Index, Option<(Index, Instant)>),
+    /// The number of recent transfers, and the time of the last one.
+    transfers: Option<(u32, Instant)>,
+}
+
+impl<W: World> Member<W> {
+    pub(super) fn transfer_by_priority(&mut self, now: Instant) {
+        let (own, timeout) = (self.settings.priority, self.settings.election_timeout);
+        let before = std::mem::take(&mut self.membership.priorities.healthy);
+        if !self.driver.leads() {
+            return;
+        }
+        let (reached, next) = &mut self.membership.priorities.marks;
+        if next.is_none_or(|(_, since)| now >= since + timeout) {
+            *reached = next.replace((self.driver.committed(), now)).map_or(*reached, |it| it.0);
+        }
+        let (reached, mut best) = (*reached, None);
+        let recent = self.membership.priorities.transfers.filter(|(_, last)| now < *last + CALM);
+        let count = recent.map_or(0, |(count, _)| count);
+        let wait = timeout * (WAIT << count.min(DOUBLINGS_MAX));
+        for voter in self.driver.members().voters().filter(|voter| is_started(voter)) {
+            let id = MemberId(voter.id);
+            let Some(priority) = self.priority_of(id).filter(|it| *it > own) else { continue };
+            let follower = self.driver.follower(id).filter(|it| it.matched >= reached);
+            let Some(follower) = follower.filter(|_| self.driver.has_fast_disk(id)) else {
+                continue;
+            };
+            let since = before.get(&id).copied().unwrap_or(now);
+            self.membership.priorities.healthy.insert(id, since);
+            // A transfer stops all writes until the voter has the whole log, so it must respond now.
+            if follower.is_active && (own == 0 || now >= since + wait) {
+                best = best.max(Some((priority, follower.matched, id)));
+            }
+        }
+        // A transfer that fails takes an election timeout.
+        let has_paused = recent.is_none_or(|(_, last)| now >= last + 3 * timeout);
+        if let Some((priority, _, to)) =
+            best.filter(|_| has_paused && !self.driver.is_transferring())
+        {
+            tracing::info!(%to, priority, "transferring leadership to a member with a higher priority");
+            self.membership.priorities.transfers = Some((count + 1, now));
+            self.membership.priorities.healthy.clear();
+            self.driver.transfer_leader(to);
+        }
+    }
+
+    /// The priority of another member, if it is connected.
+    pub(super) fn priority_of(&self, member: MemberId) -> Option<u32> {
+        Some(self.world.connection(member)?.priority)
+    }
+}

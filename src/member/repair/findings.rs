@@ -1,0 +1,190 @@
+//! Finds out which of a member's files are damaged.
+
+use raft::eraftpb::HardState;
+use urd_engine::{Failure, Salvage};
+use urd_wal::disk::Disk;
+use urd_wal::{Offline, OpenError, salvage};
+
+use super::log::Tail;
+use super::marker::Marker;
+use super::pieces::Pieces;
+use super::{Files, Setback, disk};
+use crate::ids::{Index, Term};
+use crate::member::raft::{entry, replay};
+use crate::storage;
+use crate::store::Store;
+use crate::tree::Stamp;
+
+pub(super) struct Findings {
+    /// The store's last entry, or its damage.
+    pub(super) store: Result<Stamp, String>,
+    pub(super) log: LogState,
+    /// The revision of a damaged record that no other member has given.
+    pub(super) lost_revision: Option<u64>,
+}
+
+pub(super) enum LogState {
+    /// It has all entries after `base`.
+    Sound { base: Index },
+    /// It has its end and its hard state. Earlier entries are missing.
+    Partial { tail: Tail, damage: String },
+    /// Votes or acknowledged entries may be lost.
+    Lost { damage: String },
+    /// It was lost, and the store is a fresh snapshot.
+    Renewed,
+}
+
+impl LogState {
+    /// The lowest index of a snapshot that the log continues. `None` if only a fresh one will do.
+    pub(super) fn floor(&self) -> Option<Index> {
+        match self {
+            Self::Sound { base } => Some(*base),
+            Self::Partial { tail, .. } => Some(tail.floor()),
+            Self::Lost { .. } | Self::Renewed => None,
+        }
+    }
+
+    /// Whether the log has all that the member needs after this store.
+    pub(super) fn follows(&self, store: Stamp) -> bool {
+        match self {
+            Self::Sound { base } => *base <= store.index,
+            Self::Partial { tail, .. } => tail.follows(store),
+            Self::Lost { .. } => false,
+            Self::Renewed => true,
+        }
+    }
+
+    /// The store is a snapshot of the kind that this log needs.
+    pub(super) fn renew(&mut self) {
+        if self.floor().is_none() {
+            *self = Self::Renewed;
+        }
+    }
+
+    /// The content of a new log, unless the old one stays.
+    pub(super) fn replacement(&self, store: Stamp) -> Option<(HardState, Tail)> {
+        match self {
+            Self::Sound { .. } | Self::Lost { .. } => None,
+            Self::Partial { tail, .. } => Some((tail.hard_state.clone(), tail.clone())),
+            Self::Renewed => {
+                let (term, commit) = (store.term.0, store.index.0);
+                let hard_state = HardState { term, commit, ..HardState::default() };
+                Some((hard_state.clone(), Tail::new(commit, Vec::new(), hard_state)))
+            }
+        }
+    }
+}
+
+impl Findings {
+    pub(super) fn describe(&self) -> Option<String> {
+        let log = match &self.log {
+            LogState::Partial { damage, .. } | LogState::Lost { damage } => Some(damage),
+            LogState::Sound { .. } | LogState::Renewed => None,
+        };
+        let mut all: Vec<&str> =
+            self.store.as_ref().err().into_iter().chain(log).map(|it| &it[..]).collect();
+        all.dedup();
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    /// The damage, and what is missing for its repair.
+    pub(super) fn lacks(&self) -> String {
+        let missing = match (&self.log, &self.store, self.lost_revision) {
+            (LogState::Lost { .. }, ..) => {
+                "Acknowledged writes may be missing here, and no leader of the other members has sent its data".to_owned()
+            }
+            (_, Err(_), Some(revision)) => {
+                format!("No other member has sent the change of revision {revision}, or a snapshot")
+            }
+            (LogState::Partial { tail, .. }, Ok(_), _) => {
+                format!("No other member has sent log entry {}, or a snapshot with it", tail.base)
+            }
+            (log, ..) => {
+                let floor = log.floor().unwrap_or_default();
+                format!("No other member has sent a snapshot that has log entry {floor}")
+            }
+        };
+        format!("{}. {missing}", self.describe().unwrap_or_default())
+    }
+}
+
+pub(super) async fn examine<D: Disk>(files: &Files<D>) -> Result<(Findings, Pieces), Setback> {
+    if Marker::find(&files.store).await? == Some(Marker::Replace) {
+        let damage =
+            "this member's data are marked to be replaced (the file repair.replace)".to_owned();
+        let (store, log) = (Err(damage.clone()), LogState::Lost { damage });
+        return Ok((Findings { store, log, lost_revision: None }, Pieces::default()));
+    }
+    let store = examine_store(&files.store).await?;
+    let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk)?;
+    let stamp = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
+    let stamp = stamp.map(|it| match it.index {
+        Index(0) => Stamp { index: files.first, term: Term(files.first.0) },
+        _ => it,
+    });
+    let log = match examine_log(files, store.as_ref().ok(), stamp.as_ref().ok()).await? {
+        Ok(base) => LogState::Sound { base },
+        Err(damage) => {
+            let last = salvaged.fragments.last().filter(|_| salvaged.has_end);
+            let tail = last.and_then(|last| {
+                let hard_state = entry::decode_hard_state(last.hard_state.as_ref()?).ok()?;
+                let entries = last.entries.iter().map(|it| it.clone().into()).collect();
+                let is_whole = hard_state.commit <= last.last();
+                is_whole.then(|| Tail::new(last.base, entries, hard_state))
+            });
+            match tail {
+                Some(tail) => LogState::Partial { tail, damage },
+                None => LogState::Lost { damage },
+            }
+        }
+    };
+    let pieces = Pieces { store: Salvage::open(&files.store).await.ok(), log: salvaged.fragments };
+    Ok((Findings { store: stamp, log, lost_revision: None }, pieces))
+}
+
+/// The store, or its damage.
+async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setback> {
+    let engine = match storage::open(disk, u64::MAX).await {
+        Ok(engine) => engine,
+        Err(Failure::Damaged(damage)) => return Ok(Err(damage.to_string())),
+        Err(failure) => return Err(failure.into()),
+    };
+    let snapshot = engine.snapshot();
+    Ok(match disk.compute(move || snapshot.damaged_pages(1).pop()).await {
+        Some(damage) => Err(damage.to_string()),
+        None => Store::open(engine).map_err(|fault| fault.to_string()),
+    })
+}
+
+/// The index before the first entry of a sound log that fits the store, or else the damage.
+async fn examine_log<D: Disk>(
+    files: &Files<D>,
+    store: Option<&Store>,
+    stamp: Option<&Stamp>,
+) -> Result<Result<Index, String>, Setback> {
+    let log = match Offline::open(files.log.clone()).await {
+        Ok(log) => log,
+        Err(error @ (OpenError::Damaged(_) | OpenError::Io(_))) => {
+            return Ok(Err(error.to_string()));
+        }
+        Err(error) => return Err(disk(error)),
+    };
+    if let Err(lost) = log.check_end(files.known_end) {
+        return Ok(Err(format!("the end of the log is lost: {lost}")));
+    }
+    let entries = log.entries();
+    let base = Index(entries.first() - 1);
+    let has_gap = stamp.is_some_and(|it| entries.last() > 0 && base > it.index);
+    let checked = match store {
+        Some(store) if store.applied() > Index(0) || has_gap => {
+            replay::hard_state(&entries, log.hard_state(), store)
+                .map(drop)
+                .map_err(|it| it.to_string())
+        }
+        // A member has a term before it has a checkpoint.
+        None if log.hard_state().is_none() => Err("the log is missing".to_owned()),
+        _ if log.checked().segments == 0 => Err("the log is missing".to_owned()),
+        _ => Ok(()),
+    };
+    Ok(checked.map(|()| base))
+}

@@ -1,0 +1,66 @@
+//! The end of a damaged log, which grows backwards.
+//!
+//! An index and a term identify an entry, and with it all entries before it. So any log that has the first entry of the tail has
+//! the right one before it.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use raft::eraftpb::HardState;
+
+use super::pieces::{Wanted, term_of};
+use crate::ids::{Index, Term};
+use crate::tree::Stamp;
+
+#[derive(Clone)]
+pub(super) struct Tail {
+    /// The index before the first entry.
+    pub(super) base: u64,
+    /// As the log has them.
+    entries: VecDeque<Bytes>,
+    pub(super) hard_state: HardState,
+}
+
+impl Tail {
+    pub(super) fn new(base: u64, entries: Vec<Bytes>, hard_state: HardState) -> Self {
+        Self { base, entries: entries.into(), hard_state }
+    }
+
+    pub(super) fn payloads(&self) -> Vec<[&[u8]; 2]> {
+        self.entries.iter().map(|payload| [&payload[..], &[]]).collect()
+    }
+
+    fn first_term(&self) -> Option<Term> {
+        term_of(self.entries.front()?)
+    }
+
+    /// The lowest index of a store that the tail certainly continues or contradicts. Another leader may have replaced the entry
+    /// at `base`, unless it is committed.
+    pub(super) fn floor(&self) -> Index {
+        let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
+        Index(self.base + u64::from(!is_certain))
+    }
+
+    pub(super) fn follows(&self, store: Stamp) -> bool {
+        // The leader of the store's term has appended the first entry to the store's last one.
+        store.index >= self.floor()
+            || store.index.0 == self.base && self.first_term() == Some(store.term)
+    }
+
+    /// The request for the next entry that the tail needs to follow the store.
+    pub(super) fn wanted(&self, store: Stamp) -> Option<Wanted> {
+        let term = self.first_term().filter(|_| !self.follows(store))?;
+        Some(Wanted::EntryBefore { index: Index(self.base + 1), term })
+    }
+
+    /// False if it cannot be the entry before the first one.
+    pub(super) fn prepend(&mut self, payload: Bytes) -> bool {
+        let is_valid =
+            self.base > 0 && term_of(&payload).is_some_and(|it| Some(it) <= self.first_term());
+        if is_valid {
+            self.base -= 1;
+            self.entries.push_front(payload);
+        }
+        is_valid
+    }
+}

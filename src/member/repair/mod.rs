@@ -1,0 +1,253 @@
+//! Repairs a member's files before it starts raft.
+//!
+//! A member under repair neither votes nor acknowledges anything: for raft it is down. It starts when its files are at least as
+//! good as those that it had. It replaces nothing before it has the replacement.
+//!
+//! | damaged | it needs |
+//! |---|---|
+//! | the store | a snapshot that its log continues. Otherwise it builds the store anew, with single records of other members |
+//! | the log, but not its last writes | the missing entries, which it finds backwards from its last one. Otherwise a snapshot |
+//! | the end of the log, or it is not known what | a *fresh* snapshot |
+//!
+//! Members under repair give each other records and entries. So a cluster survives different damage on all members.
+//!
+//! # A fresh snapshot
+//!
+//! The member may have lost votes and acknowledged entries. It asks the leader, which appends an entry, and sends a snapshot once
+//! it has committed that entry in the same term. The entry is younger than the loss, so a majority without this member has it.
+//!
+//! - The snapshot has every committed entry that the member has acknowledged.
+//! - A candidate that has the member's lost vote lacks the entry. It can win only where it has won before that entry, since its
+//!   majority would need a member that has it. So the vote cannot count twice.
+//!
+//! Without such a majority there is no fresh snapshot, and the repair waits.
+
+mod findings;
+mod log;
+pub mod marker;
+mod pieces;
+mod serving;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use urd_engine::{Failure, Replacements};
+use urd_wal::Position;
+use urd_wal::disk::Disk;
+
+use self::findings::{Findings, LogState};
+use self::marker::Marker;
+pub use self::pieces::{Offer, Pieces, Wanted};
+pub(super) use self::serving::Orders;
+use super::snapshots::Arrived;
+use crate::ids::{Index, MemberId};
+use crate::storage;
+use crate::store::Store;
+
+/// The surroundings of a member under repair.
+pub trait Surroundings {
+    type Disk: Disk;
+
+    /// The other members.
+    fn peers(&self) -> Vec<MemberId>;
+    /// `None` if the peer does not have it, or does not respond.
+    fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
+    /// Receives the snapshot that `peer` has offered. An error says why none has arrived.
+    fn receive(&self, peer: MemberId) -> impl Future<Output = Result<Arrived<Self::Disk>, String>>;
+    /// Removes the record of the log's durable end, durably.
+    fn forget_log_end(&self) -> Result<(), String>;
+}
+
+/// The files of a member.
+pub struct Files<D> {
+    pub store: D,
+    pub log: D,
+    pub log_options: urd_wal::Options,
+    /// A position of the log that was durable.
+    pub known_end: Position,
+    /// The entry after which the member has begun: 1 for a first member, 0 for one that has joined.
+    pub first: Index,
+}
+
+/// Why an attempt has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Setback {
+    /// What is damaged, and what the other members do not provide. They may later.
+    #[error("{0}")]
+    Lacks(String),
+    /// The disk is full, or refuses an operation.
+    #[error("{0}")]
+    Disk(String),
+}
+
+impl From<Failure> for Setback {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Damaged(damage) => Self::Lacks(damage.to_string()),
+            failure => Self::Disk(failure.to_string()),
+        }
+    }
+}
+
+/// See the module's page.
+pub struct Repair<D> {
+    files: Files<D>,
+    findings: Findings,
+    pieces: Rc<Pieces>,
+    /// The records that the store needs to be built anew, once they are known; or the damage that rules that out.
+    missing: Option<Result<Vec<urd_engine::ChangeId>, String>>,
+    replacements: Replacements,
+}
+
+impl<D: Disk> Repair<D> {
+    /// Reads all files.
+    pub async fn begin(files: Files<D>) -> Result<Self, Setback> {
+        let (findings, pieces) = findings::examine(&files).await?;
+        let (pieces, replacements) = (Rc::new(pieces), Replacements::new());
+        Ok(Self { files, findings, pieces, missing: None, replacements })
+    }
+
+    /// The damage that is not repaired yet.
+    pub fn damage(&self) -> Option<String> {
+        self.findings.describe()
+    }
+
+    /// What this member can give to others meanwhile.
+    pub fn pieces(&self) -> Rc<Pieces> {
+        Rc::clone(&self.pieces)
+    }
+
+    /// Asks each other member once for what is missing. After a success the member can start.
+    pub async fn attempt(&mut self, around: &impl Surroundings<Disk = D>) -> Result<(), Setback> {
+        self.fill_log(around).await;
+        if self.needs_snapshot() && !self.fetch_snapshot(around).await? {
+            self.rebuild(around).await?;
+            self.fill_log(around).await;
+        }
+        let applied = self.findings.store.as_ref().ok().filter(|_| !self.needs_snapshot());
+        let Some(&stamp) = applied else { return Err(Setback::Lacks(self.findings.lacks())) };
+        if let Some((hard_state, tail)) = self.findings.log.replacement(stamp) {
+            // A crash in between leaves a part of a log.
+            Marker::Replace.set(&self.files.store).await?;
+            urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
+            around.forget_log_end().map_err(Setback::Disk)?;
+            let place = (self.files.log.clone(), self.files.log_options);
+            super::raft::entry::write_log(place, tail.base, &hard_state, &tail.payloads())
+                .await
+                .map_err(Setback::Disk)?;
+        }
+        Ok(Marker::clear(&self.files.store).await?)
+    }
+
+    fn needs_snapshot(&self) -> bool {
+        !self.findings.store.as_ref().is_ok_and(|stamp| self.findings.log.follows(*stamp))
+    }
+
+    /// Extends the log backwards, as far as the store needs it.
+    async fn fill_log(&mut self, around: &impl Surroundings) {
+        let (Ok(stamp), LogState::Partial { tail, .. }) =
+            (&self.findings.store, &mut self.findings.log)
+        else {
+            return;
+        };
+        while let Some(wanted) = tail.wanted(*stamp) {
+            let found = match self.pieces.get(wanted) {
+                Some(own) => Some(own),
+                None => first_response(around, wanted).await,
+            };
+            if !found.is_some_and(|payload| tail.prepend(payload)) {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether a snapshot has replaced the store.
+    async fn fetch_snapshot(
+        &mut self,
+        around: &impl Surroundings<Disk = D>,
+    ) -> Result<bool, Setback> {
+        let floor = self.findings.log.floor();
+        // A leader comes first, since it keeps the entries after its snapshot.
+        let rounds = floor.map_or(vec![Wanted::FreshSnapshot], |floor| {
+            [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader }).to_vec()
+        });
+        for (wanted, peer) in
+            rounds.into_iter().flat_map(|it| std::iter::repeat(it).zip(around.peers()))
+        {
+            let Some(offer) = around.request(peer, wanted).await.and_then(Offer::decode) else {
+                continue;
+            };
+            let Arrived { message, incoming } = match around.receive(peer).await {
+                Ok(arrived) => arrived,
+                Err(reason) => {
+                    tracing::warn!(%peer, "no snapshot for the repair: {reason}");
+                    continue;
+                }
+            };
+            let at = message.get_snapshot().get_metadata();
+            let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
+            if at.index < floor.unwrap_or(offer.index).0 || floor.is_none() && !is_fresh {
+                incoming.discard().await;
+                continue;
+            }
+            self.replace_store(incoming).await?;
+            self.findings.log.renew();
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Builds a damaged store anew, if the other members have the records that it lacks.
+    async fn rebuild(&mut self, around: &impl Surroundings) -> Result<(), Setback> {
+        let is_useful = self.findings.store.is_err() && self.findings.log.floor().is_some();
+        let Some(salvage) = self.pieces.store.clone().filter(|_| is_useful) else { return Ok(()) };
+        if self.missing.is_none() {
+            let salvage = salvage.clone();
+            let missing = self.files.store.compute(move || salvage.missing()).await;
+            self.missing = Some(missing.map_err(|damage| damage.to_string()));
+        }
+        let Some(Ok(missing)) = &self.missing else { return Ok(()) };
+        for id in missing {
+            if !self.replacements.contains_key(id) {
+                let Some(record) = first_response(around, Wanted::Change(*id)).await else {
+                    self.findings.lost_revision = Some(id.revision);
+                    return Ok(());
+                };
+                self.replacements.insert(*id, record.into());
+            }
+        }
+        self.findings.lost_revision = None;
+        tracing::info!(
+            records_of_peers = missing.len(),
+            "building the store anew from its history"
+        );
+        match salvage.rebuild(&self.files.store, self.replacements.clone()).await {
+            Ok(incoming) => self.replace_store(incoming).await,
+            Err(Failure::Damaged(damage)) => {
+                self.missing = Some(Err(damage.to_string()));
+                Ok(())
+            }
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    async fn replace_store(&mut self, incoming: urd_engine::Incoming<D>) -> Result<(), Setback> {
+        incoming.install().await?;
+        let store = Store::open(storage::read(&self.files.store, &mut Vec::new()).await?);
+        self.findings.store = Ok(store.map_err(disk)?.view().stamp());
+        Ok(())
+    }
+}
+
+async fn first_response(around: &impl Surroundings, wanted: Wanted) -> Option<Bytes> {
+    for peer in around.peers() {
+        if let Some(response) = around.request(peer, wanted).await {
+            return Some(response);
+        }
+    }
+    None
+}
+
+fn disk(error: impl std::error::Error) -> Setback {
+    Setback::Disk(error.to_string())
+}

@@ -1,0 +1,106 @@
+//! The requests of a member under repair, and the responses that need no running raft.
+//!
+//! ```text
+//! request   kind u8 | member u64 | two numbers u64
+//! response  a record, an entry as the log has it, or an offer: index u64 | term u64. Empty: the peer does not have it
+//! ```
+
+use bytes::{Buf, BufMut, Bytes};
+use urd_engine::{ChangeId, Salvage};
+use urd_wal::salvage::Fragment;
+
+use crate::ids::{Index, MemberId, Term};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// A record of the history.
+    Change(ChangeId),
+    /// The entry before the one with this index and term.
+    EntryBefore { index: Index, term: Term },
+    /// A snapshot that has the entry at `floor`. The response is an [`Offer`].
+    Snapshot { floor: Index, of_leader: bool },
+    /// The leader's snapshot with an entry that it appends now. The response is an [`Offer`].
+    FreshSnapshot,
+}
+
+impl Wanted {
+    pub(in crate::member) fn encode(self, from: MemberId) -> Bytes {
+        let (kind, one, other) = match self {
+            Self::Change(id) => (0, id.revision, id.sub.into()),
+            Self::EntryBefore { index, term } => (1, index.0, term.0),
+            Self::Snapshot { floor, of_leader } => (2, floor.0, of_leader.into()),
+            Self::FreshSnapshot => (3, 0, 0),
+        };
+        let mut bytes = vec![kind];
+        [from.0, one, other].into_iter().for_each(|number| bytes.put_u64_le(number));
+        bytes.into()
+    }
+
+    pub(in crate::member) fn decode(mut bytes: &[u8]) -> Option<(MemberId, Self)> {
+        let kind = bytes.try_get_u8().ok()?;
+        let mut number = || bytes.try_get_u64_le().ok();
+        let (from, one, other) = (number()?, number()?, number()?);
+        let wanted = match kind {
+            0 => Self::Change(ChangeId { revision: one, sub: other.try_into().ok()? }),
+            1 => Self::EntryBefore { index: Index(one), term: Term(other) },
+            2 => Self::Snapshot { floor: Index(one), of_leader: other != 0 },
+            3 => Self::FreshSnapshot,
+            _ => return None,
+        };
+        Some((MemberId(from), wanted))
+    }
+}
+
+/// A member in this term will send a snapshot that has the entry at this index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offer {
+    pub index: Index,
+    pub term: Term,
+}
+
+impl Offer {
+    pub fn encode(self) -> Bytes {
+        [self.index.0, self.term.0].map(u64::to_le_bytes).concat().into()
+    }
+
+    pub fn decode(mut bytes: Bytes) -> Option<Self> {
+        let index = Index(bytes.try_get_u64_le().ok()?);
+        Some(Self { index, term: Term(bytes.try_get_u64_le().ok()?) })
+    }
+}
+
+/// The sound parts of a member's files.
+#[derive(Default)]
+pub struct Pieces {
+    pub(super) store: Option<Salvage>,
+    pub(super) log: Vec<Fragment>,
+}
+
+impl Pieces {
+    pub fn get(&self, wanted: Wanted) -> Option<Bytes> {
+        match wanted {
+            Wanted::Change(id) => self.store.as_ref()?.record(id).map(Bytes::copy_from_slice),
+            Wanted::EntryBefore { index, term } => self.log.iter().find_map(|fragment| {
+                entry_before(|at| fragment.get(at).map(Bytes::copy_from_slice), index, term)
+            }),
+            Wanted::Snapshot { .. } | Wanted::FreshSnapshot => None,
+        }
+    }
+}
+
+/// Finds the entry before that of `index` and `term`, in consecutive entries of any log.
+pub(super) fn entry_before(
+    get: impl Fn(u64) -> Option<Bytes>,
+    index: Index,
+    term: Term,
+) -> Option<Bytes> {
+    let before = get(index.0.checked_sub(1)?)?;
+    // A leader never replaces its own entries.
+    let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
+    (is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it))).then_some(before)
+}
+
+/// The term of an entry as the log has it.
+pub(super) fn term_of(payload: &[u8]) -> Option<Term> {
+    Some(Term(u64::from_le_bytes(*payload.first_chunk()?)))
+}

@@ -1,0 +1,76 @@
+//! Finds the members whose data differ from those of a majority. Such a member replaces its data.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::restart::{self, Cause};
+use crate::api::node::State;
+use crate::ids::MemberId;
+use crate::peer::Transport;
+use crate::runtime;
+use crate::server::hasher::{Hasher, hash_of};
+use crate::server::shard::Shard;
+use crate::server::stop::Stop;
+use crate::store::View;
+
+/// Time in which the other members apply this member's newest revision.
+const LAG: Duration = Duration::from_millis(200);
+
+/// The hashes of one revision.
+pub struct Poll {
+    /// This member's first. Members that lack the revision or do not respond are missing.
+    pub hashes: Vec<(MemberId, u32)>,
+    /// The hash that most voters have.
+    pub majority: Option<u32>,
+}
+
+/// `None` if this member has no hash of the revision.
+pub async fn poll(
+    shard: &Shard,
+    transport: &Transport,
+    hasher: &Hasher,
+    (view, revision): (&View, i64),
+) -> Option<Poll> {
+    // While members copy an etcd, their data change within one revision.
+    view.mirror().is_none().then_some(())?;
+    let (begun, id) = (Instant::now(), shard.shared().identity.member);
+    let own = hasher.hash(view.clone(), revision).await.ok()?;
+    // The other members need about as long for their hashes.
+    let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
+    runtime::sleep(LAG.saturating_sub(begun.elapsed())).await;
+    let mut hashes = vec![(id, own.hash)];
+    for member in view.members().iter().map(|member| MemberId(member.id)).filter(|it| *it != id) {
+        hashes.extend(hash_of(transport, member, own, timeout).await.map(|hash| (member, hash)));
+    }
+    let voters = view.members().conf().0;
+    let votes = |hash| hashes.iter().filter(|it| it.1 == hash && voters.contains(&it.0)).count();
+    let majority = hashes.iter().map(|it| it.1).find(|hash| votes(*hash) > voters.len() / 2);
+    Some(Poll { hashes, majority })
+}
+
+/// Whether a majority has the same other data as of this view.
+pub async fn is_outvoted(
+    shard: &Shard,
+    transport: &Transport,
+    hasher: &Hasher,
+    view: &View,
+) -> bool {
+    let poll = poll(shard, transport, hasher, (view, view.revision().0)).await;
+    poll.is_some_and(|poll| poll.majority.is_some_and(|hash| hash != poll.hashes[0].1))
+}
+
+/// Compares this member's newest revision with those of the others.
+pub async fn check_own(shard: &Rc<Shard>, transport: &Transport, hasher: &Hasher, stop: &Stop) {
+    let view = shard.published().view.clone();
+    if view.members().len() > 2 && is_outvoted(shard, transport, hasher, &view).await {
+        replace_own(stop);
+    }
+}
+
+/// Stops this member for the repair.
+pub fn replace_own(stop: &Stop) {
+    restart::record(Cause::Differs, REASON);
+    stop.request();
+}
+
+pub const REASON: &str = "its keys differ from those of most members";

@@ -1,0 +1,69 @@
+//! The file `members`: the other members' peer URLs, and a copy of this member's identity. A repair needs both when the files that
+//! have them are damaged.
+//!
+//! Its first line is JSON, and the second one that line's CRC-32. A file with any other content is ignored.
+
+use std::fs;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use urd_proto::etcdserverpb::Member;
+
+use crate::identity::InitialMember;
+use crate::server::bootstrap::record;
+use crate::server::data_dir::{self, DataDirError, IDENTITY, StoredIdentity};
+
+pub(in crate::server) const MEMBERS: &str = "members";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Known {
+    identity: StoredIdentity,
+    members: Vec<InitialMember>,
+}
+
+impl Known {
+    pub fn new<'a>(identity: &StoredIdentity, members: impl Iterator<Item = &'a Member>) -> Self {
+        let short = |it: &Member| InitialMember {
+            id: it.id,
+            name: it.name.clone(),
+            peer_urls: it.peer_ur_ls.clone(),
+        };
+        Self { identity: identity.clone(), members: members.map(short).collect() }
+    }
+
+    pub fn read(state_dir: &Path) -> Option<Self> {
+        let text = fs::read_to_string(state_dir.join(MEMBERS)).ok()?;
+        let known: Self = serde_json::from_str(text.lines().next()?).ok()?;
+        (known.encode() == text).then_some(known)
+    }
+
+    fn encode(&self) -> String {
+        let line = serde_json::to_string(self).expect("invariant: strings and numbers are JSON");
+        format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes()))
+    }
+
+    /// Writes the file, unless it has this content.
+    pub fn write(&self, state_dir: &Path) -> Result<(), DataDirError> {
+        if Self::read(state_dir).as_ref() == Some(self) {
+            return Ok(());
+        }
+        data_dir::replace(state_dir, MEMBERS, self.encode().as_bytes())
+    }
+
+    pub fn members(&self) -> Vec<Member> {
+        self.members.iter().map(record).collect()
+    }
+
+    /// Writes `identity.json` again if it is missing or damaged.
+    pub fn restore_identity(&self, state_dir: &Path) -> Result<(), DataDirError> {
+        match data_dir::read_identity(state_dir) {
+            Ok(Some(found)) if found.is_like(&self.identity) => Ok(()),
+            Ok(_) | Err(DataDirError::Identity { .. }) => {
+                let path = state_dir.join(IDENTITY);
+                tracing::warn!("{} is missing or damaged: restoring it", path.display());
+                data_dir::store_identity(state_dir, &self.identity)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Finds damage in this member's files, and has them repaired.
+//!
+//! 1. A start, a read, a merge or the [`scrubber`] finds damage. Or a majority has other data ([`divergence`]).
+//! 2. The member leaves a marker in its directory, and the process starts anew ([`restart`]).
+//! 3. A start that finds the marker runs the [repair](crate::member::repair) before it opens the data ([`session`]). It finds the
+//!    other members in the file `members` ([`known`]).
+//!
+//! A member that has lost its whole directory comes back as a new one ([`rejoin`]).
+
+pub(super) mod divergence;
+pub(super) mod known;
+pub(super) mod rejoin;
+pub(super) mod restart;
+pub(super) mod scrubber;
+pub(super) mod session;
+mod slow_reader;

@@ -1,0 +1,203 @@
+//! Replaces the process by a new one with the same id and arguments, which repairs the files.
+//!
+//! A read cannot return from damaged bytes, and a mapped file that is cut short or unreadable raises SIGBUS. So the process cannot
+//! go on. For the data, a restart is a crash. It needs no service manager.
+
+use std::ffi::c_int;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{self, Command};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI32};
+use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+use std::{env, thread};
+
+use crate::member::raft::Fatal;
+use crate::member::repair::marker::Marker;
+use crate::member::{Failure, raft};
+use crate::server::data_dir::DataDirError;
+use crate::server::error::RunError;
+use crate::server::stop::Stop;
+use crate::storage;
+
+/// Has the [`Origin`] of a restarted process.
+const VARIABLE: &str = "_URD_RESTART";
+/// The marker of a member whose data differ from those of a majority.
+pub(super) const DIFFERS: &str = "repair.differs";
+/// Restarts in a row without serving clients after which no file is trusted, and after which the member ends.
+const FAILURES_TO_REPLACE: u32 = 2;
+const FAILURES_MAX: u32 = 4;
+/// Time for the log's thread to write its last lines.
+const LAST_LINES: Duration = Duration::from_millis(50);
+
+/// What is wrong with the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Damaged,
+    /// They lack acknowledged entries.
+    Outdated,
+    /// A majority has other data.
+    Differs,
+}
+
+/// What the former processes have done.
+#[derive(Debug, Default)]
+pub struct Origin {
+    /// Restarts since one of them has served clients.
+    failures: u32,
+    /// One of them has opened the data. So this is no first start, and `--force-new-cluster` has had its effect.
+    pub has_opened: bool,
+}
+
+pub static ORIGIN: LazyLock<Origin> = LazyLock::new(|| {
+    let value = env::var(VARIABLE).unwrap_or_default();
+    let (failures, has_opened) = value.split_once(' ').unwrap_or_default();
+    Origin { failures: failures.parse().unwrap_or(0), has_opened: has_opened == "true" }
+});
+pub static HAS_OPENED: AtomicBool = AtomicBool::new(false);
+pub static HAS_SERVED: AtomicBool = AtomicBool::new(false);
+/// Whether the cluster has other members.
+pub static HAS_PEERS: AtomicBool = AtomicBool::new(false);
+
+/// The store's directory, and the signals.
+static PLACE: OnceLock<(PathBuf, Stop)> = OnceLock::new();
+/// The first damage that this process has found.
+static FOUND: Mutex<Option<(Cause, String)>> = Mutex::new(None);
+/// A byte in this pipe makes the restart's thread act.
+static WAKE: AtomicI32 = AtomicI32::new(-1);
+
+/// Call it on the main thread: the next process inherits the CPUs and the priority of the thread that it starts.
+pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
+    PLACE.get_or_init(|| (tree_dir, stop.clone()));
+    let (mut reader, writer) = io::pipe()?;
+    WAKE.store(writer.as_raw_fd(), SeqCst);
+    thread::Builder::new().name("urd-restart".to_owned()).spawn(move || {
+        let mut signal = [0];
+        // The writer stays open, so this waits for a byte.
+        reader.read_exact(&mut signal).ok();
+        if signal != [0] {
+            record(Cause::Damaged, "a mapped file was cut short, or the disk cannot read it");
+        }
+        execute();
+        drop(writer);
+        process::exit(1);
+    })?;
+    urd_engine::observe(urd_engine::Observer {
+        found: |damage| record(Cause::Damaged, &damage.to_string()),
+        stuck: |damage| now(Cause::Damaged, &damage.to_string()),
+    });
+    handle_bus_errors()
+}
+
+/// Logs damage and leaves its marker. The member goes on, and is not healthy.
+pub fn record(cause: Cause, reason: &str) {
+    let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    if found.as_ref().is_some_and(|(_, known)| known == reason) {
+        return;
+    }
+    tracing::error!("this member's files need a repair: {reason}");
+    let is_hopeless = ORIGIN.failures >= FAILURES_TO_REPLACE && !HAS_SERVED.load(SeqCst);
+    let name = match cause {
+        Cause::Differs => DIFFERS,
+        Cause::Damaged if !(is_hopeless && HAS_PEERS.load(SeqCst)) => Marker::Check.file_name(),
+        Cause::Damaged | Cause::Outdated => Marker::Replace.file_name(),
+    };
+    if let Some((directory, _)) = PLACE.get() {
+        let created = File::create(directory.join(name)).and_then(|mut file| file.flush());
+        if let Err(error) = created.and_then(|()| File::open(directory)?.sync_all()) {
+            tracing::warn!(%error, "cannot create {}", directory.join(name).display());
+        }
+    }
+    found.get_or_insert((cause, reason.to_owned()));
+}
+
+/// The first damage that was [recorded](record).
+pub fn found() -> Option<String> {
+    let found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    found.as_ref().map(|(_, reason)| reason.clone())
+}
+
+/// Restarts without waiting for any request.
+pub fn now(cause: Cause, reason: &str) -> ! {
+    record(cause, reason);
+    wake(0)
+}
+
+/// Restarts if the member has stopped for a repair, or has failed for something that a repair may mend. Otherwise it returns.
+pub fn after(error: Option<&RunError>) {
+    match error.map(|error| (cause(error), error)) {
+        Some((Some(cause), error)) => record(cause, &error.to_string()),
+        _ if found().is_some() => {}
+        _ => return,
+    }
+    execute();
+}
+
+fn cause(error: &RunError) -> Option<Cause> {
+    use urd_wal::{OpenError, ReadError};
+    let has_peers = HAS_PEERS.load(SeqCst);
+    let is_damage = match error {
+        RunError::Failed(Failure::Driver(Fatal::Lost { .. })) => return Some(Cause::Outdated),
+        RunError::OpenCheckpoint { source, .. } => matches!(source, storage::Failure::Damaged(_)),
+        RunError::Failed(Failure::Checkpoint(storage::Failure::Damaged(_)))
+        | RunError::OpenLog { source: OpenError::Damaged(_), .. }
+        | RunError::Replay(raft::Fatal::Read(ReadError::Damaged(_))) => true,
+        // Only other members have what is missing.
+        RunError::Failed(Failure::Checkpoint(storage::Failure::Io { source, .. })) => {
+            has_peers && source.kind() == io::ErrorKind::NotFound
+        }
+        RunError::DataDir(DataDirError::LostLogEnd { .. })
+        | RunError::Replay(Fatal::Gap { .. }) => has_peers,
+        _ => false,
+    };
+    is_damage.then_some(Cause::Damaged)
+}
+
+/// Returns only if the process should end, or the system refuses.
+fn execute() {
+    let failures = if HAS_SERVED.load(SeqCst) { 1 } else { ORIGIN.failures + 1 };
+    if failures > FAILURES_MAX || PLACE.get().is_none_or(|(_, stop)| stop.is_signalled()) {
+        return thread::sleep(LAST_LINES);
+    }
+    tracing::warn!("restarting for the repair");
+    thread::sleep(LAST_LINES);
+    let mut arguments = env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    // The link works after the binary was replaced, but would become the name of the process.
+    let binary = match env::current_exe() {
+        Ok(path) if path.exists() => path,
+        Ok(_) => "/proc/self/exe".into(),
+        Err(_) => name.clone().into(),
+    };
+    let origin = format!("{failures} {}", ORIGIN.has_opened || HAS_OPENED.load(SeqCst));
+    let error = Command::new(binary).arg0(name).args(arguments).env(VARIABLE, origin).exec();
+    tracing::error!(%error, "cannot restart: start this member again, and it repairs its files");
+    thread::sleep(LAST_LINES);
+}
+
+/// Hands over to the restart's thread. It is safe in a signal handler.
+#[allow(unsafe_code)]
+fn wake(signal: u8) -> ! {
+    let pipe: RawFd = WAKE.load(SeqCst);
+    // SAFETY: `write` reads one byte, and the descriptor stays open. `pause` has no arguments.
+    unsafe {
+        libc::write(pipe, std::ptr::from_ref(&signal).cast(), 1);
+        loop {
+            libc::pause();
+        }
+    }
+}
+
+#[allow(unsafe_code)]
+fn handle_bus_errors() -> io::Result<()> {
+    extern "C" fn handler(_: c_int) {
+        wake(1);
+    }
+    // SAFETY: the handler calls only functions that are safe there, and never returns to the access that has failed.
+    let former = unsafe { libc::signal(libc::SIGBUS, handler as *const () as libc::sighandler_t) };
+    if former == libc::SIG_ERR { Err(io::Error::last_os_error()) } else { Ok(()) }
+}

@@ -1,0 +1,261 @@
+//! Reads all files at a low pace, compares the data with those of the other members, and decides when to stop for a repair.
+//!
+//! Merges and checkpoints delete files meanwhile. So a file counts as damaged only if the member still uses it afterwards.
+//!
+//! A member with damage that no read has met can go on. It stays, and is not healthy, while the cluster needs it for a majority.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures_lite::future::zip;
+use urd_engine::{CHECKPOINT_FILE, StoredFile};
+use urd_wal::salvage;
+
+use super::divergence;
+use super::known::Known;
+use super::restart::{self, Cause, HAS_PEERS};
+use super::session::REPAIRED;
+use super::slow_reader::SlowReader;
+use crate::api::node::State;
+use crate::config::Config;
+use crate::ids::MemberId;
+use crate::peer::Transport;
+use crate::runtime::{self, Pool};
+use crate::server::data_dir::StoredIdentity;
+use crate::server::hasher::Hasher;
+use crate::server::inbox::Inbox;
+use crate::server::member_reports;
+use crate::server::shard::Shard;
+use crate::server::stop::Stop;
+
+/// An empty file whose time is that of the last scrub. Before the first one, its time is that of the first start, and it has a line.
+const SCRUBBED: &str = "scrubbed";
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Pages that reads verify again in that interval.
+const RECHECKS: u32 = 512;
+/// A member with damage looks at this interval whether it can stop.
+const STOP_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Scrubber {
+    pub shard: Rc<Shard>,
+    pub transport: Rc<Transport>,
+    pub hasher: Rc<Hasher>,
+    pub inbox: Rc<Inbox>,
+    pub config: Config,
+    pub identity: StoredIdentity,
+    pub stop: Stop,
+    pub pool: Pool,
+}
+
+impl Scrubber {
+    pub async fn run(self) {
+        let (state, scrubs) = (self.config.state_dir(), &self.shard.state().scrubs);
+        let time = |name| fs::metadata(state.join(name)).and_then(|it| it.modified()).ok();
+        if time(SCRUBBED).is_none() {
+            fs::write(state.join(SCRUBBED), "not yet\n").ok();
+        }
+        let was_scrubbed = fs::metadata(state.join(SCRUBBED)).is_ok_and(|file| file.len() == 0);
+        scrubs.update(|it| {
+            it.repaired = time(REPAIRED).map_or(0, unix_seconds);
+            it.scrubbed = time(SCRUBBED).filter(|_| was_scrubbed).map_or(0, unix_seconds);
+        });
+        let last = time(SCRUBBED).unwrap_or_else(SystemTime::now);
+        zip(zip(self.scrub_when_due(last), self.watch()), self.stop_when_damaged()).await;
+    }
+
+    /// Keeps the file `members`, the probes and the engine's allowance up to date.
+    async fn watch(&self) {
+        let mut written = None;
+        loop {
+            let damage = restart::found();
+            urd_engine::allow_rechecks(if damage.is_some() { u32::MAX } else { RECHECKS });
+            self.shard.state().scrubs.update(|it| it.damage = damage);
+            if let Some(known) = self.known().filter(|known| written.as_ref() != Some(known)) {
+                HAS_PEERS.store(known.members().len() > 1, SeqCst);
+                let (copy, state) = (known.clone(), self.config.state_dir());
+                // On a full disk, the next scrub writes it.
+                if let Err(error) = runtime::spawn_blocking(move || copy.write(&state)).await {
+                    tracing::warn!("{error}");
+                }
+                written = Some(known);
+            }
+            runtime::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    fn known(&self) -> Option<Known> {
+        let published = self.shard.published();
+        let members = published.view.members();
+        (!members.is_empty()).then(|| Known::new(&self.identity, members.iter()))
+    }
+
+    async fn scrub_when_due(&self, mut last: SystemTime) {
+        let (scrubs, interval) = (&self.shard.state().scrubs, self.config.scrub_interval);
+        loop {
+            runtime::sleep(LOOK_INTERVAL).await;
+            // A time in the future is of a wrong clock.
+            let is_due = !interval.is_zero() && !last.elapsed().is_ok_and(|it| it < interval);
+            let Some(number) = scrubs.begin(is_due && !self.shard.is_starting()) else { continue };
+            tracing::info!("scrubbing the files");
+            let mut bytes = 0;
+            let mut outcome = self.scrub_store(&mut bytes).await;
+            if outcome.is_ok() {
+                outcome = self.scrub_log(&mut bytes).await;
+            }
+            match outcome {
+                Err(damage) => restart::record(Cause::Damaged, &damage),
+                Ok(()) => {
+                    divergence::check_own(&self.shard, &self.transport, &self.hasher, &self.stop)
+                        .await;
+                    self.write_small_files().await;
+                }
+            }
+            let damage = restart::found();
+            last = SystemTime::now();
+            if damage.is_none() {
+                tracing::info!(bytes, "the scrub has found no damage");
+            }
+            scrubs.update(|it| {
+                it.scrubbed = if damage.is_none() { unix_seconds(last) } else { it.scrubbed };
+                (it.ended, it.bytes, it.damage) = (number, bytes, damage);
+            });
+        }
+    }
+
+    async fn scrub_store(&self, bytes: &mut u64) -> Result<(), String> {
+        let files = || self.shard.published().view.snapshot().files();
+        let has_checkpoint = self.shard.published().sizes.checkpoint > 0;
+        let manifest =
+            has_checkpoint.then(|| StoredFile { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 });
+        for file in manifest.into_iter().chain(files()) {
+            let (path, is_manifest) =
+                (self.config.tree_dir().join(&file.name), file.name == CHECKPOINT_FILE);
+            let expected = (!is_manifest).then_some(file.fingerprint);
+            let verified = self.read(path, bytes, move |name, reader| {
+                let last = reader.last().map_err(|error| format!("{name}: {error}"))?;
+                let found = urd_engine::verify_file(name, &last, |out| reader.read(out));
+                match found.map_err(|damage| damage.to_string())? {
+                    found if expected.is_none_or(|it| it == found) => Ok(()),
+                    _ => Err(format!("{name}: it is not the file that the checkpoint lists")),
+                }
+            });
+            if let Err(damage) = verified.await {
+                // An installed snapshot deletes the files before it is published.
+                runtime::sleep(STOP_INTERVAL).await;
+                if is_manifest || files().contains(&file) {
+                    self.shard.state().scrubs.update(|it| it.is_index_damaged = file.is_index());
+                    return Err(damage);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn scrub_log(&self, bytes: &mut u64) -> Result<(), String> {
+        let parts = || self.inbox.log_parts.borrow().clone();
+        for end in parts() {
+            let path = self.config.log_dir().join(salvage::file_name(end.segment));
+            let verified = self.read(path, bytes, move |name, reader| {
+                salvage::verify(name, end, |out| reader.read(out)).map_err(|it| it.to_string())
+            });
+            if let Err(damage) = verified.await {
+                // The list is of the last heartbeat.
+                runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
+                if parts().iter().any(|part| part.segment == end.segment) {
+                    return Err(damage);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `verify` for a file on another thread, and counts the bytes that it reads.
+    async fn read(
+        &self,
+        path: PathBuf,
+        bytes: &mut u64,
+        verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String> + Send + 'static,
+    ) -> Result<(), String> {
+        *bytes += self.pool.run(move || read(&path, verify)).await?;
+        Ok(())
+    }
+
+    async fn write_small_files(&self) {
+        let (known, state) = (self.known(), self.config.state_dir());
+        let write = move || {
+            fs::write(state.join(SCRUBBED), "").ok();
+            known.map(|it| it.write(&state).and_then(|()| it.restore_identity(&state)))
+        };
+        if let Some(Err(error)) = self.pool.run(write).await {
+            tracing::warn!("{error}");
+        }
+    }
+
+    async fn stop_when_damaged(&self) {
+        let mut has_warned = false;
+        loop {
+            runtime::sleep(STOP_INTERVAL).await;
+            let state = self.shard.state().scrubs.get();
+            if state.damage.is_none() {
+                continue;
+            }
+            let is_alone = !HAS_PEERS.load(SeqCst);
+            if if is_alone { state.is_index_damaged } else { self.can_be_spared().await } {
+                return self.stop.request();
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    "this member goes on with the damage: {}",
+                    match is_alone {
+                        true => "no other one has its data. Try to take a backup before it stops",
+                        false =>
+                            "the others have no majority without it, or repair their files first",
+                    }
+                );
+            }
+        }
+    }
+
+    /// Whether the cluster loses nothing if this member stops now. Of several damaged ones, that with the lowest id goes first.
+    async fn can_be_spared(&self) -> bool {
+        let (published, own) = (self.shard.published(), self.shard.state().identity.member);
+        let voters: Vec<MemberId> = published.view.members().conf().0;
+        let mut others = 0;
+        for &voter in
+            voters.iter().filter(|voter| self.transport.connected_since(**voter).is_some())
+        {
+            match member_reports::request(&self.transport, voter).await {
+                Ok(report) if voter < own && !report.damage.is_empty() => return false,
+                Ok(_) => others += 1,
+                Err(_) => {}
+            }
+        }
+        others > voters.len() / 2 || published.leader.is_none() || !voters.contains(&own)
+    }
+}
+
+/// Returns the number of bytes.
+fn read(
+    path: &Path,
+    verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String>,
+) -> Result<u64, String> {
+    let name = path.display().to_string();
+    match SlowReader::open(path) {
+        Ok(mut reader) => verify(&name, &mut reader).map(|()| reader.offset),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(format!("{name} is missing")),
+        Err(error) if error.raw_os_error() == Some(libc::EIO) => Err(format!("{name}: {error}")),
+        // A lack of descriptors or memory is no damage.
+        Err(error) => {
+            tracing::warn!(%error, "the scrub skips {name}");
+            Ok(0)
+        }
+    }
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

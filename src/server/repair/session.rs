@@ -1,0 +1,336 @@
+//! Runs the repair at a start: opens the peer port, and makes attempts until one succeeds.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft::eraftpb::Message;
+use urd_proto::etcdserverpb::Member;
+
+use super::known::Known;
+use super::restart::{DIFFERS, HAS_PEERS};
+use crate::archive;
+use crate::config::{self, Config};
+use crate::ids::{ClusterId, Index, MemberId};
+use crate::limits;
+use crate::member::End;
+use crate::member::peer_request::{Kind, PeerRequest};
+use crate::member::repair::marker::Marker;
+use crate::member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
+use crate::member::snapshots::{self, Arrived};
+use crate::peer::{
+    self, Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader, Transport,
+};
+use crate::runtime;
+use crate::server::bootstrap::record;
+use crate::server::certificates::Certificates;
+use crate::server::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
+use crate::server::error::RunError;
+use crate::server::listen::{self, Listening};
+use crate::server::member_list::{self, MemberList};
+use crate::server::service_manager::ServiceManager;
+use crate::server::stop::{POLL_INTERVAL, Stop};
+use crate::server::{discovery, executor, options, peer_port};
+
+/// The reason in failed probes, and the service manager's status.
+pub const STATUS: &str = "the member repairs its files";
+/// Has the damage that was repaired last. Its time is that of the repair.
+pub(super) const REPAIRED: &str = "repaired";
+/// A data directory with the files of a member whose data differed from the majority's.
+const KEPT: &str = "differing";
+const RETRY: Duration = Duration::from_millis(200);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// Attempts that fail for so long are not logged: the other members may be electing a leader.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Whether a former process has left a marker.
+pub fn is_due(config: &Config) -> bool {
+    let names = [Marker::Check.file_name(), Marker::Replace.file_name(), DIFFERS];
+    names.iter().any(|name| config.tree_dir().join(name).exists())
+}
+
+/// The members of the cluster, as far as the directory knows them without its store.
+fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
+    let first = || identity.initial_members.iter().map(record).collect();
+    Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
+}
+
+/// Records whether a repair would have other members to ask. A member that knows none has joined others.
+pub fn count_peers(config: &Config, identity: &StoredIdentity) {
+    HAS_PEERS
+        .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);
+}
+
+/// Returns when the member can start, or with [`End::Removed`].
+///
+/// # Errors
+/// The member has no peers and cannot repair its files alone, or a signal has arrived.
+pub fn run(
+    config: &Config,
+    identity: &StoredIdentity,
+    (certificates, cpus): (&Certificates, &[usize]),
+    (stop, manager): (&Stop, &ServiceManager),
+) -> Result<Option<End>, RunError> {
+    [config.tree_dir(), config.log_dir()].iter().try_for_each(|it| data_dir::make_private(it))?;
+    keep_differing_files(config)?;
+    let mut members = known_members(config, identity);
+    if Known::read(&config.state_dir()).is_none()
+        && let Ok(list) = discovery::members(config, &certificates.peer, stop)
+    {
+        members = if list.cluster.0 == identity.cluster_id { list.members } else { members };
+    }
+    members.retain(|_| !config.force_new_cluster);
+    let ids = (ClusterId(identity.cluster_id), MemberId(identity.member_id));
+    let seed = crate::random::unpredictable().map_err(RunError::Random)?;
+    let options = options::peer(config, ids, seed, &certificates.peer);
+    let session = Session {
+        config: config.clone(),
+        options: peer::Options { is_absent: true, ..options },
+        first: Index((!identity.initial_members.is_empty()).into()),
+        cpus: cpus.to_vec(),
+        members,
+    };
+    let listeners = listen::for_peers(config, certificates, stop)?;
+    let (sender, ended) = mpsc::channel();
+    let body = move || async move { drop(sender.send(session.run(listeners).await)) };
+    let thread = executor::spawn("urd-repair", cpus[0], stop, || {}, body)?;
+    loop {
+        match ended.recv_timeout(POLL_INTERVAL) {
+            Ok(ended) => return executor::join(thread).and(ended),
+            Err(RecvTimeoutError::Disconnected) => return executor::join(thread).map(|()| None),
+            Err(RecvTimeoutError::Timeout) => stop.check()?,
+        }
+        manager.starting(STATUS);
+        manager.note_waiting();
+    }
+}
+
+/// Gives the files of a member whose data differ a second name, in a directory that `urdutl` reads.
+fn keep_differing_files(config: &Config) -> Result<(), RunError> {
+    let (state, marker) = (config.state_dir(), config.tree_dir().join(DIFFERS));
+    if !marker.exists() {
+        return Ok(());
+    }
+    let kept = config::state_dir(&state.join(KEPT));
+    let link = |from: &Path, to: PathBuf| -> io::Result<()> {
+        fs::create_dir_all(&to)?;
+        for name in
+            data_dir::names(from).filter(|name| name != DIFFERS && !name.ends_with(".spare"))
+        {
+            let (from, to) = (from.join(&name), to.join(&name));
+            // The log may be on another file system.
+            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
+        }
+        Ok(())
+    };
+    fs::remove_dir_all(state.join(KEPT)).ok();
+    let linked = link(&config.tree_dir(), config::tree_dir(&kept))
+        .and_then(|()| link(&config.log_dir(), config::log_dir(&kept, None)))
+        .and_then(|()| fs::copy(state.join(IDENTITY), kept.join(IDENTITY)));
+    let path = state.join(KEPT);
+    match linked {
+        Ok(_) => tracing::warn!("the data that differ stay in {}: remove it later", path.display()),
+        Err(error) => tracing::warn!(%error, "cannot keep the data in {}", path.display()),
+    }
+    let renamed = fs::rename(&marker, config.tree_dir().join(Marker::Replace.file_name()));
+    renamed.map_err(|source| io_error("rename", &marker, source))?;
+    Ok(data_dir::sync(&config.tree_dir())?)
+}
+
+struct Session {
+    config: Config,
+    options: peer::Options,
+    first: Index,
+    cpus: Vec<usize>,
+    members: Vec<Member>,
+}
+
+impl Session {
+    async fn run(self, listeners: Vec<Listening>) -> Result<Option<End>, RunError> {
+        let (files, begun) = (self.files().await?, Instant::now());
+        let disk = files.store.clone();
+        tracing::info!("reading all files, to find the damage");
+        let mut repair =
+            Repair::begin(files).await.map_err(|it| RunError::Repair(it.to_string()))?;
+        let damage = repair.damage();
+        match &damage {
+            Some(damage) => tracing::warn!("repairing: {damage}"),
+            None => tracing::info!("the files have no damage now"),
+        }
+        let service = Rc::new(Service { pieces: repair.pieces(), ..Service::default() });
+        let transport = Transport::start(self.options.clone(), Rc::clone(&service) as _);
+        let accepting = peer_port::accept_all(listeners, &transport, None);
+        let (own, state_dir) = (self.options.member, self.config.state_dir());
+        let around = Around { own, transport, service, disk, state_dir, peers: RefCell::default() };
+        around.set_members(&self.members);
+        let mut warn_at = begun + WARNING_DELAY;
+        let ended = loop {
+            let setback = match repair.attempt(&around).await {
+                Ok(()) => break Ok(None),
+                Err(_) if around.service.is_removed.get() => break Ok(Some(End::Removed)),
+                Err(setback) if around.peers().is_empty() => {
+                    break Err(self.failure(setback, repair.damage()));
+                }
+                Err(setback) => setback,
+            };
+            if Instant::now() >= warn_at {
+                warn_at = Instant::now() + WARNING_INTERVAL;
+                tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
+            }
+            runtime::sleep(RETRY).await;
+            around.update_members().await;
+        };
+        if let (Ok(None), Some(damage)) = (&ended, damage) {
+            tracing::info!(took = ?begun.elapsed(), "repaired the files");
+            fs::write(around.state_dir.join(REPAIRED), damage + "\n").ok();
+        }
+        peer_port::finish(accepting).await;
+        ended
+    }
+
+    async fn files(&self) -> Result<Files<runtime::Disk>, RunError> {
+        let open = async |path: PathBuf| {
+            let opened = runtime::open_disk(&path, &self.cpus).await;
+            opened.map_err(|source| RunError::from(io_error("open", &path, source)))
+        };
+        let (store, log) =
+            (open(self.config.tree_dir()).await?, open(self.config.log_dir()).await?);
+        let usual = urd_wal::Options::new(self.options.seed);
+        let log_options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, ..usual };
+        let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default();
+        Ok(Files { store, log, log_options, known_end, first: self.first })
+    }
+
+    /// The error of a member without peers.
+    fn failure(&self, setback: Setback, damage: Option<String>) -> RunError {
+        let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
+            return RunError::Repair(setback.to_string());
+        };
+        let archive = self.config.archive.as_ref().map(|archive| archive.place());
+        let spans = |place| archive::restore::catalogue(Path::new(place)).ok()?.spans().pop();
+        let backup = match archive.as_ref().map(|place| (place, spans(place))) {
+            Some((place, Some(span))) => format!(
+                "restore revision {} of {} with `urdutl restore --archive {place}`",
+                span.end().revision,
+                span.end().time
+            ),
+            Some((place, None)) => format!("restore it with `urdutl restore --archive {place}`"),
+            None => "restore the newest backup with `urdutl snapshot restore`".to_owned(),
+        };
+        let marker = self.config.tree_dir().join("repair.*");
+        RunError::Repair(format!(
+            "{damage}. No other member has these data: {backup}. To start and read what is left, remove {}",
+            marker.display()
+        ))
+    }
+}
+
+/// Responds to other members under repair, and takes snapshots. It drops raft's messages.
+#[derive(Default)]
+struct Service {
+    pieces: Rc<Pieces>,
+    /// The newest transfer that has begun: its sender, its header, and its chunks.
+    snapshot: RefCell<Option<(MemberId, Bytes, SnapshotReader)>>,
+    is_removed: Cell<bool>,
+}
+
+impl Handler for Service {
+    fn message(&self, _: Message) {}
+
+    fn unreachable(&self, _: MemberId) {}
+
+    fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
+        let request = Kind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
+        let response = match (from, request) {
+            (Some(_), Some(PeerRequest::Repair(_, wanted))) => {
+                Ok(self.pieces.get(wanted).unwrap_or_default())
+            }
+            _ => Err(STATUS.to_owned()),
+        };
+        Box::pin(async { response })
+    }
+
+    fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
+        self.snapshot.replace(Some((from, header, reader)));
+    }
+
+    fn refused(&self, refusal: &Refusal) {
+        self.is_removed.set(self.is_removed.get() || refusal.reason == RefusalReason::Removed);
+    }
+
+    fn was_removed(&self, _: MemberId) -> bool {
+        false
+    }
+}
+
+struct Around {
+    own: MemberId,
+    transport: Rc<Transport>,
+    service: Rc<Service>,
+    /// The store's directory.
+    disk: runtime::Disk,
+    state_dir: PathBuf,
+    peers: RefCell<Vec<MemberId>>,
+}
+
+impl Around {
+    fn set_members(&self, members: &[Member]) {
+        let peers = member_list::peers(members.iter(), self.own);
+        self.peers.replace(peers.iter().map(|peer| peer.id).collect());
+        self.transport.set_peers(&peers);
+    }
+
+    /// Takes the list of a running member: the leader may have joined later.
+    async fn update_members(&self) {
+        for peer in self.peers() {
+            let body = Bytes::from_static(member_list::REQUEST);
+            let list =
+                self.transport.request(peer, Kind::Members as u8, body, REQUEST_TIMEOUT).await;
+            if let Some(list) = list.ok().and_then(|list| MemberList::decode(&list).ok()) {
+                return self.set_members(&list.members);
+            }
+        }
+    }
+}
+
+impl Surroundings for Around {
+    type Disk = runtime::Disk;
+
+    fn peers(&self) -> Vec<MemberId> {
+        self.peers.borrow().clone()
+    }
+
+    async fn request(&self, peer: MemberId, wanted: Wanted) -> Option<Bytes> {
+        self.service.snapshot.take();
+        let (kind, body) = PeerRequest::Repair(self.own, wanted).encode();
+        let response = self.transport.request(peer, kind as u8, body, REQUEST_TIMEOUT).await;
+        response.ok().filter(|body| !body.is_empty())
+    }
+
+    async fn receive(&self, peer: MemberId) -> Result<Arrived<runtime::Disk>, String> {
+        let give_up = Instant::now() + limits::PEER_STALL_MAX;
+        let (header, mut reader) = loop {
+            match self.service.snapshot.take() {
+                Some((from, header, reader)) if from == peer => break (header, reader),
+                _ if Instant::now() >= give_up => return Err("it has not begun".to_owned()),
+                _ => runtime::sleep(POLL_INTERVAL).await,
+            }
+        };
+        let message = peer::snapshot_message(&header, peer, self.own)?;
+        let next = async || reader.next().await.map_err(|error| error.to_string());
+        let arrived = snapshots::receive(self.disk.clone(), message, next, async || {}).await;
+        reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();
+        arrived
+    }
+
+    fn forget_log_end(&self) -> Result<(), String> {
+        log_end::remove(&self.state_dir).map_err(|error| error.to_string())
+    }
+}

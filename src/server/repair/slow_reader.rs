@@ -1,0 +1,57 @@
+//! Reads a file at a low pace, from the disk and not from the page cache.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use memmap2::MmapMut;
+
+/// A write to the log waits for one read at most, so reads are short.
+const READ_BYTES: usize = 128 << 10;
+/// The pause after a read, at least. That makes 32 MB a second at most.
+const PAUSE_MIN: Duration = Duration::from_millis(4);
+/// The pause in units of the time that the read took. So a slow or busy disk gets fewer.
+const PAUSES: u32 = 9;
+const PAGE_BYTES: u64 = 4096;
+
+pub(super) struct SlowReader {
+    file: File,
+    /// Aligned, as direct reads need it.
+    buffer: MmapMut,
+    pub(super) offset: u64,
+}
+
+impl SlowReader {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let mut buffer = MmapMut::map_anon(READ_BYTES)?;
+        let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
+        // Some file systems refuse the flag, and others the reads.
+        let direct = direct.and_then(|file| file.read_at(&mut buffer, 0).map(|_| file));
+        Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0 })
+    }
+
+    /// The end of the file.
+    pub(super) fn last(&mut self) -> io::Result<Vec<u8>> {
+        let begin = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
+        let begin = begin - begin % READ_BYTES as u64;
+        let bytes = self.file.read_at(&mut self.buffer, begin)?;
+        Ok(self.buffer[..bytes].to_vec())
+    }
+
+    /// Appends the next bytes, and returns their number.
+    pub(super) fn read(&mut self, out: &mut Vec<u8>) -> io::Result<usize> {
+        // A short read was the last one, and a direct read cannot begin there.
+        if !self.offset.is_multiple_of(READ_BYTES as u64) {
+            return Ok(0);
+        }
+        let begun = Instant::now();
+        let bytes = self.file.read_at(&mut self.buffer, self.offset)?;
+        out.extend_from_slice(&self.buffer[..bytes]);
+        self.offset += bytes as u64;
+        thread::sleep((begun.elapsed() * PAUSES).clamp(PAUSE_MIN, 25 * PAUSE_MIN));
+        Ok(bytes)
+    }
+}

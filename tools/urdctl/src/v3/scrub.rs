@@ -1,0 +1,52 @@
+//! `scrub`: has the members read all their files, one endpoint after the other.
+
+use std::time::Instant;
+
+use clap::Args;
+use urd_proto::etcdserverpb::StatusRequest;
+use urd_proto::urdpb::ScrubRequest;
+
+use super::client::Client;
+use super::endpoint::endpoints;
+use super::global::Global;
+use super::methods::{SCRUB, STATUS};
+use super::print;
+use crate::failure::Failure;
+use crate::go;
+
+/// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
+#[derive(Debug, Args)]
+pub(crate) struct ScrubArgs {
+    /// Include all members of the cluster, not only --endpoints
+    #[arg(long)]
+    cluster: bool,
+}
+
+pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure> {
+    global.printer()?;
+    let client = Client::new(global)?;
+    let mut has_failed = false;
+    for endpoint in endpoints(&client, args.cluster).await? {
+        let (begin, client) = (Instant::now(), client.only(&endpoint)?);
+        // A member that cannot be reached would be awaited for ever: a scrub has no timeout.
+        let done = match client.call(&STATUS, &StatusRequest {}).await {
+            Ok(_) => client.call_within(None, &SCRUB, &ScrubRequest {}).await,
+            Err(failure) => Err(failure),
+        };
+        let took = go::GoDuration(begin.elapsed());
+        has_failed |= !done.as_ref().is_ok_and(|response| response.damage.is_empty());
+        match done {
+            Ok(response) if response.damage.is_empty() => print::put_text(&format!(
+                "{endpoint} has no damage: read {} bytes in {took}\n",
+                response.bytes
+            ))?,
+            Ok(response) => {
+                print::put_text(&format!("{endpoint} is damaged: {}\n", response.damage))?
+            }
+            Err(failure) => {
+                eprintln!("cannot scrub {endpoint}: {}", failure.text().unwrap_or_default())
+            }
+        }
+    }
+    if has_failed { Err(Failure::silent(1)) } else { Ok(()) }
+}

@@ -1,0 +1,171 @@
+//! Reads the sound writes of a damaged log, and verifies the segments of an open one.
+//!
+//! The bytes are untrusted: no slice is indexed here.
+#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+
+use std::io;
+
+use crate::disk::{Disk, ReadDisk};
+use crate::error::{Damage, FileError, failed};
+use crate::format::{self, Frame, Kind, Position, SegmentHeader, SegmentId, WriteHead};
+use crate::scan::{head_at, inner_frames};
+use crate::segment::{Name, segment_name};
+
+/// The result of sound writes that follow each other. At one time the log had these entries, in this order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fragment {
+    /// The index before the first entry.
+    pub base: u64,
+    pub entries: Vec<Vec<u8>>,
+    /// The last one in these writes.
+    pub hard_state: Option<Vec<u8>>,
+}
+
+impl Fragment {
+    pub fn last(&self) -> u64 {
+        self.base + self.entries.len() as u64
+    }
+
+    pub fn get(&self, index: u64) -> Option<&[u8]> {
+        self.entries.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(|it| &it[..])
+    }
+
+    fn apply(&mut self, frame: &Frame<'_>) {
+        let base = match frame.kind {
+            Kind::Write | Kind::Start => return,
+            Kind::HardState => return self.hard_state = Some(frame.payload.to_vec()),
+            Kind::Restart => frame.index,
+            Kind::Entry => frame.index.saturating_sub(1),
+        };
+        if frame.kind == Kind::Entry && (self.base..=self.last()).contains(&base) {
+            self.entries.truncate((base - self.base) as usize);
+        } else {
+            (self.base, self.entries) = (base, Vec::new());
+        }
+        self.entries.extend((frame.kind == Kind::Entry).then(|| frame.payload.to_vec()));
+    }
+}
+
+/// What is left of a log.
+#[derive(Debug, Default)]
+pub struct Salvage {
+    /// In the order in which they were written.
+    pub fragments: Vec<Fragment>,
+    /// Whether the last fragment ends where the log did. If not, durable writes after it are lost.
+    pub has_end: bool,
+}
+
+/// Reads all sound writes, and changes nothing. `known_end` is a position that was durable.
+pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salvage, FileError> {
+    let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
+    listed.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut walk = Walk { durable: known_end, ..Walk::default() };
+    for file in listed {
+        let Name::Segment(id) = Name::parse(&file.name) else { continue };
+        let map = disk.map(&file.name, 0..file.bytes).ok();
+        let bytes = map.as_ref().map_or(&[][..], AsRef::as_ref);
+        if let Some(header) = SegmentHeader::decode(bytes).ok().filter(|header| header.id == id) {
+            walk.read(bytes, &header);
+        } else if map.is_none() || bytes.chunks(512).any(|it| format::may_be_write_head(it, id)) {
+            // Without the salt, no write of this segment can be verified.
+            walk.durable = walk.durable.max(Position { segment: id, offset: 1 });
+        }
+    }
+    Ok(Salvage { has_end: walk.end >= walk.durable, fragments: walk.fragments })
+}
+
+#[derive(Default)]
+struct Walk {
+    fragments: Vec<Fragment>,
+    /// The end of the last sound write, and the checksum of its last frame.
+    end: Position,
+    crc: u32,
+    /// The furthest position that may have been durable.
+    durable: Position,
+}
+
+impl Walk {
+    fn read(&mut self, bytes: &[u8], header: &SegmentHeader) {
+        let mut offset = format::data_offset(header.block) as usize;
+        while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
+            let head = head_at(rest, header);
+            self.durable = self.durable.max(head.map(|head| head.durable).unwrap_or_default());
+            let Some((head, frames)) = head.and_then(|it| Some((it, frames(rest, header, it)?)))
+            else {
+                offset += header.block as usize;
+                continue;
+            };
+            offset += format::padded(head.bytes as usize, header.block);
+            self.end = Position { segment: header.id, offset: offset as u32 };
+            for frame in frames {
+                let last = self.fragments.last().map(Fragment::last);
+                let follows = frame.previous == self.crc && last == Some(frame.index);
+                if frame.kind == Kind::Write && !follows {
+                    self.fragments.push(Fragment { base: frame.index, ..Fragment::default() });
+                }
+                self.fragments.iter_mut().last().into_iter().for_each(|it| it.apply(&frame));
+                self.crc = frame.crc;
+            }
+        }
+    }
+}
+
+/// All frames of the write at the beginning of `bytes`, if they are sound.
+fn frames<'a>(bytes: &'a [u8], header: &SegmentHeader, head: WriteHead) -> Option<Vec<Frame<'a>>> {
+    let whole = bytes.get(..head.bytes as usize)?;
+    let first = Frame::decode(whole, header.salt).ok()?;
+    let rest = inner_frames(whole, &first, header).ok()?.into_iter().map(|(_, frame)| frame);
+    let all: Vec<_> = std::iter::once(first).chain(rest).collect();
+    all.iter().all(|frame| frame.index <= format::NUMBER_MAX).then_some(all)
+}
+
+/// Removes all files of a log, durably.
+pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
+    let listed = disk.list().await.map_err(failed(disk, "list", ""))?;
+    for file in listed.iter().filter(|file| Name::parse(&file.name) != Name::Unknown) {
+        disk.remove(&file.name).await.map_err(failed(disk, "remove", &file.name))?;
+    }
+    disk.sync_directory().await.map_err(failed(disk, "sync", ""))
+}
+
+/// The name of a segment's file.
+pub fn file_name(segment: SegmentId) -> String {
+    segment_name(segment)
+}
+
+/// Verifies a segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts). `read` appends the next bytes of
+/// the file `file`, and none at its end.
+pub fn verify(
+    file: &str,
+    end: Position,
+    mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
+) -> Result<(), Damage> {
+    let damage = |offset: usize, found: String| Damage {
+        file: file.to_owned(),
+        offset: offset as u64,
+        found,
+        expected: "the bytes that were written".to_owned(),
+    };
+    // The buffer begins at the offset `base`.
+    let (mut buffer, mut base) = (Vec::new(), 0);
+    let mut get = |offset: usize, bytes: usize| {
+        while base + buffer.len() < offset + bytes {
+            base += buffer.drain(..buffer.len().min(offset - base)).count();
+            if read(&mut buffer).map_err(|error| damage(offset, error.to_string()))? == 0 {
+                return Err(damage(offset, "the end of the file".to_owned()));
+            }
+        }
+        Ok(buffer.get(offset - base..offset - base + bytes).unwrap_or_default().to_vec())
+    };
+    let header = SegmentHeader::decode(&get(0, format::SEGMENT_HEADER_BYTES)?).ok();
+    let header = header.filter(|header| header.id == end.segment);
+    let header = header.ok_or_else(|| damage(0, "an invalid header".to_owned()))?;
+    let mut offset = format::data_offset(header.block) as usize;
+    while offset < end.offset as usize {
+        let unsound = || damage(offset, "a damaged write".to_owned());
+        let head = head_at(&get(offset, header.block as usize)?, &header).ok_or_else(unsound)?;
+        frames(&get(offset, head.bytes as usize)?, &header, head).ok_or_else(unsound)?;
+        offset += format::padded(head.bytes as usize, header.block);
+    }
+    Ok(())
+}
