@@ -30,7 +30,7 @@ step() {
 missing_packages() {
     local pair
     for pair in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler mkfs.ext4:e2fsprogs mount:mount ip:iproute2 nft:nftables \
-        curl:curl openssl:openssl python3:python3 unshare:util-linux zstd:zstd systemctl:systemd runc:runc; do
+        curl:curl openssl:openssl python3:python3 unshare:util-linux zstd:zstd systemctl:systemd runc:runc age:age; do
         PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || printf '%s\n' "${pair##*:}"
     done
     # Python packages without a program.
@@ -152,7 +152,7 @@ if [ "${1:-}" = fast ]; then
     step tidy cargo test -p urd-verify --test tidy --locked
 else
     step packages install_packages
-    step helm tools/install-helm.sh
+    step conda tools/install-conda.sh
     # It takes half a minute, in which the compiler has work.
     install_browser > "$scratch/browser" 2>&1 &
     browser=$!

@@ -28,7 +28,25 @@ tests:
       - { series: 'urd_audit_lines_lost_total{job="urd", instance="b"}', values: '0x10 7x30' }
       - { series: 'urd_certificate_expiry_timestamp_seconds{job="urd", instance="a", file="c"}', values: '86400x30' }
       - { series: 'urd_certificate_expiry_timestamp_seconds{job="urd", instance="b", file="c"}', values: '8640000x30' }
+      - { series: 'urd_archive_age_seconds{job="urd", instance="a"}', values: '0+60x30' }
+      - { series: 'urd_archive_age_seconds{job="urd", instance="b"}', values: '5x30' }
+      - { series: 'urd_repair_last_time_seconds{job="urd", instance="a"}', values: '0x30' }
+      - { series: 'urd_repair_last_time_seconds{job="urd", instance="b"}', values: '0 60x30' }
     alert_rule_test:
+      - eval_time: 20m
+        alertname: UrdArchiveOld
+        exp_alerts:
+          - exp_labels: { severity: warning, job: urd, instance: a }
+            exp_annotations:
+              summary: 'The archive of a lacks the last 15 minutes.'
+              description: 'A restore would lose them. The store is slow or away, or --archive-interval is longer.'
+      - eval_time: 20m
+        alertname: UrdRepaired
+        exp_alerts:
+          - exp_labels: { severity: warning, job: urd, instance: b }
+            exp_annotations:
+              summary: 'Member b has repaired its files.'
+              description: 'Nothing is lost. Check its disk and its memory.'
       - eval_time: 1m
         alertname: UrdCertificateExpires
         exp_alerts:

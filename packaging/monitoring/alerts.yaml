@@ -152,3 +152,28 @@ groups:
         annotations:
           summary: 'Member {{ $labels.instance }} cannot write its archive.'
           description: 'Restores to a point in time end at the last entry that was archived. The log of the member has the reason.'
+
+      - alert: UrdArchiveOld
+        expr: urd_archive_age_seconds{job="urd"} > 900
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The archive of {{ $labels.instance }} lacks the last 15 minutes.'
+          description: 'A restore would lose them. The store is slow or away, or --archive-interval is longer.'
+
+      - alert: UrdDamaged
+        expr: urd_damaged{job="urd"} == 1
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Member {{ $labels.instance }} has damaged files, and has not repaired them.'
+          description: 'The log of the member says what it lacks.'
+
+      - alert: UrdRepaired
+        expr: time() - (urd_repair_last_time_seconds{job="urd"} > 0) < 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Member {{ $labels.instance }} has repaired its files.'
+          description: 'Nothing is lost. Check its disk and its memory.'

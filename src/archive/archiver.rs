@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use super::bucket::{self, Seen, Uploader};
 use super::directory::{Directory, OpenError};
 use super::file::Owner;
 use super::options::Options;
@@ -15,6 +16,7 @@ use super::queue::{Arrivals, Needed, Queue, queue};
 use super::status::Status;
 use super::time::Time;
 use super::writer::Writer;
+use crate::ids::Index;
 use crate::limits::ARCHIVE_END_TIMEOUT;
 use crate::store::View;
 
@@ -52,27 +54,60 @@ impl Archiver {
         view: impl Fn() -> View + Send + 'static,
     ) -> io::Result<(Self, Queue)> {
         let needed = Needed::default();
-        let (queue, arrivals) = queue(needed.clone());
-        let is_ending = Arc::new(AtomicBool::new(false));
-        let (ends, ended) = mpsc::channel();
         // Created before the log is opened, because the log needs to know which entries the archive needs.
         let writer = directory.map(|directory| {
             Writer::new(directory, options.clone(), Arc::clone(&status), needed.clone())
         });
-        let work = Work {
-            options,
-            owner,
-            status,
-            needed,
-            arrivals,
-            view: Box::new(view),
-            is_ending: Arc::clone(&is_ending),
-        };
+        Self::spawn(needed.clone(), move |arrivals, is_ending| {
+            begin();
+            Work { options, owner, status, needed, arrivals, view: Box::new(view), is_ending }
+                .run(writer);
+        })
+    }
+
+    /// Starts the thread for a bucket. `state` returns the newest published view, and whether this member leads with it.
+    pub fn start_uploading(
+        settings: bucket::Settings,
+        status: Arc<Status>,
+        begin: impl FnOnce() + Send + 'static,
+        state: impl Fn() -> (View, bool) + Send + 'static,
+    ) -> io::Result<(Self, Queue)> {
+        let needed = Needed::default();
+        Uploader::announce_needs(&settings, &needed);
+        Self::spawn(needed.clone(), move |arrivals, is_ending| {
+            begin();
+            status.compare(Index(0), Time::now());
+            let mut uploader = Uploader::new(settings, Arc::clone(&status), needed);
+            let mut ending = None;
+            loop {
+                ending = ending.or(is_ending.load(Ordering::Acquire).then(Instant::now));
+                // The order matters: every entry in the view must be in the queue or in the backlog.
+                let ((view, leads), time) = (state(), Time::now());
+                let (seen, records) = (Seen { view, leads, time }, arrivals.take());
+                let (is_busy, begun) = (!records.is_empty(), Instant::now());
+                let has_base = uploader.step(&seen, records, ending.is_some());
+                status.compare(seen.view.applied(), time);
+                drop(seen);
+                if ending.is_some_and(|since| !has_base || since.elapsed() >= LAST_BASE_TIMEOUT) {
+                    return;
+                }
+                let rest = if is_busy { begun.elapsed().min(REST_MAX) } else { Duration::ZERO };
+                thread::park_timeout(if has_base { rest } else { REST_MAX });
+            }
+        })
+    }
+
+    fn spawn(
+        needed: Needed,
+        run: impl FnOnce(Arrivals, Arc<AtomicBool>) + Send + 'static,
+    ) -> io::Result<(Self, Queue)> {
+        let (queue, arrivals) = queue(needed);
+        let (is_ending, (ends, ended)) = (Arc::<AtomicBool>::default(), mpsc::channel());
+        let flag = Arc::clone(&is_ending);
         let started = thread::Builder::new().name("urd-archive".to_owned()).spawn(move || {
             // Dropped at the thread's end.
             let _ends: mpsc::Sender<()> = ends;
-            begin();
-            work.run(writer);
+            run(arrivals, flag);
         })?;
         let thread = started.thread().clone();
         Ok((Self { is_ending, thread: thread.clone(), ended }, queue(thread)))
@@ -83,13 +118,14 @@ impl Archiver {
         self.is_ending.store(true, Ordering::Release);
         self.thread.unpark();
         if self.ended.recv_timeout(ARCHIVE_END_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
-            tracing::warn!("the last entries are not archived: the archive's disk is too slow");
+            tracing::warn!("the last entries are not archived: the archive is too slow");
         }
     }
 }
 
 impl Work {
     fn run(self, writer: Result<Writer, OpenError>) {
+        self.status.compare(Index(0), Time::now());
         let Some(mut writer) = self.open(writer) else { return };
         loop {
             let is_ending = self.is_ending();
@@ -99,6 +135,7 @@ impl Work {
             let records = self.arrivals.take();
             let is_busy = !records.is_empty();
             writer.follow(&view, time, records, Instant::now());
+            self.status.compare(view.applied(), time);
             drop(view);
             let begun = Instant::now();
             if is_ending {

@@ -4,10 +4,10 @@
 //! the last base before the first wanted moment, as in a restore.
 
 use std::ops::{ControlFlow, RangeInclusive};
-use std::path::Path;
 
 use urd_wal::disk::Disk;
 
+use super::Source;
 use super::catalogue::{Moment, Span, Target};
 use super::restore::{RestoreError, Restored};
 use super::time::Time;
@@ -38,7 +38,7 @@ impl Window {
 
 /// Calls `each` for the changes of one span, in order, until it breaks. `scratch` is an empty directory with space for all data.
 pub async fn for_each_change<D: Disk, B>(
-    (archive, span): (&Path, &Span),
+    (archive, span): (&Source, &Span),
     window: &Window,
     scratch: D,
     mut each: impl FnMut(Time, Version<'_>) -> ControlFlow<B>,

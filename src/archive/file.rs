@@ -40,6 +40,11 @@ pub enum Error {
     Io { action: &'static str, file: PathBuf, source: io::Error },
     #[error("{}: damaged: {what}", file.display())]
     Damaged { file: PathBuf, what: String },
+    #[error("{} is encrypted, and {}", file.display(), match is_given {
+        true => "the identity file has no key for it",
+        false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",
+    })]
+    NoKey { file: PathBuf, is_given: bool },
     /// A newer version has written it.
     #[error("{}: archive format {found}, this program reads format {FORMAT}: {NEWER}", file.display())]
     Newer { file: PathBuf, found: u32 },
@@ -49,6 +54,23 @@ impl Error {
     /// Turns an error of the system into one that names the file.
     pub(super) fn io(action: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, file: file.to_owned(), source }
+    }
+
+    /// An error of a read. Decryption reports damage as such an error.
+    pub(super) fn reading(file: &Path, source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                Self::damaged(file, format!("it is cut short or changed ({source})"))
+            }
+            _ => Self::io("read", file)(source),
+        }
+    }
+
+    pub(super) fn into_source(self) -> io::Error {
+        match self {
+            Self::Io { source, .. } => source,
+            other => io::Error::other(other),
+        }
     }
 
     pub(super) fn damaged(file: &Path, what: impl ToString) -> Self {

@@ -1,8 +1,7 @@
 //! Reads an archive's files. They may be damaged, so everything is checked before it is used.
 
-use std::fs::File;
 use std::io::{BufReader, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::catalogue::{Moment, Piece};
 use super::file::{
@@ -12,20 +11,27 @@ use super::file::{
 use crate::ids::{Index, Term};
 use crate::limits::MIB;
 
+/// The content of a file or an object.
+pub(super) trait Input: Read + Seek {}
+
+impl<T: Read + Seek> Input for T {}
+
 /// Reads a complete file from its first byte on.
 pub(super) struct Reader {
     path: PathBuf,
-    file: BufReader<File>,
+    file: BufReader<Box<dyn Input>>,
     /// Bytes that are not read yet.
     left: u64,
 }
 
 impl Reader {
     /// Also returns the owner.
-    pub(super) fn open(directory: &Path, piece: &Piece) -> Result<(Self, Owner), Error> {
-        let path = directory.join(piece.name());
-        let file = File::open(&path).map_err(Error::io("open", &path))?;
-        let left = file.metadata().map_err(Error::io("open", &path))?.len();
+    pub(super) fn open(
+        (path, mut file): (PathBuf, Box<dyn Input>),
+        piece: &Piece,
+    ) -> Result<(Self, Owner), Error> {
+        let left = file.seek(SeekFrom::End(0)).and_then(|bytes| file.rewind().map(|()| bytes));
+        let left = left.map_err(|error| Error::reading(&path, error))?;
         let mut source = Self { path, file: BufReader::with_capacity(MIB, file), left };
         let mut head = [0; HEAD_BYTES];
         source.read(&mut head)?;
@@ -38,7 +44,7 @@ impl Reader {
             return Err(self.damaged("it is cut short"));
         }
         self.left -= to.len() as u64;
-        self.file.read_exact(to).map_err(Error::io("read", &self.path))
+        self.file.read_exact(to).map_err(|error| Error::reading(&self.path, error))
     }
 
     /// Reads `length` bytes. Allocates memory only if the file has them.
@@ -92,8 +98,11 @@ pub(super) struct LogReader {
 
 impl LogReader {
     /// Also returns the owner.
-    pub(super) fn open(directory: &Path, piece: &Piece) -> Result<(Self, Owner), Error> {
-        let (mut source, owner) = Reader::open(directory, piece)?;
+    pub(super) fn open(
+        file: (PathBuf, Box<dyn Input>),
+        piece: &Piece,
+    ) -> Result<(Self, Owner), Error> {
+        let (mut source, owner) = Reader::open(file, piece)?;
         if source.left < END_BYTES as u64 {
             return Err(source.damaged("it is cut short"));
         }

@@ -4,6 +4,7 @@
 //! - `queue` passes entries from the log shard to the thread of [`Archiver`]. `writer` decides what to write, `file` defines
 //!   the bytes, `output` and `input` write and read them. Without `--archive-dir` this costs one branch for each entry.
 //! - [`catalogue`] derives from the file names which moments can be restored. `last` shows whether the newest are missing.
+//! - [`bucket`] keeps the archive of a whole cluster in an S3-compatible store instead (`--archive-url`). [`Source`] reads both.
 //! - [`restore`] imports a base into a new directory, and applies entries up to the target. [`changes`] lists their effects.
 //!
 //! Entries are archived as applied, so leases, users, v2's keys and compactions are included, and a compaction after the
@@ -13,6 +14,7 @@
 //! warning, and continues with a new base.
 
 mod archiver;
+pub mod bucket;
 pub mod catalogue;
 pub mod changes;
 mod directory;
@@ -23,6 +25,7 @@ mod options;
 mod output;
 mod queue;
 pub mod restore;
+mod source;
 mod status;
 mod time;
 mod writer;
@@ -35,5 +38,6 @@ pub use directory::{Directory, OpenError};
 pub use file::{Error, Owner};
 pub use options::Options;
 pub use queue::Queue;
+pub use source::Source;
 pub use status::Status;
 pub use time::Time;

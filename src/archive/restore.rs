@@ -1,15 +1,13 @@
 //! Restores a store from an archive: imports a base into a new directory, and applies the entries that follow it.
 
-use std::path::{Path, PathBuf};
-
 use thiserror::Error;
 use urd_wal::disk::Disk;
 
-use super::catalogue::{Catalogue, Kind, Moment, NotArchived, Piece, Target};
+use super::catalogue::{Kind, Moment, NotArchived, Piece, Target};
 use super::file::{self, Owner, Record, UNKNOWN};
 use super::input::{LogReader, Reader};
 use super::time::Time;
-use super::{last, output};
+use super::{Source, output};
 use crate::ids::Revision;
 use crate::storage::{Failure, Import};
 use crate::store::command::{Batch, BatchBuilder, Command};
@@ -20,9 +18,6 @@ use crate::tree::Stamp;
 /// Why nothing was restored.
 #[derive(Debug, Error)]
 pub enum RestoreError {
-    /// The directory cannot be listed.
-    #[error("read the archive {}: {source}", directory.display())]
-    Directory { directory: PathBuf, source: std::io::Error },
     #[error(transparent)]
     NotArchived(#[from] NotArchived),
     /// A file of the archive cannot be read.
@@ -50,28 +45,20 @@ pub struct Restored<D: Disk> {
     pub owner: Owner,
 }
 
-pub fn catalogue(directory: &Path) -> Result<Catalogue, RestoreError> {
-    let directory = directory.to_owned();
-    Catalogue::read(&directory).map_err(|source| RestoreError::Directory { directory, source })
-}
-
 /// The files to read for `target`: a base, and the logs after it.
-pub fn plan(archive: &Path, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
-    // Read first: the listing then has the file that it names, even if the member stops meanwhile.
-    let last = last::read(archive);
-    Ok(catalogue(archive)?.plan(target, last)?)
+pub fn plan(archive: &Source, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
+    Ok(archive.catalogue().plan(target, archive.last)?)
 }
 
-/// Checks that no file is cut short, and that none is missing before the newest state. Does not verify their contents.
-pub fn check_files(archive: &Path) -> Result<(), RestoreError> {
-    // Until a base is complete, the logs after it cannot be restored.
-    let is_writing_base = output::has_base_draft(archive);
-    let catalogue = catalogue(archive)?;
-    for piece in catalogue.pieces() {
-        let checked = match piece.kind {
-            Kind::Log => LogReader::open(archive, piece).map(drop),
-            Kind::Base => Reader::open(archive, piece).and_then(|(mut base, _)| base.skip_chunks()),
-        };
+/// Checks that no file is missing before the newest state, and that none in a directory is cut short. Does not verify their
+/// contents.
+pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
+    let pieces = archive.catalogue().pieces();
+    for piece in pieces.iter().filter(|_| archive.directory().is_some()) {
+        let checked = archive.read(piece).and_then(|file| match piece.kind {
+            Kind::Log => LogReader::open(file, piece).map(drop),
+            Kind::Base => Reader::open(file, piece).and_then(|(mut base, _)| base.skip_chunks()),
+        });
         match checked {
             // The member has removed an old file meanwhile.
             Err(file::Error::Io { source, .. })
@@ -79,18 +66,20 @@ pub fn check_files(archive: &Path) -> Result<(), RestoreError> {
             checked => checked?,
         }
     }
-    if is_writing_base || catalogue.pieces().is_empty() {
-        return Ok(());
-    }
-    match plan(archive, Target::Newest) {
-        Err(RestoreError::NotArchived(_)) if output::has_base_draft(archive) => Ok(()),
-        planned => planned.map(drop),
+    // Until a base is complete, the logs after it cannot be restored. It may have been completed since the listing.
+    match (plan(archive, Target::Newest), archive.directory()) {
+        (Err(_), _) if pieces.is_empty() => Ok(()),
+        (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
+        (Err(_), Some(directory)) => {
+            plan(&Source::open(directory, None)?, Target::Newest).map(drop)
+        }
+        (planned, _) => planned.map(drop),
     }
 }
 
 /// Restores `target` into the empty directory `disk`. The caller writes the last checkpoint.
 pub async fn restore<D: Disk>(
-    archive: &Path,
+    archive: &Source,
     target: Target,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
@@ -109,16 +98,21 @@ pub async fn restore<D: Disk>(
 impl<D: Disk> Restored<D> {
     /// Imports a base into the empty directory `disk`.
     pub(super) async fn of_base(
-        archive: &Path,
+        archive: &Source,
         base: &Piece,
         disk: D,
     ) -> Result<Self, RestoreError> {
-        let (mut reader, owner) = Reader::open(archive, base)?;
+        let (mut reader, owner) = Reader::open(archive.read(base)?, base)?;
         let mut import = Import::new(disk.clone());
+        let named = |reader: &Reader, failure| match failure {
+            Failure::Refused(what) => RestoreError::File(reader.damaged(what)),
+            failure => failure.into(),
+        };
         while let Some(chunk) = reader.next_chunk()? {
-            import = import.write(&chunk).await?;
+            import = import.write(&chunk).await.map_err(|it| named(&reader, it))?;
         }
-        let store = Store::open(import.finish().await?.install().await?)?;
+        let incoming = import.finish().await.map_err(|it| named(&reader, it))?;
+        let store = Store::open(incoming.install().await?)?;
         if store.applied() != base.end.index {
             return Err(reader.damaged("it has another state than its name says").into());
         }
@@ -129,11 +123,11 @@ impl<D: Disk> Restored<D> {
     /// is reached, or `goes_on` returns false.
     pub(super) async fn apply_log(
         &mut self,
-        (archive, log): (&Path, &Piece),
+        (archive, log): (&Source, &Piece),
         target: Target,
         goes_on: &mut impl FnMut(&Store, Time) -> bool,
     ) -> Result<bool, RestoreError> {
-        let (mut reader, owner) = LogReader::open(archive, log)?;
+        let (mut reader, owner) = LogReader::open(archive.read(log)?, log)?;
         if owner != self.owner {
             return Err(reader.source.damaged("it belongs to another member than the base").into());
         }

@@ -1,8 +1,11 @@
 //! An archiver's state, for the metrics.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
+use super::Time;
 use super::catalogue::Moment;
+use crate::ids::Index;
 
 #[derive(Debug, Default)]
 pub struct Status {
@@ -16,11 +19,29 @@ pub struct Status {
     pub revision: AtomicI64,
     /// The time of the newest entry that can be restored, in milliseconds since 1970.
     pub time: AtomicU64,
+    /// The newest entry that can be restored.
+    index: AtomicU64,
+    /// The newest time of which the state can be restored, in milliseconds since 1970. At first, the time of the start.
+    covered: AtomicU64,
 }
 
 impl Status {
     pub(super) fn complete(&self, newest: Moment) {
         self.revision.store(newest.revision.0, Relaxed);
         self.time.store(newest.time.0, Relaxed);
+        self.index.store(newest.index.0, Relaxed);
+        self.covered.fetch_max(newest.time.0, Relaxed);
+    }
+
+    /// The member had applied the entries up to `applied` at `time`.
+    pub(super) fn compare(&self, applied: Index, time: Time) {
+        if applied.0 <= self.index.load(Relaxed) {
+            self.covered.fetch_max(time.0, Relaxed);
+        }
+    }
+
+    /// How much a restore would lose now.
+    pub fn age(&self) -> Duration {
+        Duration::from_millis(Time::now().0.saturating_sub(self.covered.load(Relaxed)))
     }
 }

@@ -163,7 +163,7 @@ impl Lab {
 }
 
 fn restored(directory: &Path, target: Target) -> Result<Restored<MemoryDisk>, RestoreError> {
-    block_on(restore(directory, target, MemoryDisk::new(512)))
+    block_on(restore(&super::Source::open(directory, None)?, target, MemoryDisk::new(512)))
 }
 
 #[test]

@@ -20,6 +20,7 @@ use super::last;
 use super::options::Options;
 use super::output::{BaseWriter, LogWriter};
 use super::queue::Needed;
+use super::source::read_file;
 use super::status::Status;
 use super::time::Time;
 use crate::ids::{Index, Term};
@@ -98,7 +99,7 @@ impl Writer {
         let path = &self.directory.path;
         let last = span.newest();
         let term = match last.kind {
-            Kind::Log => LogReader::open(path, &last)?.0.end.1,
+            Kind::Log => LogReader::open(read_file(path, &last)?, &last)?.0.end.1,
             // All terms are later, so entries up to here are not compared.
             Kind::Base => Term(u64::MAX),
         };

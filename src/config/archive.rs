@@ -1,11 +1,13 @@
 //! The flags of the archive for point-in-time restores.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::failure::Failure;
 use super::settings::Settings;
 use super::values;
+use crate::archive::bucket::{Address, Recipients};
 
 /// Minimum of `--archive-interval`: each file needs a flush of the disk.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -13,19 +15,57 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Settings of the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
-    /// `--archive-dir`.
-    pub directory: PathBuf,
+    pub place: Place,
     /// `--archive-interval`.
     pub interval: Duration,
     /// `--archive-retention`; zero means no limit.
     pub retention: Duration,
 }
 
-impl Archive {
-    /// The archive, as `urdutl` takes it.
-    pub fn place(&self) -> String {
-        self.directory.display().to_string()
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// `--archive-dir`.
+    Directory(PathBuf),
+    /// `--archive-url` and `--archive-recipient`.
+    Bucket(Address, Recipients),
+}
+
+/// The archive, as `urdutl` takes it.
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => path.display().fmt(f),
+            Self::Bucket(address, _) => address.fmt(f),
+        }
     }
+}
+
+/// `--restore-from` and `--restore-identity`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// A directory or a URL.
+    pub place: String,
+    pub identity: Option<PathBuf>,
+}
+
+pub(super) fn restore(
+    settings: &Settings,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Restore>, Failure> {
+    let has_discovery =
+        ["discovery-srv", "discovery-token"].iter().any(|it| !settings.text(it).is_empty());
+    let place = settings.read("restore-from", |text| match text {
+        "" => Ok(None),
+        _ if has_discovery => {
+            Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
+        }
+        _ if Address::is_url(text) => Address::parse(text).map(|it| Some(it.to_string())),
+        _ => Ok(Some(text.to_owned())),
+    })?;
+    if place.is_none() {
+        settings.warn_without("restore-identity", "restore-from", warnings);
+    }
+    Ok(place.map(|place| Restore { place, identity: settings.path("restore-identity") }))
 }
 
 pub(super) fn build(
@@ -38,11 +78,38 @@ pub(super) fn build(
             _ => Err("must be at least 100ms".to_owned()),
         })?;
     let retention = settings.read("archive-retention", values::duration_with_days)?;
-    let Some(directory) = settings.path("archive-dir") else {
-        for name in ["archive-interval", "archive-retention"] {
-            settings.warn_without(name, "archive-dir", warnings);
+    let directory = settings.path("archive-dir");
+    let address = settings.read("archive-url", |text| match text {
+        "" => Ok(None),
+        _ if directory.is_some() => {
+            Err("a member has one archive: leave out --archive-dir".to_owned())
         }
-        return Ok(None);
+        _ => Address::parse(text).map(Some),
+    })?;
+    let recipients = settings.read("archive-recipient", |text| {
+        match Recipients::parse(&values::list(text))? {
+            keys if keys.is_empty() || directory.is_none() => Ok(keys),
+            _ => Err("only the archive of --archive-url can be encrypted".to_owned()),
+        }
+    })?;
+    let place = match (address, directory) {
+        (Some(address), _) => {
+            if recipients.is_empty() {
+                warnings.push(
+                    "the archive is not encrypted: --archive-recipient takes a public key"
+                        .to_owned(),
+                );
+            }
+            Place::Bucket(address, recipients)
+        }
+        (None, Some(directory)) => Place::Directory(directory),
+        (None, None) => {
+            for name in ["archive-interval", "archive-retention"] {
+                settings.warn_without(name, "archive-dir", warnings);
+            }
+            settings.warn_without("archive-recipient", "archive-url", warnings);
+            return Ok(None);
+        }
     };
-    Ok(Some(Archive { directory, interval, retention }))
+    Ok(Some(Archive { place, interval, retention }))
 }

@@ -87,6 +87,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         network: network::build(settings)?,
         monitoring: monitoring::build(settings, warnings)?,
         archive: archive::build(settings, warnings)?,
+        restore: archive::restore(settings, warnings)?,
         name,
     })
 }

@@ -10,7 +10,7 @@
 //!
 //! Except for reading the configuration file, this module has no side effects.
 
-mod archive;
+pub mod archive;
 mod build;
 mod command;
 pub mod command_line;
@@ -195,6 +195,8 @@ pub struct Config {
 
     /// The archive for point-in-time restores, if this member has one.
     pub archive: Option<archive::Archive>,
+    /// The archive from which a first start takes its data.
+    pub restore: Option<archive::Restore>,
 }
 
 /// Whether the first start creates the cluster or joins it. It has no effect on later starts.

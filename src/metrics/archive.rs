@@ -1,4 +1,4 @@
-//! Metrics of the archive for point-in-time restores. They are missing without `--archive-dir`.
+//! Metrics of the archive for point-in-time restores. They are missing without an archive.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,6 +25,8 @@ pub(super) fn show(page: &mut Page, status: &Status) {
     page.counter("urd_archive_gaps_total", help, status.gaps.load(Relaxed));
     let help = "Newest revision that can be restored from the archive.";
     page.gauge("urd_archive_revision", help, status.revision.load(Relaxed));
+    let help = "Age of the newest moment that can be restored from the archive, in seconds.";
+    page.gauge("urd_archive_age_seconds", help, status.age().as_secs_f64());
     let seconds = status.time.load(Relaxed) as f64 / 1000.0;
     let help = "Unix time of the newest entry that can be restored, in seconds.";
     page.gauge("urd_archive_newest_entry_time_seconds", help, seconds);

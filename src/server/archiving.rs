@@ -1,5 +1,6 @@
 //! The member's archive for point-in-time restores: opened at the start, fed by the log shard, ended last.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,14 +8,19 @@ use bytes::Bytes;
 use super::error::RunError;
 use super::shard::Shared;
 use super::stop::Stop;
-use crate::archive::{Archiver, Directory, OpenError, Options, Owner, Queue};
+use crate::archive::{Archiver, Directory, OpenError, Options, Owner, Queue, bucket};
 use crate::config::Config;
+use crate::config::archive::{Archive, Place};
+use crate::identity::Identity;
 use crate::ids::{Index, Revision, Term};
 use crate::limits::LOCK_TIMEOUT;
 use crate::member::raft::replay::ApplyObserver;
 use crate::runtime;
 
-/// Starts the archiver if there is an `--archive-dir`.
+/// The file that records how far the bucket has this member's entries.
+const UPLOADED: &str = "uploaded";
+
+/// Starts the archiver if there is an archive.
 ///
 /// # Errors
 /// The directory belongs to another member. That it cannot be used for another reason is no error: the archiver tries
@@ -26,31 +32,68 @@ pub fn start(
     stop: &Stop,
 ) -> Result<Option<(Archiver, Queue)>, RunError> {
     let Some(archive) = config.archive.clone() else { return Ok(None) };
-    let (interval, retention) = (archive.interval, archive.retention);
-    let options = Options { directory: archive.directory, interval, retention };
-    let owner = Owner { cluster: shared.identity.cluster, member: shared.identity.member };
-    // A process that was killed takes a while to end.
-    let opened = stop.retry(LOCK_TIMEOUT, || match Directory::open(&options.directory, owner) {
-        Err(OpenError::InUse(_)) => None,
-        opened => Some(opened),
-    })?;
-    let opened = opened.unwrap_or_else(|| Err(OpenError::InUse(options.directory.clone())));
-    if let Err(error @ (OpenError::InUse(_) | OpenError::OtherOwner { .. })) = opened {
-        return Err(error.into());
-    }
-    tracing::info!(directory = %options.directory.display(), "archiving for point-in-time restores");
+    let Archive { place, interval, retention } = archive;
+    tracing::info!(%place, "archiving for point-in-time restores");
     let cpus = cpus.to_vec();
     let begin = move || {
         if let Err(error) = runtime::make_background(&cpus) {
             tracing::info!(%error, "the archive is written at the shards' own priority");
         }
     };
-    let published = Arc::clone(shared);
-    let view = move || published.published.load().view.clone();
-    let status = shared.metrics.archive();
-    let started = Archiver::start(opened, (options, owner), status, begin, view);
+    let (Identity { cluster, member }, status) = (shared.identity, shared.metrics.archive());
+    let takes_over = config.restore.as_ref().is_some_and(|it| it.place == place.to_string());
+    let shared = Arc::clone(shared);
+    let started = match place {
+        Place::Directory(directory) => {
+            let owner = Owner { cluster, member };
+            let opened = open(&directory, owner, stop)?;
+            let view = move || shared.published.load().view.clone();
+            Archiver::start(
+                opened,
+                (Options { directory, interval, retention }, owner),
+                status,
+                begin,
+                view,
+            )
+        }
+        Place::Bucket(address, recipients) => {
+            let progress = config.state_dir().join(UPLOADED);
+            let settings = bucket::Settings {
+                address,
+                recipients,
+                interval,
+                retention,
+                cluster,
+                takes_over,
+                progress,
+            };
+            Archiver::start_uploading(settings, status, begin, move || {
+                let published = shared.published.load();
+                let leads =
+                    published.leader == Some(member) && published.view.term() == published.term;
+                (published.view.clone(), leads)
+            })
+        }
+    };
     let failed = |error| RunError::Executor { what: format!("start the archiver: {error}") };
     started.map(Some).map_err(failed)
+}
+
+/// The inner error is one that may pass.
+fn open(
+    directory: &Path,
+    owner: Owner,
+    stop: &Stop,
+) -> Result<Result<Directory, OpenError>, RunError> {
+    // A process that was killed takes a while to end.
+    let opened = stop.retry(LOCK_TIMEOUT, || match Directory::open(directory, owner) {
+        Err(OpenError::InUse(_)) => None,
+        opened => Some(opened),
+    })?;
+    match opened.unwrap_or_else(|| Err(OpenError::InUse(directory.to_owned()))) {
+        Err(error @ (OpenError::InUse(_) | OpenError::OtherOwner { .. })) => Err(error.into()),
+        opened => Ok(opened),
+    }
 }
 
 impl ApplyObserver for Queue {

@@ -98,6 +98,8 @@ pub enum RunError {
          member or use --auto-rejoin"
     )]
     Wiped,
+    #[error("--restore-from: {0}")]
+    Restore(String),
     #[error("--migrate-from: {0}")]
     Migration(#[from] crate::client::StartError),
     #[error(

@@ -11,7 +11,8 @@
 //! 1. The system: limits and processors (`resources`, `cpus`), and io_uring or epoll ([`runtime`](crate::runtime)).
 //! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
-//!    Data of an etcd are converted then ([`takeover`]), and damaged files are repaired (`repair`).
+//!    Data of an etcd are converted then ([`takeover`]), damaged files are repaired (`repair`), or an archive is restored
+//!    (`restoring`).
 //! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!
@@ -73,6 +74,7 @@ mod repair;
 mod resolver;
 mod resources;
 mod response_log;
+mod restoring;
 mod service_manager;
 mod shard;
 mod signal;

@@ -27,7 +27,7 @@ use super::stop::Stop;
 use super::supervisor::{Report, Supervisor};
 use super::takeover::{self, TakeOver};
 use super::uplink::Uplink;
-use super::{archiving, contents, migration, options, resources};
+use super::{archiving, contents, migration, options, resources, restoring};
 use crate::api::http::starting::STARTING;
 use crate::client::Client;
 use crate::config::{Config, Discovery};
@@ -92,13 +92,21 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::for_metrics(config, &certificates, stop)?;
-    let reason = if of_etcd.is_some() { takeover::STATUS } else { STARTING };
-    let reason = if damaged.is_some() { session::STATUS } else { reason };
+    let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
+    let reason = match (&of_etcd, &damaged) {
+        (Some(_), _) => takeover::STATUS,
+        (_, Some(_)) => session::STATUS,
+        _ if restores => restoring::STATUS,
+        _ => STARTING,
+    };
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
-    if let Some(of_etcd) = of_etcd {
-        // A start that cannot listen leaves the data to etcd.
+    if of_etcd.is_some() || restores {
+        // A start that cannot listen leaves the directory as it is.
         drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
-        of_etcd.run(stop)?;
+        match of_etcd {
+            Some(of_etcd) => of_etcd.run(stop)?,
+            None => restoring::run(config, &certificates.peer, stop)?,
+        }
         contents::prepare(config, &mut data_dir)?;
     }
     if let Some(identity) = damaged

@@ -38,3 +38,8 @@ pub(super) fn authorities() -> Vec<Certificate> {
     let found: BTreeSet<Vec<u8>> = texts.flat_map(|text| pem::plain_certificates(&text)).collect();
     found.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
 }
+
+/// The system's CAs in DER, for a client that verifies certificates itself.
+pub fn system_authorities() -> Vec<Vec<u8>> {
+    authorities().into_iter().map(|certificate| certificate.der).collect()
+}

@@ -213,15 +213,16 @@ impl Session {
         let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
             return RunError::Repair(setback.to_string());
         };
-        let archive = self.config.archive.as_ref().map(|archive| archive.place());
-        let spans = |place| archive::restore::catalogue(Path::new(place)).ok()?.spans().pop();
+        let archive = self.config.archive.as_ref().map(|archive| archive.place.to_string());
+        let spans =
+            |place| archive::Source::open(Path::new(place), None).ok()?.catalogue().spans().pop();
         let backup = match archive.as_ref().map(|place| (place, spans(place))) {
             Some((place, Some(span))) => format!(
-                "restore revision {} of {} with `urdutl restore --archive {place}`",
+                "restore revision {} of {} with `urdutl restore --archive '{place}'`",
                 span.end().revision,
                 span.end().time
             ),
-            Some((place, None)) => format!("restore it with `urdutl restore --archive {place}`"),
+            Some((place, None)) => format!("restore it with `urdutl restore --archive '{place}'`"),
             None => "restore the newest backup with `urdutl snapshot restore`".to_owned(),
         };
         let marker = self.config.tree_dir().join("repair.*");

@@ -6,14 +6,14 @@
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::target::Target;
-use crate::{archive_log, complain};
+use crate::{archive_log, archive_verify, complain};
 use futures_lite::future::block_on;
 use serde::Serialize;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use urd::archive::catalogue::{self, Span};
-use urd::archive::restore::{RestoreError, catalogue, check_files, plan, restore};
-use urd::archive::{Error, Time};
+use urd::archive::restore::{RestoreError, check_files, plan, restore};
+use urd::archive::{Error, Source, Time};
 use urd::ids::Revision;
 use urd::server::new_member::NewMember;
 use urd::storage;
@@ -23,18 +23,39 @@ use urd_wal::disk::plain::PlainDisk;
 pub(crate) enum Command {
     List(ListArgs),
     Log(archive_log::Args),
+    Verify(archive_verify::Args),
+}
+
+// A doc comment would become the help text of every command.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Place {
+    /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
+    #[arg(value_name = "DIR|URL")]
+    pub(crate) archive: PathBuf,
+    /// A file with the private key of age, for an encrypted archive
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+}
+
+impl Place {
+    pub(crate) fn open(&self) -> Result<Source, Failure> {
+        open(&self.archive, self.identity.as_deref())
+    }
+}
+
+fn open(archive: &Path, identity: Option<&Path>) -> Result<Source, Failure> {
+    Ok(Source::open(archive, identity).map_err(RestoreError::File)?)
 }
 
 /// Print the revisions and times that can be restored from an archive
 ///
 /// Each line is a range without a gap. A gap has missing entries, for example because the archive's disk was full, or
-/// because the member was down and got a snapshot from the others. The exit code is 1 if a file is cut short, or if the
-/// newest state cannot be restored because a file is missing.
+/// because the member was down and got a snapshot from the others. The exit code is 1 if a file in a directory is cut
+/// short, or if the newest state cannot be restored because a file is missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
-    /// The archive: a member's --archive-dir
-    #[arg(value_name = "DIR")]
-    archive: PathBuf,
+    #[command(flatten)]
+    place: Place,
 }
 
 /// Create a member's data directory from an archive, as of any revision or time
@@ -43,9 +64,12 @@ pub(crate) struct ListArgs {
 /// token. The members of the old cluster are removed. Revisions, leases, users, roles and v2 keys are kept.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The archive: a member's --archive-dir, or a copy of it
-    #[arg(long, value_name = "DIR")]
+    /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
+    #[arg(long, value_name = "DIR|URL")]
     archive: PathBuf,
+    /// A file with the private key of age, for an encrypted archive
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
     /// Restore the state at this revision [default: the newest state]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
@@ -84,13 +108,14 @@ impl Listed {
 
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::List(args) => list(&args.archive, format, out),
+        Command::List(args) => list(&args.place.open()?, format, out),
         Command::Log(args) => archive_log::run(args, format, out),
+        Command::Verify(args) => archive_verify::run(args, out),
     }
 }
 
-fn list(archive: &Path, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let spans: Vec<Listed> = catalogue(archive)?.spans().iter().map(Listed::of).collect();
+fn list(archive: &Source, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let spans: Vec<Listed> = archive.catalogue().spans().iter().map(Listed::of).collect();
     if format == Format::Json {
         let text = serde_json::to_string(&spans).map_err(io::Error::from)?;
         writeln!(out, "{text}")?;
@@ -109,23 +134,24 @@ fn list(archive: &Path, format: Format, out: &mut impl Write) -> Result<(), Fail
 }
 
 pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
+    let archive = open(&args.archive, args.identity.as_deref())?;
     if args.list {
-        return list(&args.archive, Format::Simple, out);
+        return list(&archive, Format::Simple, out);
     }
     let moment = match (args.to_revision, args.to_time) {
         (Some(revision), _) => catalogue::Target::Revision(Revision(revision)),
-        (None, Some(time)) => catalogue::Target::Time(check_time(&args.archive, time)?),
+        (None, Some(time)) => catalogue::Target::Time(check_time(&archive, time)?),
         (None, None) => catalogue::Target::Newest,
     };
     // Check before anything is created.
-    plan(&args.archive, moment)?;
+    plan(&archive, moment)?;
     let target = args.target.resolve()?;
     let place = target.data_dir.display().to_string();
     let member = NewMember::begin(target)?;
     let tree_dir = member.tree_dir();
     let disk = PlainDisk::open(&tree_dir)
         .map_err(|error| Failure::Unusable(format!("open {}: {error}", tree_dir.display())))?;
-    let restored = block_on(restore(&args.archive, moment, disk))?;
+    let restored = block_on(restore(&archive, moment, disk))?;
     let (revision, time) = (restored.moment.revision, restored.moment.time);
     let keys = restored.store.view().live_keys();
     member.finish(restored.store)?;
@@ -133,11 +159,11 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
 }
 
 /// Refuses a time in the future, and warns of one after the end of the archive.
-fn check_time(archive: &Path, time: Time) -> Result<Time, Failure> {
+fn check_time(archive: &Source, time: Time) -> Result<Time, Failure> {
     if time > Time::now() {
         return Err(Failure::Unusable(format!("--to-time {time} lies in the future")));
     }
-    if let Some(end) = catalogue(archive)?.spans().last().map(|span| span.end().time)
+    if let Some(end) = archive.catalogue().spans().last().map(|span| span.end().time)
         && end < time
         && plan(archive, catalogue::Target::Newest).is_ok()
     {

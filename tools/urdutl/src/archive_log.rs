@@ -5,7 +5,7 @@ use std::fs::Permissions;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_lite::future::block_on;
@@ -14,15 +14,16 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 use tempfile::TempDir;
-use urd::archive::Time;
 use urd::archive::catalogue::{NotArchived, Span};
 use urd::archive::changes::{Window, for_each_change};
-use urd::archive::restore::{catalogue, check_files};
+use urd::archive::restore::check_files;
+use urd::archive::{Source, Time};
 use urd::go::quote;
 use urd::ids::Revision;
 use urd::store::Version;
 use urd_wal::disk::plain::PlainDisk;
 
+use crate::archive::Place;
 use crate::complain;
 use crate::failure::Failure;
 use crate::output::Format;
@@ -34,9 +35,8 @@ use crate::output::Format;
 /// data: the variable TMPDIR chooses its place. The exit code is 1 if a file is damaged or missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The archive: a member's --archive-dir, or a copy of it
-    #[arg(value_name = "DIR")]
-    archive: PathBuf,
+    #[command(flatten)]
+    place: Place,
     /// Print only the changes of this key [default: all keys]
     key: Option<OsString>,
     /// Print the changes of all keys that begin with KEY
@@ -60,11 +60,12 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let (window, spans) = (args.window()?, catalogue(&args.archive)?.spans());
+    let (window, archive) = (args.window()?, args.place.open()?);
+    let spans = archive.catalogue().spans();
     if spans.is_empty() {
         return Err(Failure::Unusable(format!(
             "{}: {}",
-            args.archive.display(),
+            args.place.archive.display(),
             NotArchived::Nothing
         )));
     }
@@ -82,16 +83,16 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             ));
         }
         let directory = tempfile::tempdir_in(&scratch).map_err(unusable)?;
-        print_span(args, (span, &window), directory.path(), format, out)?;
+        print_span(args, (&archive, span, &window), directory.path(), format, out)?;
     }
     if last.is_none() {
         complain("warning: the archive has no change in that range: see `urdutl archive list`");
     }
-    Ok(check_files(&args.archive)?)
+    Ok(check_files(&archive)?)
 }
 
 /// Creates a directory that is removed when it is dropped, and when a signal ends the program.
-fn create_scratch() -> io::Result<TempDir> {
+pub(crate) fn create_scratch() -> io::Result<TempDir> {
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     // The data may have secrets.
     let private = Permissions::from_mode(0o700);
@@ -107,14 +108,14 @@ fn create_scratch() -> io::Result<TempDir> {
     Ok(scratch)
 }
 
-fn unusable(error: io::Error) -> Failure {
+pub(crate) fn unusable(error: io::Error) -> Failure {
     let place = std::env::temp_dir();
     Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", place.display()))
 }
 
 fn print_span(
     args: &Args,
-    (span, window): (&Span, &Window),
+    (archive, span, window): (&Source, &Span, &Window),
     scratch: &Path,
     format: Format,
     out: &mut impl Write,
@@ -127,7 +128,7 @@ fn print_span(
         let line = if format == Format::Json { object } else { text }(time, &change, args.values);
         writeln!(out, "{line}").map_or_else(ControlFlow::Break, ControlFlow::Continue)
     };
-    let failed = block_on(for_each_change((&args.archive, span), window, disk, print))?;
+    let failed = block_on(for_each_change((archive, span), window, disk, print))?;
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 

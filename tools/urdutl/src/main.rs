@@ -11,6 +11,7 @@
 
 mod archive;
 mod archive_log;
+mod archive_verify;
 mod backup;
 mod check;
 mod defrag;

@@ -165,6 +165,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "ownership",
             "storage",
             "store",
+            "tls",
             "tree",
             "urd_engine",
             "urd_wal",
@@ -176,6 +177,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     (
         "src/config/",
         &[
+            "archive",
             "auth",
             "client",
             "error",

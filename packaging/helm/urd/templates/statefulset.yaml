@@ -42,6 +42,7 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --advertise-client-urls={{ $own }}:2379
             - --initial-advertise-peer-urls={{ $own }}:2380
+            - --auto-rejoin
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/urd/server/tls.crt
             - --key-file=/etc/urd/server/tls.key

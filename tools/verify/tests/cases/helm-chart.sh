@@ -2,7 +2,7 @@
 # The pods of the chart form a cluster under runc, in the image, each with its own address, and without io_uring.
 . "$(dirname "$0")/preamble.sh"
 top=$(readlink -f "$(dirname "$0")/../../../..")
-PATH=$PATH:/usr/sbin:$(dirname "$URD")/../helm/bin
+PATH=$PATH:/usr/sbin:$(dirname "$URD")/../conda/bin
 for tool in helm runc; do command -v $tool > /dev/null || untried "it needs $tool"; done
 unset ETCDCTL_ENDPOINTS
 
@@ -91,16 +91,8 @@ curl -s --cacert "$server/ca.crt" --resolve "urd-client.store.svc:2379:${address
 answers() { curl -fks -o /dev/null ${2:+--cert "$2/tls.crt" --key "$2/tls.key"} "https://${address[urd-0]}:$1/version"; }
 answers 2380 "$T/urd-0/volumes/peer" && ! answers 2380 "$server" || wrong 'the peer port does not tell the certificates apart'
 
-# A volume is lost: the steps of docs/kubernetes.md. The Secrets stay, as they do at an upgrade.
+# A volume is lost, and the pod replaces its former member.
 lose urd-2
-id=$(patiently inside urd-0 urdctl member list | grep ' urd-2,' | cut -d , -f 1)
-# A change that has timed out may have been applied, so its repetition may be refused.
-member_change() { inside urd-0 urdctl member "${@:2}" 2>&1 | grep -iE "$1" > /dev/null; }
-patiently member_change 'removed from|member not found' remove "$id" || wrong 'urd-2 cannot be removed'
-patiently member_change 'added|already exists' add urd-2 --learner --auto-promote --peer-urls=https://urd-2.urd.store.svc:2380 ||
-    wrong 'urd-2 cannot be added'
-awk -v RS='---\n' '/\nkind: Secret\n/ { print "---\n" $0 }' "$T/manifests" > "$T/secrets"
-render "${quick[@]}" --set initialClusterState=existing
 start urd-2
 ready urd-2
 has_value urd-2

@@ -125,9 +125,10 @@ impl Setup {
         };
         command.arg("--directory").arg(self.directory.path());
         command.arg("--members").arg(cli.members.to_string());
-        match &cli.upgrade_from {
-            Some(old) => command.arg("--upgrade-from").arg(old),
-            None => command.arg("--seconds").arg(cli.duration().as_secs().to_string()),
+        match (&cli.upgrade_from, cli.damage) {
+            (Some(old), _) => command.arg("--upgrade-from").arg(old),
+            (None, Some(rounds)) => command.arg("--damage").arg(rounds.to_string()),
+            (None, None) => command.arg("--seconds").arg(cli.duration().as_secs().to_string()),
         };
         command.arg("--seed").arg(seed.to_string());
         if let Some(urd) = &cli.urd {

@@ -1,0 +1,136 @@
+//! The objects of a bucket, and reading them.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+
+use age::{DecryptError, Decryptor, Identity, IdentityFile};
+
+use super::Address;
+use super::client::Client;
+use crate::archive::catalogue::{Catalogue, Piece};
+use crate::archive::file::Error;
+use crate::archive::input::Input;
+
+/// The end of an encrypted object's name.
+pub(super) const ENCRYPTED: &str = ".age";
+/// Bytes of one request.
+const BLOCK_BYTES: u64 = 8 << 20;
+
+pub(in crate::archive) struct Listing {
+    pub(super) client: Client,
+    pub(in crate::archive) catalogue: Catalogue,
+    /// The sizes of the pieces, by the names of their objects.
+    pub(super) sizes: BTreeMap<String, u64>,
+}
+
+impl Listing {
+    pub(in crate::archive) fn of(address: &Address) -> Result<Self, Error> {
+        let (client, catalogue) = (Client::new(address)?, Catalogue::default());
+        let mut listing = Self { client, catalogue, sizes: BTreeMap::new() };
+        listing.update()?;
+        Ok(listing)
+    }
+
+    /// Adds the objects after the last known one. A base that was completed after a later log is not among them.
+    pub(super) fn update(&mut self) -> Result<(), Error> {
+        let after = self.sizes.last_key_value().map(|(name, _)| name.clone());
+        self.client
+            .list(after.as_deref())?
+            .into_iter()
+            .for_each(|(name, bytes)| self.add(name, bytes));
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, name: String, bytes: u64) {
+        if let Some(piece) = Piece::parse(name.trim_end_matches(ENCRYPTED))
+            && self.sizes.insert(name, bytes).is_none()
+        {
+            self.catalogue.add(piece);
+        }
+    }
+
+    /// The name and the size of a piece's object.
+    pub(super) fn object(&self, piece: &Piece) -> (String, u64) {
+        let encrypted = piece.name() + ENCRYPTED;
+        let name = if self.sizes.contains_key(&encrypted) { encrypted } else { piece.name() };
+        let bytes = self.sizes.get(&name).copied().unwrap_or(0);
+        (name, bytes)
+    }
+
+    /// Returns the object's URL, and its content.
+    pub(in crate::archive) fn open(
+        &self,
+        piece: &Piece,
+        identities: &[Box<dyn Identity + Send + Sync>],
+    ) -> Result<(std::path::PathBuf, Box<dyn Input>), Error> {
+        let (name, bytes) = self.object(piece);
+        let (url, is_encrypted) = (self.client.address.object(&name), name.ends_with(ENCRYPTED));
+        let object =
+            Object { client: self.client.clone(), name, bytes, offset: 0, block: (0, Vec::new()) };
+        if !is_encrypted {
+            return Ok((url, Box::new(object)));
+        }
+        let identities = identities.iter().map(|it| &**it as &dyn Identity);
+        let is_given = identities.len() > 0;
+        match Decryptor::new(object).and_then(|it| it.decrypt(identities)) {
+            Ok(content) => Ok((url, Box::new(content))),
+            Err(DecryptError::NoMatchingKeys) => Err(Error::NoKey { file: url, is_given }),
+            Err(DecryptError::Io(error)) => Err(Error::reading(&url, error)),
+            Err(error) => Err(Error::damaged(&url, error)),
+        }
+    }
+}
+
+/// Reads the private keys in a file that `age-keygen` has written.
+pub(in crate::archive) fn read_identities(
+    path: &Path,
+) -> Result<Vec<Box<dyn Identity + Send + Sync>>, Error> {
+    let text = std::fs::read_to_string(path).map_err(Error::io("read", path))?;
+    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
+    let file = IdentityFile::from_buffer(lines.join("\n").as_bytes()).ok();
+    // The library's error is left out, so that no part of a key can reach a log.
+    let found = file.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
+    let reason =
+        || io::Error::other("it must have private keys as age-keygen writes them, one on a line");
+    found.ok_or_else(|| Error::io("read", path)(reason()))
+}
+
+/// Reads an object in blocks, so that a broken connection costs one of them.
+struct Object {
+    client: Client,
+    name: String,
+    bytes: u64,
+    offset: u64,
+    /// The last block, with its offset.
+    block: (u64, Vec<u8>),
+}
+
+impl Read for Object {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.offset >= self.bytes {
+            return Ok(0);
+        }
+        let begin = self.offset / BLOCK_BYTES * BLOCK_BYTES;
+        if self.block.0 != begin || self.block.1.is_empty() {
+            let block = self.client.get(&self.name, begin..self.bytes.min(begin + BLOCK_BYTES));
+            self.block = (begin, block.map_err(Error::into_source)?);
+        }
+        let read =
+            self.block.1.get((self.offset - begin) as usize..).unwrap_or_default().read(out)?;
+        self.offset += read as u64;
+        Ok(read)
+    }
+}
+
+impl Seek for Object {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let offset = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::End(by) => self.bytes.checked_add_signed(by),
+            SeekFrom::Current(by) => self.offset.checked_add_signed(by),
+        };
+        self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.offset)
+    }
+}

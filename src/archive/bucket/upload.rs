@@ -1,0 +1,159 @@
+//! Encrypts and uploads one object. It appears in the bucket only when it is complete.
+
+use std::cell::RefCell;
+use std::io::{self, Write};
+use std::rc::Rc;
+
+use age::stream::StreamWriter;
+use age::{Encryptor, Recipient};
+
+use super::client::Client;
+use super::listing::ENCRYPTED;
+use crate::archive::catalogue::Piece;
+use crate::archive::file::Error;
+
+/// S3 takes 10,000 parts, each but the last of at least 5 MiB.
+const PART_BYTES_MIN: u64 = 8 << 20;
+const PARTS: u64 = 5_000;
+
+/// The public keys of `--archive-recipient`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Recipients(Vec<String>);
+
+impl Recipients {
+    pub fn parse(keys: &[String]) -> Result<Self, String> {
+        let recipients = Self(keys.iter().map(|key| key.trim().to_owned()).collect());
+        recipients.encryptor().transpose().map(|_| recipients)
+    }
+
+    /// `None` without keys.
+    fn encryptor(&self) -> Option<Result<Encryptor, String>> {
+        #[expect(deprecated, reason = "age-keygen makes such keys unless it is given -pq")]
+        let parse = |key: &String| -> Option<Box<dyn Recipient>> {
+            match key.parse::<age::x25519::Recipient>() {
+                Ok(classic) => Some(Box::new(classic)),
+                Err(_) => Some(Box::new(key.parse::<age::pq::Recipient>().ok()?)),
+            }
+        };
+        (!self.is_empty()).then(|| {
+            let keys: Option<Vec<_>> = self.0.iter().map(parse).collect();
+            let keys = keys.ok_or("each must be a public key of age, which begins with age1")?;
+            Encryptor::with_recipients(keys.iter().map(|it| &**it))
+                .map_err(|_| "either all keys or none must be post-quantum keys".to_owned())
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Bytes that are not sent yet.
+#[derive(Clone, Default)]
+struct Pending(Rc<RefCell<Vec<u8>>>);
+
+impl Write for Pending {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.borrow_mut().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// If it is dropped before [`Upload::finish`], its parts are removed.
+pub(super) struct Upload {
+    client: Client,
+    name: String,
+    pending: Pending,
+    encrypting: Option<StreamWriter<Pending>>,
+    part_bytes: usize,
+    /// The id of an upload in parts, and the tags of those that are sent.
+    parts: Option<(String, Vec<String>)>,
+    bytes: u64,
+}
+
+const IN_MEMORY: &str = "invariant: a write to memory does not fail";
+
+impl Upload {
+    /// The object will have about `bytes`.
+    pub(super) fn begin(
+        client: &Client,
+        recipients: &Recipients,
+        piece: &Piece,
+        bytes: u64,
+    ) -> Self {
+        let pending = Pending::default();
+        let encrypting = recipients.encryptor().map(|encryptor| {
+            let encryptor = encryptor.expect("invariant: the keys were checked");
+            encryptor.wrap_output(pending.clone()).expect(IN_MEMORY)
+        });
+        let name = piece.name() + if encrypting.is_some() { ENCRYPTED } else { "" };
+        let part_bytes = PART_BYTES_MIN.max(bytes / PARTS) as usize;
+        Self {
+            client: client.clone(),
+            name,
+            pending,
+            encrypting,
+            part_bytes,
+            parts: None,
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn write(&mut self, bytes: &[u8]) {
+        match &mut self.encrypting {
+            Some(encrypting) => encrypting.write_all(bytes),
+            None => self.pending.write_all(bytes),
+        }
+        .expect(IN_MEMORY);
+    }
+
+    /// Sends a part, if there is a whole one. Some stores want all but the last one to be equally long. After an error it can be
+    /// called again.
+    pub(super) fn send(&mut self) -> Result<bool, Error> {
+        let has_part = self.pending.0.borrow().len() > self.part_bytes;
+        has_part.then(|| self.send_part(self.part_bytes)).transpose().map(|_| has_part)
+    }
+
+    fn send_part(&mut self, bytes: usize) -> Result<(), Error> {
+        let (id, tags) = match &mut self.parts {
+            Some(parts) => parts,
+            none => none.insert((self.client.begin_parts(&self.name)?, Vec::new())),
+        };
+        let mut pending = self.pending.0.borrow_mut();
+        let number = u16::try_from(tags.len() + 1).unwrap_or(u16::MAX);
+        tags.push(self.client.put_part((&self.name, id), number, &pending[..bytes])?);
+        pending.drain(..bytes);
+        self.bytes += bytes as u64;
+        Ok(())
+    }
+
+    /// Returns the object's name and size.
+    pub(super) fn finish(mut self) -> Result<(String, u64), Error> {
+        self.encrypting.take().map(StreamWriter::finish).transpose().expect(IN_MEMORY);
+        while self.send()? {}
+        let rest = self.pending.0.borrow().len();
+        if self.parts.is_none() {
+            self.client.put(&self.name, &self.pending.0.borrow())?;
+            return Ok((self.name.clone(), rest as u64));
+        }
+        self.send_part(rest)?;
+        self.parts
+            .iter()
+            .try_for_each(|(id, tags)| self.client.finish_parts((&self.name, id), tags))?;
+        self.parts = None;
+        Ok((self.name.clone(), self.bytes))
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some(Err(error)) =
+            self.parts.take().map(|(id, _)| self.client.abort_parts((&self.name, &id)))
+        {
+            tracing::debug!("{error}");
+        }
+    }
+}

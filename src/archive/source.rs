@@ -1,0 +1,72 @@
+//! An archive for reading: a directory, or a bucket.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use age::Identity;
+
+use super::bucket::{Address, Listing, read_identities};
+use super::catalogue::{Catalogue, Piece};
+use super::file::Error;
+use super::input::Input;
+use super::last;
+
+/// The archive as it was listed when it was opened.
+pub struct Source {
+    place: Place,
+    /// The newest file of a member that has stopped.
+    pub(super) last: Option<Piece>,
+}
+
+enum Place {
+    Directory(PathBuf, Catalogue),
+    Bucket(Box<Listing>, Vec<Box<dyn Identity + Send + Sync>>),
+}
+
+impl Source {
+    /// `place` is a directory, or the URL of a bucket. `identity` is a file with the private keys for encrypted objects.
+    pub fn open(place: &Path, identity: Option<&Path>) -> Result<Self, Error> {
+        let identities = identity.map(read_identities).transpose()?.unwrap_or_default();
+        if let Some(url) = place.to_str().filter(|text| Address::is_url(text)) {
+            let invalid =
+                |reason| Error::io("use", Path::new("the URL"))(std::io::Error::other(reason));
+            let listing = Listing::of(&Address::parse(url).map_err(invalid)?)?;
+            return Ok(Self { place: Place::Bucket(Box::new(listing), identities), last: None });
+        }
+        // Read first: the listing then has the file that it names, even if the member stops meanwhile.
+        let last = last::read(place);
+        let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
+        Ok(Self { place: Place::Directory(place.to_owned(), catalogue), last })
+    }
+
+    pub fn catalogue(&self) -> &Catalogue {
+        match &self.place {
+            Place::Directory(_, catalogue) => catalogue,
+            Place::Bucket(listing, _) => &listing.catalogue,
+        }
+    }
+
+    pub(super) fn directory(&self) -> Option<&Path> {
+        match &self.place {
+            Place::Directory(path, _) => Some(path),
+            Place::Bucket(..) => None,
+        }
+    }
+
+    pub(super) fn read(&self, piece: &Piece) -> Result<(PathBuf, Box<dyn Input>), Error> {
+        match &self.place {
+            Place::Directory(directory, _) => read_file(directory, piece),
+            Place::Bucket(listing, identities) => listing.open(piece, identities),
+        }
+    }
+}
+
+/// Returns the path of a piece in a directory, and its content.
+pub(super) fn read_file(
+    directory: &Path,
+    piece: &Piece,
+) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    let path = directory.join(piece.name());
+    let file = File::open(&path).map_err(Error::io("open", &path))?;
+    Ok((path, Box::new(file)))
+}

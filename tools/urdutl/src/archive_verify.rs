@@ -1,0 +1,118 @@
+//! `urdutl archive verify`: restores the newest state of an archive, and compares it with the running cluster.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use urd::archive::catalogue::Target;
+use urd::archive::restore::restore;
+use urd::client::{Client, Login, Password, Source};
+use urd::store::Store;
+use urd::store::command::{Batch, BatchBuilder, Command};
+use urd::tls;
+use urd::url::Url;
+use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
+use urd_wal::disk::plain::PlainDisk;
+
+use crate::archive::Place;
+use crate::archive_log::{create_scratch, unusable};
+use crate::failure::Failure;
+use crate::member::check_store;
+
+/// The cluster reads its whole history.
+const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Restore the newest state of an archive in a temporary directory, check it, and compare HashKV with the cluster
+///
+/// The directory needs space for a copy of the data: the variable TMPDIR chooses its place. The exit code is 1 if a file
+/// is damaged or missing, or if the hashes differ.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+    /// Client URLs of the cluster [default: no comparison]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = endpoint)]
+    endpoints: Vec<Url>,
+    /// The CAs of the cluster's certificates
+    #[arg(long, value_name = "FILE", requires = "endpoints")]
+    cacert: Option<PathBuf>,
+    /// A client certificate
+    #[arg(long, value_name = "FILE", requires_all = ["endpoints", "key"])]
+    cert: Option<PathBuf>,
+    /// The key of --cert
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// A user with the role root
+    #[arg(long, value_name = "NAME", requires_all = ["endpoints", "password_file"])]
+    user: Option<String>,
+    /// A file with the password of --user
+    #[arg(long, value_name = "FILE", requires = "user")]
+    password_file: Option<PathBuf>,
+}
+
+fn endpoint(text: &str) -> Result<Url, String> {
+    let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+    Url::parse(&whole).map_err(|error| error.to_string())
+}
+
+pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
+    let (source, client) = (args.place.open()?, args.connect()?);
+    let scratch = create_scratch().map_err(unusable)?;
+    let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
+    let mut restored = block_on(restore(&source, Target::Newest, disk))?;
+    check_store(&restored.store)?;
+    let (revision, time) = (restored.moment.revision.0, restored.moment.time);
+    let keys = restored.store.view().live_keys();
+    writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
+    let Some(client) = client else {
+        let hash = restored.store.view().hash_kv(0)?.hash;
+        return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
+    };
+    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision });
+    let theirs: HashKvResponse = block_on(client.unary_within(HASH_TIMEOUT, path, request))
+        .map_err(|status| {
+            Failure::Unusable(format!(
+                "the cluster has no hash of revision {revision}: {}",
+                status.message()
+            ))
+        })?;
+    compact(&mut restored.store, theirs.compact_revision);
+    let own = restored.store.view().hash_kv(revision)?;
+    if (own.hash, own.compact_revision) != (theirs.hash, theirs.compact_revision) {
+        return Err(Failure::damaged(format!(
+            "HashKV of revision {revision} is {} in the archive, and {} in the cluster",
+            own.hash, theirs.hash
+        )));
+    }
+    Ok(writeln!(out, "HashKV is {}, as in the cluster", own.hash)?)
+}
+
+/// Repeats a compaction that the cluster has made since the archive's end.
+fn compact(store: &mut Store, revision: i64) {
+    if revision > store.view().compacted().0 {
+        let mut batch = BatchBuilder::default();
+        batch.append_command(&Command::Compaction(CompactionRequest { revision, physical: false }));
+        let batch = Batch::decode(batch.finish()).expect("invariant: it was built here");
+        store.apply(store.applied().next(), store.term(), &batch);
+        store.publish();
+    }
+}
+
+impl Args {
+    fn connect(&self) -> Result<Option<Client>, Failure> {
+        if self.endpoints.is_empty() {
+            return Ok(None);
+        }
+        let tls = tls::Settings {
+            trusted_ca_file: self.cacert.clone(),
+            cert_file: self.cert.clone(),
+            key_file: self.key.clone(),
+            ..tls::Settings::default()
+        };
+        let login = self.user.clone().zip(self.password_file.clone());
+        let login = login.map(|(user, file)| Login { user, password: Password::File(file) });
+        let source = Source { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
+        Client::start(&source).map(Some).map_err(|error| Failure::Unusable(error.to_string()))
+    }
+}
