@@ -77,10 +77,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         watch_progress_notify_interval: watch_progress_notify_interval(settings, warnings)?,
         auth: auth(settings, warnings)?,
         shards: shards(settings)?,
-        cpus: match settings.text("cpus") {
-            "" => None,
-            _ => Some(settings.read("cpus", values::cpus)?),
-        },
+        cpus: cpus(settings)?,
         io: io(settings),
         memory_limit: memory_limit(settings)?,
         log: logging::build(settings, warnings)?,
@@ -90,6 +87,10 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         restore: archive::restore(settings, warnings)?,
         name,
     })
+}
+
+fn cpus(settings: &Settings) -> Result<Option<Vec<usize>>, Failure> {
+    settings.read("cpus", |text| (!text.is_empty()).then(|| values::cpus(text)).transpose())
 }
 
 fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {

@@ -131,7 +131,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "archive-dir", Text, "",
         "Directory of the archive, from which any point in time can be restored (empty: no archive)."),
     used(Member, "archive-url", Text, "",
-        "The archive of the whole cluster in a bucket: s3://BUCKET/PREFIX. The keys are in AWS' variables."),
+        "The cluster's archive in a bucket: s3://BUCKET/PREFIX. The keys are in AWS' variables."),
     used(Member, "archive-recipient", List, "",
         "Public keys of age (age1...) for which the archive of --archive-url is encrypted."),
     used(Member, "archive-interval", Days, "10s",

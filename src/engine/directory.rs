@@ -143,9 +143,7 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let Some(own) = load(name)? else { return Ok(None) };
     let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
     let own = Blob::of_file(disk.path(name), 0, own);
-    // Damage may have changed the number.
-    if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
-    {
+    if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(manifest::has_damaged_format)) {
         return Err(Failure::Newer { file: disk.path(name), found });
     }
     let own = own?;

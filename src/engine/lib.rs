@@ -23,8 +23,8 @@
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
 //! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
 //!
-//! A read of damaged bytes calls the [`Observer`], or panics with file and offset. Jobs, [`Export`] and [`Reader::check`] return a
-//! [`Damage`] instead. [`Salvage`] builds a damaged directory anew.
+//! A read of damaged bytes calls the [`Observer`], or panics with file and offset. Jobs, [`Export`] and [`Reader::check`]
+//! return a [`Damage`] instead. [`Salvage`] builds a damaged directory anew.
 
 mod blob;
 mod change;

@@ -36,8 +36,8 @@ impl Reader {
     }
 }
 
-/// Verifies all bytes of a run, a segment or a manifest, and returns its fingerprint. `read` appends the next bytes of `file`, and
-/// none at its end. `last` has its last page.
+/// Verifies all bytes of a run, a segment or a manifest, and returns its fingerprint. `read` appends the next bytes of `file`,
+/// and none at its end. `last` has its last page.
 pub fn verify_file(
     file: &str,
     last: &[u8],

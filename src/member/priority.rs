@@ -1,7 +1,8 @@
 //! Transfers leadership to the healthy voter with the highest `--leader-priority`.
 //!
-//! A voter is healthy while it is connected, serves clients, and has acknowledged what was committed an election timeout ago. It has
-//! to stay so for a while. That time doubles with each transfer, so leadership does not flap if the voter keeps giving it back.
+//! A voter is healthy while it is connected, serves clients, and has acknowledged what was committed an election timeout ago.
+//! It has to stay so for a while. That time doubles with each transfer, so leadership does not flap if the voter keeps giving
+//! it back.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

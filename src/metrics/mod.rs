@@ -49,12 +49,12 @@ use crate::{audit, traces};
 pub struct Metrics {
     applies: applies::Applies,
     archive: Arc<Status>,
-    audit: Arc<audit::Status>,
     clients: clients::Clients,
     disk: disk::Disk,
     features: Vec<features::Feature>,
     memory: Arc<Memory>,
     migration: migration::Migration,
+    observers: observers::Observers,
     peers: peers::Peers,
     reads: reads::Reads,
     pub scrubs: Arc<Scrubs>,
@@ -62,7 +62,6 @@ pub struct Metrics {
     snapshots: snapshots::Snapshots,
     stages: stages::Stages,
     store: store::Store,
-    traces: Arc<traces::Status>,
 }
 
 impl Metrics {
@@ -71,12 +70,12 @@ impl Metrics {
         Self {
             applies: applies::Applies::default(),
             archive: Arc::default(),
-            audit: Arc::default(),
             clients: clients::Clients::new(shards),
             disk: disk::Disk::default(),
             features: Vec::new(),
             memory: Arc::default(),
             migration: migration::Migration::default(),
+            observers: observers::Observers::default(),
             peers: peers::Peers::default(),
             reads: reads::Reads::new(shards),
             scrubs: Arc::default(),
@@ -84,18 +83,17 @@ impl Metrics {
             snapshots: snapshots::Snapshots::default(),
             stages: stages::Stages::default(),
             store: store::Store::new(shards),
-            traces: Arc::default(),
         }
     }
 
     /// The counters of the audit log.
     pub fn audit(&self) -> Arc<audit::Status> {
-        Arc::clone(&self.audit)
+        Arc::clone(&self.observers.audit)
     }
 
     /// The counters of traces.
     pub fn traces(&self) -> Arc<traces::Status> {
-        Arc::clone(&self.traces)
+        Arc::clone(&self.observers.traces)
     }
 
     /// Renders the page of `/metrics`. `v2` has the counters of the v2 API.
@@ -116,7 +114,7 @@ impl Metrics {
         self.snapshots.show(&mut page);
         scrubs::show(&mut page, &self.scrubs);
         archive::show(&mut page, &self.archive);
-        observers::show(&mut page, &self.audit, &self.traces);
+        observers::show(&mut page, &self.observers);
         self.store.show(&mut page, published);
         self.migration.show(&mut page, published);
         v2::show(&mut page, v2, published);

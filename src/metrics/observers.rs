@@ -1,9 +1,17 @@
 //! Metrics of the audit log and of traces.
 
+use std::sync::Arc;
+
 use super::page::Page;
 use crate::{audit, traces};
 
-pub(super) fn show(page: &mut Page, audit: &audit::Status, traces: &traces::Status) {
+#[derive(Debug, Default)]
+pub(super) struct Observers {
+    pub(super) audit: Arc<audit::Status>,
+    pub(super) traces: Arc<traces::Status>,
+}
+
+pub(super) fn show(page: &mut Page, Observers { audit, traces }: &Observers) {
     let name = "urd_audit_lines_total";
     page.counter(name, "Lines written to the audit log.", audit.written());
     let help = "Lines that are missing in the audit log, because the disk was too slow or full.";

@@ -1,6 +1,6 @@
 //! The leader's comparison of the members' data. A member whose hash of the keys' history differs from a majority's replaces its
-//! data. Without such a majority, or if the member's release cannot do that, the leader raises the alarm CORRUPT for it. From then
-//! on the cluster refuses writes.
+//! data. Without such a majority, or if the member's release cannot do that, the leader raises the alarm CORRUPT for it. From
+//! then on the cluster refuses writes.
 //!
 //! As in etcd there are two checks: of the newest revision (`--corrupt-check-time`), and of the last compacted revision
 //! (`--compact-hash-check-time`), whose hashes can be compared even if a member lags. A member that does not have the revision

@@ -135,9 +135,7 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::MigrationStatus
         | Method::MigrationFinish
         | Method::MigrationAbort
-        | Method::MigrationRelease => {
-            migration::call(node, method, &message, reply);
-        }
+        | Method::MigrationRelease => migration::call(node, method, &message, reply),
         Method::Scrub => crate::api::scrubs::call(node, &message, reply),
         Method::HealthCheck => health::check(&**node, &message, reply),
         Method::HealthList => health::list(&**node, &message, reply),

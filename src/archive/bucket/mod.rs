@@ -1,6 +1,7 @@
 //! An archive in an S3-compatible store, shared by all members of a cluster.
 //!
-//! Its objects have the names and the bytes of an archive's files. An encrypted one is an `age` file, and its name ends with `.age`.
+//! Its objects have the names and the bytes of an archive's files. An encrypted one is an `age` file, and its name ends with
+//! `.age`.
 //!
 //! | file | what it does |
 //! |---|---|

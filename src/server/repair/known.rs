@@ -1,5 +1,5 @@
-//! The file `members`: the other members' peer URLs, and a copy of this member's identity. A repair needs both when the files that
-//! have them are damaged.
+//! The file `members`: the other members' peer URLs, and a copy of this member's identity. A repair needs both when the files
+//! that have them are damaged.
 //!
 //! Its first line is JSON, and the second one that line's CRC-32. A file with any other content is ignored.
 

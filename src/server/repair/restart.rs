@@ -1,7 +1,7 @@
 //! Replaces the process by a new one with the same id and arguments, which repairs the files.
 //!
-//! A read cannot return from damaged bytes, and a mapped file that is cut short or unreadable raises SIGBUS. So the process cannot
-//! go on. For the data, a restart is a crash. It needs no service manager.
+//! A read cannot return from damaged bytes, and a mapped file that is cut short or unreadable raises SIGBUS. So the process
+//! cannot go on. For the data, a restart is a crash. It needs no service manager.
 
 use std::ffi::c_int;
 use std::fs::File;

@@ -32,7 +32,8 @@ use crate::server::member_reports;
 use crate::server::shard::Shard;
 use crate::server::stop::Stop;
 
-/// An empty file whose time is that of the last scrub. Before the first one, its time is that of the first start, and it has a line.
+/// An empty file whose time is that of the last scrub. Before the first one, its time is that of the first start, and it has a
+/// line.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pages that reads verify again in that interval.

@@ -58,6 +58,9 @@ fn endpoint(text: &str) -> Result<Url, String> {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (source, client) = (args.place.open()?, args.connect()?);
+    // The cluster comes first, since it may compact that revision during the restore.
+    let newest = source.catalogue().spans().pop().map(|span| span.end().revision.0);
+    let theirs = client.zip(newest).map(|(client, revision)| request_hash(&client, revision));
     let scratch = create_scratch().map_err(unusable)?;
     let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
     let mut restored = block_on(restore(&source, Target::Newest, disk))?;
@@ -65,18 +68,10 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (revision, time) = (restored.moment.revision.0, restored.moment.time);
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
-    let Some(client) = client else {
+    let Some(theirs) = theirs.transpose()? else {
         let hash = restored.store.view().hash_kv(0)?.hash;
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
-    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision });
-    let theirs: HashKvResponse = block_on(client.unary_within(HASH_TIMEOUT, path, request))
-        .map_err(|status| {
-            Failure::Unusable(format!(
-                "the cluster has no hash of revision {revision}: {}",
-                status.message()
-            ))
-        })?;
     compact(&mut restored.store, theirs.compact_revision);
     let own = restored.store.view().hash_kv(revision)?;
     if (own.hash, own.compact_revision) != (theirs.hash, theirs.compact_revision) {
@@ -86,6 +81,14 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         )));
     }
     Ok(writeln!(out, "HashKV is {}, as in the cluster", own.hash)?)
+}
+
+fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failure> {
+    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision });
+    block_on(client.unary_within(HASH_TIMEOUT, path, request)).map_err(|status| {
+        let reason = status.message();
+        Failure::Unusable(format!("the cluster has no hash of revision {revision}: {reason}"))
+    })
 }
 
 /// Repeats a compaction that the cluster has made since the archive's end.

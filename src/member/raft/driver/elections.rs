@@ -28,8 +28,8 @@ impl ElectionTimeout {
         Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
     }
 
-    /// Sets the timeout in raft-rs, which draws one at each change of its role. With a slow disk or the priority 0 it is one of the
-    /// longer ones, so that other members are elected first.
+    /// Sets the timeout in raft-rs, which draws one at each change of its role. With a slow disk or the priority 0 it is one of
+    /// the longer ones, so that other members are elected first.
     pub(super) fn apply(&mut self, raft: &mut Raft<Window>, is_disk_slow: bool) {
         let role = (raft.term, raft.state, is_disk_slow);
         if self.role != role {
@@ -112,8 +112,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raft.lead_transferee.is_some()
     }
 
-    /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and then
-    /// with the longest log. One with a slow disk is the last choice.
+    /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and
+    /// then with the longest log. One with a slow disk is the last choice.
     pub(crate) fn successor(&self, priority: impl Fn(MemberId) -> Option<u32>) -> Option<MemberId> {
         let active = self.other_voters().filter(|(_, progress)| progress.recent_active);
         let active = active.map(|(id, progress)| (MemberId(id), progress.matched));

@@ -10,9 +10,9 @@
 //! - in the responses to each watcher ([`crate::checkers::watching`]);
 //! - in the permissions of users, against the users and roles in the log ([`access`]), in a third of the seeds;
 //! - at each step: members have equal data at equal indexes, a term has one leader, and no lease expires early;
-//! - at each start: a member starts with the data of its disk. One whose files were damaged or removed repairs them. If all members
-//!   were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as durable and
-//!   lost them is replaced: that member may lose data, the cluster may not.
+//! - at each start: a member starts with the data of its disk. One whose files were damaged or removed repairs them. If all
+//!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
+//!   durable and lost them is replaced: that member may lose data, the cluster may not.
 //!
 //! Some seeds draw a small quota. Members refuse writes and raise the alarm by the services' own rules (`urd::api::quota`), the
 //! operator makes room (`cluster/room`), and in the end a put must succeed, as in every run. Half of the seeds draw [`sites`],

@@ -131,7 +131,10 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("files-are-damaged", |settings| {
         (settings.faults.damage, settings.faults.isolate, settings.faults.kill) = (10, 2, 2);
     }),
-    Scenario::new("all-members-are-damaged", |settings| settings.faults.damage_all = 1),
+    Scenario::new("all-members-are-damaged", |settings| {
+        busy(settings);
+        (settings.faults.damage_all, settings.faults.interval) = (1, settings.duration / 6);
+    }),
     Scenario::new("a-disk-lies", |settings| {
         busy(settings);
         (settings.faults.lie, settings.faults.power, settings.faults.blackout) = (10, 5, 3);

@@ -55,7 +55,7 @@ is_failing() { [ "$(metric "$(leader)" urd_archive_failing)" = 1 ]; } 2>/dev/nul
 eventually is_failing || wrong "no metric shows that the store is away"
 start_store
 archived "after the store is back"
-urdutl archive list $URL >"$T/list" && [ "$(grep -c '^[0-9]' "$T/list")" = 1 ] || wrong "the archive has a gap: $(cat "$T/list")"
+urdutl archive list $URL >"$T/list" && [ "$(grep -c ^revisions "$T/list")" = 1 ] || wrong "the archive has a gap: $(cat "$T/list")"
 said=$(urdutl archive verify $URL --identity "$T/key" --endpoints "$ETCDCTL_ENDPOINTS" 2>&1)
 [[ $? = 0 && $said == *'as in the cluster'* ]] || wrong "archive verify: $said"
 
@@ -80,7 +80,7 @@ refused() {
     [ -z "$(find "$T/m0" -type f 2>/dev/null)" ] || wrong "files are left after: $1"
 }
 refused 'private key'
-refused 'private key' --restore-identity "$T/other"
+refused 'has no key for it' --restore-identity "$T/other"
 AWS_SECRET_ACCESS_KEY=wrong refused 403 --restore-identity "$T/key"
 name=$(objects log | tail -n 2 | head -n 1)
 s3 "/$name" >"$T/object"

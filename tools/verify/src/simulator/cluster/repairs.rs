@@ -35,7 +35,9 @@ impl Cluster {
 
     /// Flips a bit in the history, the index or the log of every member.
     pub(super) fn damage_all(&mut self, running: &[u64]) -> bool {
-        let is_whole = running.len() as u64 == self.settings.members
+        // At first the logs have one write. Damage then hits the same entry everywhere.
+        let is_whole = self.now >= self.settings.duration / 4
+            && running.len() as u64 == self.settings.members
             && running.iter().all(|id| self.may_lose(*id));
         for &id in running.iter().filter(|_| is_whole) {
             self.lose(id, Loss::Kill);
@@ -48,7 +50,8 @@ impl Cluster {
         is_whole
     }
 
-    /// If no member has what the others lack, the cluster stops. Then the operator brings the sound files, and nothing may be lost.
+    /// If no member has what the others lack, the cluster stops. Then the operator brings the sound files, and nothing may be
+    /// lost.
     pub(super) fn mend_stopped_cluster(&mut self) {
         let since = self.settings.duration + STOPPED_TICKS * self.settings.tick;
         let waiting =

@@ -141,11 +141,12 @@ async fn a_start_repairs_damaged_and_missing_files_under_load() {
         &|| remove("tree"),
         &|| {
             std::fs::write(data.join("member/urd/identity.json"), "").expect("write");
-            std::fs::remove_file(store_files(&data, ".tables").remove(0).0).expect("remove");
+            std::fs::remove_file(store_files(&data, ".history").remove(0).0).expect("remove");
         },
     ];
     for (before, harm) in harms.into_iter().enumerate() {
         load.wait_for_progress(100).await;
+        (before >= 2).then(|| write_files(&cluster));
         cluster.kill(&hurt);
         harm();
         cluster.launch(&hurt);
@@ -252,13 +253,13 @@ async fn a_wiped_member_replaces_its_former_self() {
             assert_logged("cannot replace the former member yet", || cluster.log(wiped));
             cluster.launch(down);
         }
+        wait_for("three voters", SETTLE_TIMEOUT, || {
+            let list = urdctl(&cluster, wiped, &["member", "list"]).1;
+            (list.lines().count() == 3 && list.lines().all(|it| it.ends_with("false")))
+                .then_some(())
+        });
         assert_whole(&mut cluster).await;
         assert_ne!(id(&cluster).await, Some(former));
-        let list = urdctl(&cluster, wiped, &["member", "list"]).1;
-        assert!(
-            list.lines().count() == 3 && list.lines().all(|it| it.ends_with("false")),
-            "{list}"
-        );
     }
 }
 
