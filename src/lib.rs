@@ -4,47 +4,39 @@
 //! its arguments into a [`config::Config`] and calls [`server::run`].
 
 pub mod api;
-pub mod archive;
 mod audit;
 pub mod auth;
-pub mod client;
 pub mod config;
-pub mod dns;
-mod durations;
-pub mod error;
-pub mod etcd;
 pub mod fair;
-pub mod go;
-pub mod identity;
-pub mod ids;
-pub mod lease_request;
-pub mod limits;
 pub mod logging;
-mod lookup;
-pub mod manual;
-pub mod member;
-pub mod member_report;
 mod metrics;
 pub mod migrate;
 pub mod net;
-mod ownership;
 pub mod peer;
-pub mod peer_traffic;
 mod profile;
 pub mod proxy;
-pub mod published;
-mod random;
-mod rfc3339;
-pub mod runtime;
-#[cfg(test)]
-mod scripts;
 pub mod server;
-mod socket;
-pub mod storage;
-pub mod store;
-mod tcp;
-pub mod tls;
 mod traces;
-pub mod tree;
-pub mod url;
-pub mod version;
+
+/// The command line of the binary, for its manual pages and completion scripts.
+#[must_use]
+pub fn command() -> clap::Command {
+    urd_base::manual::Request::add_to(config::command().subcommands(proxy::commands()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::process::ExitCode;
+
+    #[test]
+    fn each_command_has_a_page() {
+        let directory = tempfile::tempdir().unwrap();
+        let arguments = ["manual".into(), directory.path().into()];
+        assert_eq!(urd_base::manual::run(super::command(), &arguments), ExitCode::SUCCESS);
+        let page =
+            |name: &str| fs::read_to_string(directory.path().join(name)).unwrap().replace('\\', "");
+        assert!(page("urd.1").contains("--listen-client-urls"));
+        assert!(page("urd-grpc-proxy-start.1").contains("--namespace"));
+    }
+}

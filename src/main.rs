@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use urd::config::{Config, Loaded};
-use urd::{logging, manual, proxy, server};
+use urd::{logging, proxy, server};
+use urd_base::manual;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -17,7 +18,7 @@ fn main() -> ExitCode {
         return proxy::run(&arguments);
     }
     if manual::is_meant(&arguments) {
-        return manual::run(manual::server(), &arguments);
+        return manual::run(urd::command(), &arguments);
     }
     let (config, warnings) = match Config::load(arguments, std::env::vars_os()) {
         Ok(Loaded::Run { config, warnings }) => (config, warnings),

@@ -1,16 +1,16 @@
 //! Permission checks, which every request pays while authentication is enabled, and changes of a user.
 
 use bytes::Bytes;
-use urd::ids::{Index, Term};
-use urd::store::auth::{Caller, ROOT, Request};
-use urd::store::command::{Batch, BatchBuilder, Command};
-use urd::store::{Store, View};
+use urd_base::ids::{Index, Term};
 use urd_benches::micro::{Hash, Micro};
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
+use urd_store::auth::{Caller, ROOT, Request};
+use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::{Store, View};
 
 const ROLES: u64 = 100;
 const RANGES_OF_A_ROLE: u64 = 100;

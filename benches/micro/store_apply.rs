@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd::ids::{Index, Term};
-use urd::store::Store;
-use urd::store::command::{Batch, BatchBuilder, Kind};
+use urd_base::ids::{Index, Term};
 use urd_benches::micro::{Hash, Micro};
 use urd_proto::etcdserverpb::PutRequest;
+use urd_store::Store;
+use urd_store::command::{Batch, BatchBuilder, Kind};
 
 const SEED: u64 = 1;
 const KEY_SPACE: u64 = 100_000;

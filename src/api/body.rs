@@ -3,8 +3,7 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-
-use crate::limits;
+use urd_base::limits;
 
 /// The body of a plain HTTP request or response.
 pub enum Body {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::limits;
+use urd_base::limits;
 
 /// See the module's page.
 #[derive(Clone, Copy, Debug)]

@@ -11,21 +11,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use tokio::sync::oneshot;
+use urd_base::error::{Error, Unavailable};
+use urd_base::identity::Identity;
+use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
+use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
+use urd_store::command::Kind;
+use urd_store::{HashKv, v2};
 
 use super::read::Read;
 use super::reply::{Reply, Respond};
 use super::state::ShardState;
-use crate::error::{Error, Unavailable};
+use crate::api::member_report::Reported;
+use crate::api::peer_traffic::PeerTraffic;
 use crate::fair::Share;
-use crate::identity::Identity;
-use crate::ids::{LeaseId, MemberId, Revision};
-use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::member_report::Reported;
-use crate::peer_traffic::PeerTraffic;
-use crate::published::Published;
-use crate::store::command::Kind;
-use crate::store::{HashKv, v2};
 
 /// The member's newest state, and what the services keep.
 pub trait State: Sized + 'static {

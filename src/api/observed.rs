@@ -4,12 +4,12 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
+use urd_store::auth::Caller;
 
 use super::encoded::{Encoded, Frames};
 use super::reply::{Cancelled, Reply, ReplyStream, Respond};
 use super::slow::Stages;
 use super::status::Status;
-use crate::store::auth::Caller;
 
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]

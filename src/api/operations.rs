@@ -1,9 +1,8 @@
 //! Counts of operations, for the metrics.
 
 use urd_proto::etcdserverpb::{TxnResponse, response_op};
-
-use crate::store::Response;
-use crate::store::lease::LeaseChange;
+use urd_store::Response;
+use urd_store::lease::LeaseChange;
 
 /// See the module's page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

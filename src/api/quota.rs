@@ -10,16 +10,16 @@
 use std::rc::Rc;
 
 use prost::Message;
+use urd_base::error::Unavailable;
+use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
+use urd_store::command::{Command, Kind};
+use urd_store::{View, v2};
 
 use crate::api::node::{Log, State};
 use crate::api::reply::{Respond, callback};
-use crate::error::Unavailable;
-use crate::ids::MemberId;
-use crate::store::command::{Command, Kind};
-use crate::store::{View, v2};
 
 /// Cost of a key without its bytes and those of its value.
 const KEY_COST: u64 = 256;

@@ -1,10 +1,10 @@
 //! Linearizable reads.
 
 use tokio::sync::oneshot;
+use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 
 use super::reply::Reply;
-use crate::error::Unavailable;
 
 /// A read that waits until everything acknowledged before it is applied here.
 pub enum Read {

@@ -11,13 +11,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_lite::future::or;
 use tokio::sync::oneshot;
+use urd_base::error::Unavailable;
+use urd_store::auth::Caller;
 
 use super::encoded::{Encoded, Frames};
 use super::slow::Stages;
 use super::status::{CANCELLED, Status};
-use crate::error::Unavailable;
 use crate::fair::Share;
-use crate::store::auth::Caller;
 
 /// Takes the response to one request.
 pub trait Respond {

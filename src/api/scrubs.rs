@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use urd_base::error::Unavailable;
 use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
 
 use super::encoded::Encoded;
@@ -12,7 +13,6 @@ use super::node::{State, Tasks, header};
 use super::reply::Reply;
 use super::status::CANCELLED;
 use super::v3::decode;
-use crate::error::Unavailable;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 

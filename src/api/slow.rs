@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use chrono::{DateTime, Utc};
+use urd_base::go::GoDuration;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
+use urd_store::command::Command;
 
 use super::method::{Method, Streaming};
-use crate::go::GoDuration;
-use crate::store::command::Command;
 
 /// Lines of each kind in a second. Later ones are counted, and the next line has their number.
 const LINES_PER_SECOND: u64 = 10;

@@ -4,6 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use urd_base::identity::Identity;
+
 use super::busiest::Sampler;
 use super::cors::Origins;
 use super::limits::Limits;
@@ -13,7 +15,6 @@ use super::v2::{hub as v2_hub, logins::Logins};
 use super::v3::watch::hub::Hub;
 use crate::auth::Authenticator;
 use crate::fair::Turns;
-use crate::identity::Identity;
 use crate::migrate::Migration;
 
 /// See the module's page.

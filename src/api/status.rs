@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::error::{Error, Rejected, Unavailable};
+use urd_base::error::{Error, Rejected, Unavailable};
 
 /// gRPC's status codes, with their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

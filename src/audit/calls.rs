@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use urd_store::auth::Caller;
 
 use super::AuditLog;
 use super::changes;
 use super::queue::{Actor, Outcome, Record, Request};
 use crate::api::observed::{End, Observed, Observer};
 use crate::api::{Call, Method};
-use crate::store::auth::Caller;
 
 /// Requests up to this size are copied: a reference would keep the connection's whole buffer in memory. Larger ones are
 /// described at once.

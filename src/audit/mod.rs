@@ -25,9 +25,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use urd_base::ownership;
+
 use self::queue::Queue;
 use crate::logging::{FileSink, Rotation};
-use crate::ownership;
 
 /// How long the end of the process waits until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -21,9 +21,9 @@ use tokio::runtime;
 use tokio::time::timeout;
 use tonic::transport::{Endpoint, Uri};
 use tower_service::Service;
+use urd_base::url::Url;
 
 use crate::tls::{self, Stream};
-use crate::url::Url;
 
 /// Time for a connection and its TLS handshake.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);

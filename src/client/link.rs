@@ -22,12 +22,12 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
+use urd_base::url::{Scheme, Url};
 use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
 use super::{LEARNER, Login, Metadata, OUTCOME_UNKNOWN, Source, StartError, Timing};
 use crate::tls::{Failure, Identity};
-use crate::url::{Scheme, Url};
 
 /// Pause after all endpoints have failed.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use urd_base::url::Url;
 use urd_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 
 use super::link::Endpoints;
 use super::{CALL_TIMEOUT, Client};
-use crate::url::Url;
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 

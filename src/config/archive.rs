@@ -4,10 +4,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::values;
+use urd_formats::archive::bucket::{Address, Recipients};
+
 use super::failure::Failure;
 use super::settings::Settings;
-use super::values;
-use crate::archive::bucket::{Address, Recipients};
 
 /// Minimum of `--archive-interval`: each file needs a flush of the disk.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -6,17 +6,19 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::limits;
+use urd_base::url::Url;
+use urd_base::values;
+use urd_runtime::Io;
+
 use super::failure::Failure;
 use super::origin::Origin;
 use super::settings::Settings;
 use super::{
     AutoCompaction, ClusterState, Config, InitialCluster, Keepalive, ListenUrl, archive, discovery,
-    gates, logging, migration, monitoring, network, tls, values,
+    gates, logging, migration, monitoring, network, tls,
 };
 use crate::auth::{self, Passwords, TokenOptions};
-use crate::limits;
-use crate::runtime::Io;
-use crate::url::Url;
 
 pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
     let name = settings.text("name").to_owned();

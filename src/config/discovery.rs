@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use urd_base::url::Url;
+use urd_base::values;
+use urd_client::{Login, Password, Source, Timing};
+
 use super::failure::Failure;
 use super::settings::Settings;
-use super::{tls, values};
-use crate::client::{Login, Password, Source, Timing};
-use crate::url::Url;
+use super::tls;
 
 const SRV: &str = "discovery-srv";
 const SRV_NAME: &str = "discovery-srv-name";

@@ -7,10 +7,10 @@ use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
+use urd_base::ownership;
 
 use super::names;
 use super::origin::Origin;
-use crate::ownership;
 
 /// An invalid configuration.
 #[derive(Debug, Error)]

@@ -11,12 +11,14 @@
 use std::io;
 use std::path::Path;
 
+use urd_base::values::{self, hints};
+
 use super::failure::{Failure, did_you_mean};
 use super::flag::{Flag, Kind};
 use super::origin::Origin;
 use super::settings::Settings;
 use super::yaml::{self, Entry, Node, Value};
-use super::{encoding, hints, names, values};
+use super::{encoding, names};
 
 /// Keys that differ from the name of their flag.
 const SECTIONS: &[(&str, &str)] = &[

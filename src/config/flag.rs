@@ -1,6 +1,8 @@
 //! Type and meaning of a flag. All flags are in `table`.
 
-use super::{gates, values};
+use urd_base::values;
+
+use super::gates;
 use crate::logging::Level;
 
 /// The type of a flag's value.

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use urd_base::values;
+
 use self::Effect::{Fixed, Used};
+use super::Config;
 use super::failure::Failure;
 use super::settings::Settings;
-use super::{Config, values};
 
 pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 /// The gate is proposed for etcd 3.8. `AllAlpha` does not turn it on, as etcd 3.7 does not have it.

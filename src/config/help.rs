@@ -1,8 +1,9 @@
 //! The texts of `--help` and `--version`.
 
+use urd_base::version::{ETCD_VERSION, UNDERSTOOD};
+
 use super::flag::{Flag, Group, Kind, Support};
 use super::table::FLAGS;
-use crate::version::{ETCD_VERSION, UNDERSTOOD};
 
 const USAGE: &str = "\
 Urd, a durable key-value store for metadata that speaks etcd's API.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use crate::url::{Scheme, Url};
+use urd_base::url::{Scheme, Url};
 
 /// A URL to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use urd_base::values;
 
 use super::failure::Failure;
 use super::settings::Settings;
-use super::values;
 use crate::logging::{Options, Output, Rotation};
 
 const ENABLE_ROTATION: &str = "enable-log-rotation";

@@ -1,11 +1,13 @@
 //! The flags of a migration from a running etcd.
 
+use urd_base::url::Url;
+use urd_base::values;
+use urd_client::{Login, Password, Source};
+
 use super::failure::Failure;
 use super::origin::Origin;
 use super::settings::Settings;
-use super::{tls, values};
-use crate::client::{Login, Password, Source};
-use crate::url::Url;
+use super::tls;
 
 const FROM: &str = "migrate-from";
 const USER: &str = "migrate-from-user";
@@ -75,7 +77,8 @@ fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
 mod tests {
     use std::path::PathBuf;
 
-    use crate::client::{Password, Source};
+    use urd_client::{Password, Source};
+
     use crate::config::{Config, Loaded};
 
     type Read = Result<(Option<Source>, Vec<String>), String>;

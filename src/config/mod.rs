@@ -13,8 +13,6 @@
 pub mod archive;
 mod build;
 mod command;
-pub mod command_line;
-mod decimal;
 pub(crate) mod discovery;
 mod encoding;
 mod failure;
@@ -22,7 +20,6 @@ mod file;
 mod flag;
 mod gates;
 mod help;
-mod hints;
 mod listen_url;
 mod logging;
 mod migration;
@@ -38,7 +35,6 @@ mod tests;
 mod tls;
 mod tracing;
 mod validate;
-pub mod values;
 mod yaml;
 
 use std::collections::BTreeMap;
@@ -58,12 +54,13 @@ pub use self::origin::Origin;
 use self::parse::{Command, Environment};
 use self::settings::Settings;
 pub use self::tls::Tls;
+use urd_base::identity::{self, Identity, InitialMember};
+use urd_base::ids::MemberId;
+use urd_base::url::Url;
+use urd_client::Source;
+
 use crate::auth;
-use crate::client::Source;
-use crate::identity::{self, Identity, InitialMember};
-use crate::ids::MemberId;
 use crate::logging::Options as LogOptions;
-use crate::url::Url;
 
 /// The configuration of a member. Each field is a flag or a group of flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +98,7 @@ pub struct Config {
     pub discovery: Option<Discovery>,
     /// Why the flags of discovery cannot start a member without data. A member with data does not need them.
     pub first_start_error: Option<String>,
-    /// Input of the ids, see [`crate::identity`].
+    /// Input of the ids, see [`urd_base::identity`].
     pub initial_cluster_token: String,
     /// Whether the first start creates the cluster or joins it.
     pub initial_cluster_state: ClusterState,
@@ -128,11 +125,11 @@ pub struct Config {
     /// Whether a pre-vote precedes each election.
     pub pre_vote: bool,
 
-    /// At most [`crate::limits::REQUEST_BYTES_MAX`].
+    /// At most [`urd_base::limits::REQUEST_BYTES_MAX`].
     pub max_request_bytes: usize,
     /// Maximum number of operations in a transaction.
     pub max_txn_ops: usize,
-    /// Maximum number of streams of a connection, in addition to [`crate::limits::STREAMS_PER_CONNECTION_MAX`].
+    /// Maximum number of streams of a connection, in addition to [`urd_base::limits::STREAMS_PER_CONNECTION_MAX`].
     pub max_concurrent_streams: u32,
     /// Pings of client connections.
     pub grpc_keepalive: Keepalive,
@@ -153,7 +150,7 @@ pub struct Config {
     pub compress_values: bool,
     /// `--snapshot-count`: log entries after which a checkpoint begins.
     pub snapshot_count: u64,
-    /// `--snapshot-catchup-entries`: applied entries that stay in memory; 1 to [`crate::limits::WINDOW_ENTRIES_MAX`].
+    /// `--snapshot-catchup-entries`: applied entries that stay in memory; 1 to [`urd_base::limits::WINDOW_ENTRIES_MAX`].
     pub snapshot_catchup_entries: usize,
     /// Origins whose web pages may use this member, or `*` for all. Not empty.
     pub cors: Vec<String>,
@@ -163,7 +160,7 @@ pub struct Config {
     pub enable_v2: bool,
     /// Whether `--enable-v2=true` was given, so that v3's authentication does not guard the v2 API.
     pub is_v2_open: bool,
-    /// Number of v2 events that are kept; at most [`crate::limits::V2_HISTORY_EVENTS_MAX`].
+    /// Number of v2 events that are kept; at most [`urd_base::limits::V2_HISTORY_EVENTS_MAX`].
     pub v2_history: u64,
     /// Interval of progress notifications for watchers without events.
     pub watch_progress_notify_interval: Duration,
@@ -179,7 +176,7 @@ pub struct Config {
     /// Processors to use, in ascending order. `None` means all that the process may use.
     pub cpus: Option<Vec<usize>>,
     /// The interface to the kernel. `None` means io_uring where it can be had.
-    pub io: Option<crate::runtime::Io>,
+    pub io: Option<urd_runtime::Io>,
 
     /// Memory that the member may use, in bytes. `None` means the limit of its control group, or what the machine has.
     pub memory_limit: Option<u64>,

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::values;
+
 use super::failure::Failure;
 use super::settings::Settings;
-use super::{tracing, values};
+use super::tracing;
 use crate::traces;
 
 /// Settings of everything that observes requests.

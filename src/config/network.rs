@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use urd_base::values;
+
 use super::failure::Failure;
 use super::settings::Settings;
-use super::values;
 
 /// Settings of the network.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,11 +13,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use urd_base::identity::{cluster_id, member_id};
+use urd_base::limits;
+use urd_base::url::are_equivalent;
+
 use super::*;
-use crate::identity::{cluster_id, member_id};
-use crate::limits;
 use crate::logging::{Format, Level, Output};
-use crate::url::are_equivalent;
 
 /// Takes arguments separated by spaces, and variables as `NAME=value`.
 fn load(arguments: &str, variables: &[&str]) -> Result<Loaded, Failure> {
@@ -164,7 +165,7 @@ fn flags_set_their_fields() {
     assert_eq!(config.grpc_keepalive.interval, Duration::ZERO);
     assert_eq!(config.grpc_keepalive.timeout, Duration::from_millis(1500));
     assert_eq!(config.shards.map(NonZeroUsize::get), Some(2));
-    assert_eq!(config.io, Some(crate::runtime::Io::Epoll));
+    assert_eq!(config.io, Some(urd_runtime::Io::Epoll));
     assert_eq!(config.cpus, Some(vec![0, 1, 3]));
     assert_eq!(config.memory_limit, Some(2 << 30));
     assert_eq!(config.log.level, Level::Debug);

@@ -2,11 +2,13 @@
 
 use std::net::IpAddr;
 
+use urd_base::values;
+use urd_client::tls::{self, CipherSuite, Version};
+
 use super::failure::Failure;
 use super::origin::Origin;
 use super::settings::Settings;
-use super::{Config, ListenUrl, gates, values};
-use crate::tls::{self, CipherSuite, Version};
+use super::{Config, ListenUrl, gates};
 
 /// Settings of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]

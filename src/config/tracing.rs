@@ -1,8 +1,9 @@
 //! The flags for traces.
 
+use urd_base::values;
+
 use super::failure::Failure;
 use super::settings::Settings;
-use super::values;
 use crate::traces::{MILLION, Options};
 
 const ENABLE: &str = "enable-distributed-tracing";

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use urd_base::limits;
+use urd_base::url::Url;
+
 use super::failure::Failure;
 use super::{ClusterState, Config, InitialCluster, ListenAddress, ListenUrl};
-use crate::limits;
-use crate::url::Url;
 
 /// etcd's maximum of `--election-timeout`.
 const ELECTION_TIMEOUT_MS_MAX: u128 = 50_000;

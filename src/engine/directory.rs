@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use thiserror::Error;
-use urd_wal::NEWER;
+use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
 use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Storage};

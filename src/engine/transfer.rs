@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use urd_wal::NEWER;
+use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File};
 
 use crate::blob::{Blob, PAGE_BYTES, Storage};

@@ -225,8 +225,9 @@ impl AsRef<[u8]> for Counted {
 
 #[cfg(test)]
 mod tests {
+    use urd_base::random::SplitMix64;
+
     use super::*;
-    use crate::random::SplitMix64;
 
     const MIB: usize = 1 << 20;
 

@@ -129,8 +129,9 @@ impl<T> Queue for VecDeque<T> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use urd_base::random::SplitMix64;
+
     use super::*;
-    use crate::random::SplitMix64;
 
     fn share(user: &str, connection: u64) -> Share {
         Share { user: (!user.is_empty()).then(|| user.into()), connection }

@@ -39,7 +39,7 @@ use self::line::Lines;
 pub use self::options::{Format, Level, Options, Output, Rotation};
 use self::queue::LogQueue;
 pub use self::sink::FileSink;
-use crate::ownership;
+use urd_base::ownership;
 
 /// How long the end of the process waits until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

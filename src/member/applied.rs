@@ -1,12 +1,12 @@
 //! The results of the entries that one pass has applied.
 
 use bytes::Bytes;
+use urd_store::lease::LeaseChange;
+use urd_store::{Outcome, auth};
 
 use super::proposals::Proposal;
 use super::reads::Reader;
-use crate::member::raft::pending::UnknownOutcome;
-use crate::store::lease::LeaseChange;
-use crate::store::{Outcome, auth};
+use crate::raft::pending::UnknownOutcome;
 
 /// See the module's page.
 #[derive(Default)]

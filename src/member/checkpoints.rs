@@ -6,9 +6,10 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::limits;
+use urd_store::Statistics;
+
 use super::raft::LogSize;
-use crate::limits;
-use crate::store::Statistics;
 
 /// Replaced files of this size are deleted after [`OBSOLETE_INTERVAL`].
 const OBSOLETE_BYTES: u64 = 1 << 20;

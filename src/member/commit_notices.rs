@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
+use urd_base::ids::Index;
+use urd_base::limits;
 
 use super::Member;
 use super::world::World;
-use crate::ids::Index;
-use crate::limits;
 
 /// See the module's page.
 #[derive(Default)]

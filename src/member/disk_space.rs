@@ -13,12 +13,12 @@
 use std::fmt::Display;
 use std::time::Instant;
 
+use urd_base::ids::Term;
+use urd_base::limits::FULL_DISK_RETRY;
 use urd_wal::Prepared;
 
 use super::Member;
 use super::world::{Event, World};
-use crate::ids::Term;
-use crate::limits::FULL_DISK_RETRY;
 
 /// See the module's page.
 #[derive(Default)]

@@ -3,17 +3,17 @@
 use std::time::Instant;
 
 use slab::Slab;
+use urd_base::error::Unavailable;
+use urd_base::ids::Term;
+use urd_base::limits;
+use urd_store::lease::LeaseChange;
 
 use super::Member;
 use super::lessor::Lessor;
 use super::peer_request::PeerResponse;
 use super::proposals::Owner;
 use super::world::{Key, Measurement, Response, Ticket, World};
-use crate::error::Unavailable;
-use crate::ids::Term;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::limits;
-use crate::store::lease::LeaseChange;
 
 /// The sender of a request about a lease.
 #[derive(Clone, Copy, Debug)]

@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::ids::{Index, MemberId, Term};
+use urd_store::command::Batch;
 
 use super::Member;
 use super::peer_request::{ChangeAnswer, PeerRequest, PeerResponse};
 use super::priority::Priorities;
 use super::proposals::Proposal;
 use super::world::{Connection, Key, RequestId, Response, Ticket, World};
-use crate::error::{Rejected, Unavailable};
-use crate::ids::{Index, MemberId, Term};
-use crate::member::raft::membership::{PeerStatus, ReconfigCheck};
-use crate::member::raft::upgrade::Upgrade;
-use crate::store::command::Batch;
+use crate::raft::membership::{PeerStatus, ReconfigCheck};
+use crate::raft::upgrade::Upgrade;
 
 /// See the module's page.
 pub(super) struct Membership {

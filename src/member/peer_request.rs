@@ -20,10 +20,10 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use urd_base::error::Unavailable;
+use urd_base::ids::{LeaseId, MemberId};
 
 use super::repair::Wanted;
-use crate::error::Unavailable;
-use crate::ids::{LeaseId, MemberId};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// The number of a request's kind.
@@ -37,7 +37,7 @@ pub enum Kind {
     Hash = 3,
     /// For the members of the cluster. A process that is about to join may send it.
     Members = 4,
-    /// For a [`MemberReport`](crate::member_report::MemberReport).
+    /// For a [`MemberReport`](urd::api::member_report::MemberReport).
     Report = 5,
     /// For what a member under [repair](super::repair) lacks.
     Repair = 6,

@@ -7,13 +7,13 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::{Message, MessageType};
+use urd_base::error::Unavailable;
+use urd_base::limits;
 
 use super::peer_request::{PeerRequest, PeerResponse};
 use super::reads::Purpose;
 use super::world::{PeerEvent, RequestId, Ticket, World};
 use super::{Failure, Member};
-use crate::error::Unavailable;
-use crate::limits;
 
 /// See the module's page.
 #[derive(Default)]

@@ -12,16 +12,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use raft::eraftpb::Entry;
+use urd_base::ids::{Index, Term};
+use urd_base::limits;
 use urd_engine::Medium;
+use urd_store::command::{Batch, Command};
+use urd_store::{self as store, View};
 
 use super::Member;
 use super::raft::Prepared;
 use super::raft::replay::decode_batch;
 use super::world::{Measurement, World};
-use crate::ids::{Index, Term};
-use crate::limits;
-use crate::store::command::{Batch, Command};
-use crate::store::{self, View};
 
 /// Threads that read the pages of one entry, at most.
 const PARTS_MAX: usize = 16;

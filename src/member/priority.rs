@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use urd_base::ids::{Index, MemberId};
+use urd_store::members::is_started;
+
 use super::Member;
 use super::world::World;
-use crate::ids::{Index, MemberId};
-use crate::store::members::is_started;
 
 /// The first wait, in election timeouts.
 const WAIT: u32 = 5;

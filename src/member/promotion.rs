@@ -8,14 +8,14 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{Member as Record, MemberPromoteRequest};
+use urd_store::command::{BatchBuilder, Command};
+use urd_store::members::is_started;
 
 use super::Member;
 use super::proposals::{Owner, Part, Proposal};
 use super::world::World;
-use crate::ids::MemberId;
-use crate::store::command::{BatchBuilder, Command};
-use crate::store::members::is_started;
 
 /// Time between two attempts, so that the log of a failed one does not grow fast.
 const RETRY: Duration = Duration::from_secs(1);

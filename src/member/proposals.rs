@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use urd_base::error::Unavailable;
+use urd_base::ids::Term;
+use urd_base::limits;
+use urd_store::command::BatchBuilder;
 
 use super::world::{Key, World};
 use super::{Bounds, Member};
-use crate::error::Unavailable;
-use crate::ids::Term;
-use crate::limits;
-use crate::store::command::BatchBuilder;
 
 /// Requests of an entry that have the same owner.
 pub struct Part {
@@ -268,8 +268,9 @@ impl<W: World> Member<W> {
 
 #[cfg(test)]
 mod tests {
+    use urd_store::command::Kind;
+
     use super::*;
-    use crate::store::command::Kind;
 
     fn batch(requests: usize) -> BatchBuilder {
         let mut batch = BatchBuilder::default();

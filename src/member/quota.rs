@@ -13,14 +13,14 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use urd_store::command::{BatchBuilder, Command};
 
 use super::Member;
 use super::proposals::Owner;
 use super::world::{Measurement, World};
-use crate::ids::MemberId;
-use crate::store::command::{BatchBuilder, Command};
 
 /// Percentage of the quota at which the member warns, and below which a later use of it warns again.
 const WARNING: u64 = 80;

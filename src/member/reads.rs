@@ -5,11 +5,12 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::error::Unavailable;
+
 use super::Member;
 use super::leases::timeout_error;
 use super::peer_request::PeerRequest;
 use super::world::{Key, RequestId, Response, Ticket, World};
-use crate::error::Unavailable;
 use crate::lease_request::LeaseRequest;
 
 /// Reads or requests that wait for a read index.

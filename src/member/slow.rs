@@ -1,12 +1,12 @@
 //! Where the time of slow entries went, for warnings in the log.
 
 use bytes::Bytes;
+use urd_store::command::{Batch, Command};
 
 use super::Member;
 use super::proposals::Origin;
 use super::stages::Stages;
 use super::world::World;
-use crate::store::command::{Batch, Command};
 
 /// An entry with requests that may have been slow.
 #[derive(Clone, Debug)]

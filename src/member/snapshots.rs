@@ -18,16 +18,16 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::ids::MemberId;
 use urd_engine::{Engine, Incoming};
+use urd_store::Store;
+use urd_store::storage::Import;
 use urd_wal::disk::Disk;
 
 use super::repair::Orders;
 use super::world::{Event, Measurement, World};
 use super::{Failure, Member};
-use crate::ids::MemberId;
-use crate::member::raft::received_snapshot;
-use crate::storage::Import;
-use crate::store::Store;
+use crate::raft::received_snapshot;
 
 /// A snapshot that is durable beside the checkpoint.
 pub struct Arrived<D: Disk> {

@@ -4,11 +4,11 @@
 
 use std::time::Instant;
 
+use urd_base::limits;
 use urd_engine::Kind;
 
 use super::Member;
 use super::world::World;
-use crate::limits;
 
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::ids::Index;
+
 use super::write_times::WriteTimes;
-use crate::ids::Index;
 
 /// See the module's page.
 pub(super) struct Timings {

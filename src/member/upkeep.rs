@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use urd_base::limits;
 use urd_engine::{Done, Kind, Wanted};
+use urd_store::storage;
 
 use super::checkpoints::Checkpoints;
 use super::defragmentation::Requests;
 use super::disk_space::DiskSpace;
 use super::quota::QuotaWatch;
 use super::{Event, Failure, Measurement, Member, World};
-use crate::{limits, storage};
 
 /// How long a compaction waits for watchers that may still need what it removes.
 const WATCHERS_PATIENCE: Duration = Duration::from_millis(1);

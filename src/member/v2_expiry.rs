@@ -8,10 +8,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::limits;
-use crate::store::View;
-use crate::store::command::{BatchBuilder, Command};
-use crate::store::v2::Expiry;
+use urd_base::limits;
+use urd_store::View;
+use urd_store::command::{BatchBuilder, Command};
+use urd_store::v2::Expiry;
 
 /// How long to wait after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
@@ -76,11 +76,12 @@ impl V2Expiry {
 
 #[cfg(test)]
 mod tests {
+    use urd_base::ids::{Index, Term};
+    use urd_store::Store;
+    use urd_store::command::Batch;
+    use urd_store::v2::{Action, Request};
+
     use super::*;
-    use crate::ids::{Index, Term};
-    use crate::store::Store;
-    use crate::store::command::Batch;
-    use crate::store::v2::{Action, Request};
 
     struct Bench {
         store: Store,
@@ -117,7 +118,7 @@ mod tests {
         }
 
         fn nodes(&self) -> usize {
-            let root = crate::store::v2::Path::root();
+            let root = urd_store::v2::Path::root();
             self.store.view().v2_get(&root, true, 0).unwrap().node.nodes.len()
         }
     }

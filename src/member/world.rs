@@ -8,6 +8,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::error::{Error, Unavailable};
+use urd_base::ids::{Index, MemberId, Revision};
+use urd_base::version::Version;
+use urd_store::auth;
+use urd_store::command::BatchBuilder;
+use urd_store::members::Members;
+use urd_store::tree::Format;
+use urd_store::{Outcome, View};
 use urd_wal::disk::Disk;
 use urd_wal::{Completed, Prepared, Waiting, WriteError};
 
@@ -17,17 +25,9 @@ use super::prefetch::Prefetched;
 use super::slow::SlowEntry;
 use super::snapshots::{Arrived, Installed};
 use super::stages::Stages;
-use crate::error::{Error, Unavailable};
-use crate::ids::{Index, MemberId, Revision};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::member::raft::Write;
 use crate::published::Published;
-use crate::store::auth;
-use crate::store::command::BatchBuilder;
-use crate::store::members::Members;
-use crate::store::{Outcome, View};
-use crate::tree::Format;
-use crate::version::Version;
+use crate::raft::Write;
 
 /// A shard's number for a batch or a request. The response has the same number.
 pub type Key = usize;
@@ -71,7 +71,7 @@ pub enum Response {
         key: Key,
         /// One for each request, in order.
         outcomes: Vec<Outcome>,
-        /// The view that has published the entry. It has the key-values that [drafts](crate::store::Draft) lack.
+        /// The view that has published the entry. It has the key-values that [drafts](urd_store::Draft) lack.
         view: View,
         /// `None` for a change of the members.
         stages: Option<Stages>,

@@ -8,9 +8,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use urd_base::limits;
 use urd_wal::Waiting;
-
-use crate::limits;
 
 /// Writes that are remembered: more than can be under way while an entry waits for its own.
 const WRITES_KEPT: usize = 16;

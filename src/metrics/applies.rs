@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
+use urd_base::durations::doubling;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
+use urd_store::{Outcome, Response};
 
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
-use crate::durations::doubling;
-use crate::store::{Outcome, Response};
 
 /// etcd's bounds.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));

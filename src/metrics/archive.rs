@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use urd_formats::archive::Status;
+
 use super::Metrics;
 use super::page::Page;
-use crate::archive::Status;
 
 impl Metrics {
     /// Returns the counters for the archiver, and adds them to the page.

@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
+use urd_base::durations::doubling;
+use urd_base::go::CODE_NAMES;
 
 use super::page::{Counted, Labels, Page};
 use crate::api::method::Streaming;
 use crate::api::{Code, Method};
-use crate::durations::doubling;
-use crate::go::CODE_NAMES;
 
 /// The number of gRPC status codes.
 pub const CODES: usize = CODE_NAMES.len();

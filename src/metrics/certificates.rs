@@ -1,7 +1,8 @@
 //! When the certificates of this process expire.
 
+use urd_client::tls;
+
 use super::page::Page;
-use crate::tls;
 
 pub(super) fn show(page: &mut Page) {
     let name = "urd_certificate_expiry_timestamp_seconds";

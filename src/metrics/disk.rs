@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use urd_base::durations::doubling;
+use urd_base::ids::MemberId;
+use urd_member::published::Published;
+
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
-use crate::durations::doubling;
-use crate::ids::MemberId;
-use crate::published::Published;
 
 /// etcd's bounds, which begin at 1 ms, and smaller ones for fast disks.
 const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));

@@ -72,8 +72,9 @@ impl<const N: usize> Histogram<N> {
 
 #[cfg(test)]
 mod tests {
+    use urd_base::durations::doubling;
+
     use super::*;
-    use crate::durations::doubling;
 
     #[test]
     fn a_histogram_counts_each_duration_in_its_bucket() {

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use urd_member::published::Published;
+
 use super::Metrics;
 use super::page::Page;
-use crate::published::Published;
 
 #[derive(Debug, Default)]
 pub(super) struct Migration {

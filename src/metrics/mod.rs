@@ -34,14 +34,15 @@ use std::sync::Arc;
 
 pub use self::calls::{Calls, ClientVersion, MethodStatistics, Moment};
 pub use self::clients::NetworkChange;
+use urd_base::identity::Identity;
+use urd_formats::archive::Status;
+use urd_member::published::Published;
+
 use self::page::Page;
 use crate::api::limits::Limits;
 use crate::api::scrubs::Scrubs;
 use crate::api::v2::Tally;
-use crate::archive::Status;
 use crate::fair::Memory;
-use crate::identity::Identity;
-use crate::published::Published;
 use crate::{audit, traces};
 
 /// The member's counters.

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use urd_base::durations::Durations;
+use urd_base::ids::MemberId;
+use urd_member::published::Published;
 
 use super::Metrics;
 use super::page::{Counted, Page};
-use crate::durations::Durations;
-use crate::ids::MemberId;
-use crate::peer_traffic::PeerTraffic;
-use crate::published::Published;
+use crate::api::peer_traffic::PeerTraffic;
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    /// Updated every [`PEER_COUNT_INTERVAL`](crate::limits::PEER_COUNT_INTERVAL).
+    /// Updated every [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
     traffic: ArcSwap<Vec<PeerTraffic>>,
 }
 

@@ -5,9 +5,9 @@ use std::fs;
 
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
+use urd_runtime as runtime;
 
 use super::page::Page;
-use crate::runtime;
 
 /// Indexes of fields in `/proc/self/stat`, counted from the field after the command's name. proc(5) counts from 1, and the
 /// name is field 2.

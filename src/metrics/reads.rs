@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use urd_base::durations::doubling;
+
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
 use crate::api::node::Measured;
-use crate::durations::doubling;
 
 /// etcd's bounds for ranges.
 const RANGE_BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));

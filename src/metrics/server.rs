@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
+use urd_base::identity::Identity;
+use urd_base::version::ETCD_VERSION;
+use urd_member::published::Published;
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::Metrics;
 use super::page::Page;
 use crate::api::limits::Limits;
-use crate::identity::Identity;
-use crate::published::Published;
-use crate::version::ETCD_VERSION;
 
 #[derive(Debug, Default)]
 pub(super) struct Server {

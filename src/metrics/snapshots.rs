@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use urd_base::durations::doubling;
 
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
-use crate::durations::doubling;
 
 /// etcd's bounds.
 const BOUNDS: [Duration; 17] = doubling(Duration::from_millis(10));

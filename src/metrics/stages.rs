@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use urd_base::durations::doubling;
+
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
-use crate::durations::doubling;
 
 /// From a microsecond to eight seconds.
 const BOUNDS: [Duration; 24] = doubling(Duration::from_micros(1));

@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use urd_base::durations::doubling;
+use urd_member::published::Published;
+
 use super::Metrics;
 use super::histogram::Histogram;
 use super::page::Page;
 use crate::api::operations::Operations;
 use crate::api::v3::watch::Watched;
-use crate::durations::doubling;
-use crate::published::Published;
 
 /// etcd's bounds for pauses of a compaction. The metric is in milliseconds and [`Histogram`] prints seconds, so a second
 /// here is a millisecond there.

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use urd_member::published::Published;
+
 use super::page::Page;
 use crate::api::v2::Tally;
-use crate::published::Published;
 
 pub(super) fn show(page: &mut Page, tally: &Tally, published: &Published) {
     let counts = published.view.v2_statistics();

@@ -1,9 +1,9 @@
-//! Migration from a running etcd: copies its data and every later change. [`mod@crate::client`] has the connection.
+//! Migration from a running etcd: copies its data and every later change. [`mod@urd_client`] has the connection.
 
 pub(crate) mod follow;
 mod state;
 pub(crate) mod watchers;
 
-use crate::client;
+use urd_client as client;
 
 pub use self::state::{Migration, Progress, is_empty};

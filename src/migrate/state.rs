@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
-
-use crate::client::Client;
-use crate::ids::Revision;
-use crate::limits::{FORWARDED_BYTES_MAX, FORWARDED_REQUEST_OVERHEAD_BYTES};
-use crate::store::View;
-use crate::store::mirror::Phase;
+use urd_base::ids::Revision;
+use urd_base::limits::{FORWARDED_BYTES_MAX, FORWARDED_REQUEST_OVERHEAD_BYTES};
+use urd_client::Client;
+use urd_store::View;
+use urd_store::mirror::Phase;
 
 /// How long an error of the follower counts as current. It tries again within 5 s, and an attempt may take 7 s.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
@@ -54,7 +53,7 @@ pub struct Progress {
     pub phase: Option<Phase>,
     /// The newest revision of this cluster.
     pub revision: i64,
-    /// See [`Mirror::is_settled`](crate::store::mirror::Mirror::is_settled).
+    /// See [`Mirror::is_settled`](urd_store::mirror::Mirror::is_settled).
     pub is_settled: bool,
 }
 
@@ -145,7 +144,7 @@ impl Migration {
         is_aborted.wait_for(|it| *it).await.expect("invariant: the sender is borrowed");
     }
 
-    /// Updates the progress from a published view. Only needed if the view has a [`Mirror`](crate::store::mirror::Mirror), or
+    /// Updates the progress from a published view. Only needed if the view has a [`Mirror`](urd_store::mirror::Mirror), or
     /// while [`Migration::is_on`].
     pub fn note(&self, view: &View) {
         let begins = self.client.is_some() && is_empty(view);

@@ -1,8 +1,7 @@
 //! Counts the watchers at etcd. Only the metrics of its members have that number.
 
+use urd_client::Client;
 use urd_proto::urdpb::Watchers;
-
-use crate::client::Client;
 
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";

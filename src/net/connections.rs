@@ -11,6 +11,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
+use urd_base::limits;
+use urd_runtime::{self as runtime, Timer};
 
 use super::deadline::{self, Deadlines};
 use super::handshakes::Handshakes;
@@ -22,8 +24,6 @@ use super::options::{
 use super::statistics::{Statistics, add};
 use crate::api::slow::{SlowCall, SlowCalls};
 use crate::fair::Level;
-use crate::limits;
-use crate::runtime::{self, Timer};
 
 /// How long the server reads on after it has ended a connection, so that the client receives the reason before a reset.
 const LINGER: Duration = Duration::from_secs(1);

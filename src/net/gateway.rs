@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::or;
 use http::{HeaderMap, Request, Response};
+use urd_base::error::Unavailable;
+use urd_runtime::Timer;
 
 use super::connections::Connections;
 use super::grpc;
@@ -25,10 +27,8 @@ use crate::api::{
     Body, Call, Cancelled, Client, Code, Encoded, Method, Pieces, Reply, ReplyStream, Respond,
     Scope, Service, Status,
 };
-use crate::error::Unavailable;
 use crate::fair::Held;
 use crate::metrics::{ClientVersion, Moment};
-use crate::runtime::Timer;
 
 /// The gateway's settings, if this request is for the gateway.
 pub(super) fn find<'a, S: Service>(

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use crate::runtime;
+use urd_runtime as runtime;
 
 /// A poll that took longer than this has computed keys.
 const SHORT: Duration = Duration::from_micros(50);

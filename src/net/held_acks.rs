@@ -8,8 +8,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_runtime::{self as runtime, Timer};
+
 use super::connections::Control;
-use crate::runtime::{self, Timer};
 
 /// An acknowledgement waits for so long, and at most twice as long.
 const HOLD: Duration = Duration::from_millis(1);

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use thiserror::Error;
+use urd_client::tls::Identity;
+use urd_runtime::tcp::{self, Sharing};
+use urd_runtime::unix::{self as socket, SocketFile};
+use urd_runtime::{self as runtime, AcceptedTcpStream, TcpListener};
 
 use crate::api::Scope;
-use crate::runtime::{self, AcceptedTcpStream, TcpListener};
-use crate::socket::{self, SocketFile};
-use crate::tcp::{self, Sharing};
-use crate::tls::Identity;
 
 /// How the connections of one listener are served.
 #[derive(Clone, Debug)]

@@ -48,10 +48,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use urd_client::lookup;
+use urd_client::tls::{HANDSHAKE_RECORD, Identity};
+use urd_runtime::TcpStream;
+
 use crate::api::{Client, Scope, Service};
-use crate::lookup;
-use crate::runtime::TcpStream;
-use crate::tls::{HANDSHAKE_RECORD, Identity};
 pub use connections::Connections;
 use connections::{Control, Open, Phase};
 pub use http1::probe as http1_probe;
@@ -63,7 +64,7 @@ pub use statistics::Statistics;
 use transport::Transport;
 
 /// A client's connection, encrypted or not.
-pub type Stream = crate::tls::Stream<TcpStream>;
+pub type Stream = urd_client::tls::Stream<TcpStream>;
 
 /// Serves one connection until it ends. Must run on the executor that created `connections`.
 pub async fn serve<S: Service>(

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use urd_base::limits;
+
 use crate::fair::{Level, Memory};
-use crate::limits;
 
 /// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults.
 #[derive(Clone, Debug)]

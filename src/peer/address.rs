@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::ids::MemberId;
+use urd_base::ids::MemberId;
 
 /// Another member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

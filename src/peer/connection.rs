@@ -16,14 +16,14 @@ use futures_lite::io::{AsyncRead, AsyncWrite};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 use thiserror::Error;
+use urd_client::lookup;
+use urd_client::tls::{self, Identity};
+use urd_runtime::tcp;
+use urd_runtime::{self as runtime, TcpStream};
 
 use super::address::{Address, Endpoint};
 use super::frame::{Deframer, Hello, Kind, Malformed};
 use super::refused;
-use crate::lookup;
-use crate::runtime::{self, TcpStream};
-use crate::tcp;
-use crate::tls::{self, Identity};
 
 pub type Stream = tls::Stream<TcpStream>;
 

@@ -1,8 +1,7 @@
 //! Errors of connections, requests and snapshot transfers between members.
 
 use thiserror::Error;
-
-use crate::ids::MemberId;
+use urd_base::ids::MemberId;
 
 /// Why a member refused a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

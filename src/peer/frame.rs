@@ -3,10 +3,10 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Enumeration;
 use thiserror::Error;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::version::{self, Range, Version};
 
 use super::error::{RefusalReason, RequestError};
-use crate::ids::{ClusterId, MemberId};
-use crate::version::{self, Range, Version};
 
 /// Bytes before a frame's body: length, kind, checksum.
 pub(super) const HEAD_BYTES: usize = 12;
@@ -44,6 +44,8 @@ pub(super) enum Malformed {
     Checksum { expected: u32, found: u32 },
     #[error("{0}")]
     Body(&'static str),
+    #[error(transparent)]
+    Message(#[from] urd_member::raft::message::Invalid),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -299,8 +301,9 @@ impl Deframer {
 
 #[cfg(test)]
 mod tests {
+    use urd_base::version::UNDERSTOOD;
+
     use super::*;
-    use crate::version::UNDERSTOOD;
 
     fn framed(kind: Kind, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -400,7 +403,7 @@ mod tests {
 
     #[test]
     fn random_bytes_never_panic() {
-        let mut random = crate::random::SplitMix64::new(7);
+        let mut random = urd_base::random::SplitMix64::new(7);
         for _ in 0..20_000 {
             let length = usize::try_from(random.next() % 64).unwrap();
             let bytes: Vec<u8> = (0..length).map(|_| random.next().to_le_bytes()[0]).collect();

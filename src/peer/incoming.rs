@@ -8,18 +8,18 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use raft::eraftpb::MessageType;
 use tokio::sync::Notify;
+use urd_base::ids::MemberId;
+use urd_base::limits;
+use urd_member::raft::message;
+use urd_runtime as runtime;
 
 use super::connection::{Broken, Reader, Stream, Writer, halves};
 use super::error::RefusalReason;
 use super::frame::{self, Hello, Kind, Malformed, Numbered, Purpose};
-use super::message;
 use super::remote::{Peers, Remote};
 use super::shared::Shared;
 use super::snapshot_reader;
 use super::statistics::add;
-use crate::ids::MemberId;
-use crate::limits;
-use crate::runtime;
 
 /// Serves a connection until it ends. With an `objection` the connection is refused, with that text.
 pub(super) async fn serve(
@@ -207,7 +207,8 @@ async fn take_messages(
         add(&peer.statistics.received_bytes, (frame::HEAD_BYTES + body.len()) as u64);
         match kind {
             Kind::Message => {
-                let message = message::decode(&body, peer.id, shared.options.member)?;
+                let message = message::decode(&body, peer.id, shared.options.member)
+                    .map_err(frame::Malformed::from)?;
                 let Some(message) = message else { continue };
                 add(&peer.statistics.received_messages, 1);
                 let is_append = message.get_msg_type() == MessageType::MsgAppend;

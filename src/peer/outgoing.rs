@@ -6,6 +6,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 use protobuf::Message as _;
+use urd_base::limits;
+use urd_base::version::Range;
+use urd_client::tls::Identity;
+use urd_runtime as runtime;
 
 use super::address::Address;
 use super::connection::{Broken, Reader, Writer, connect, halves};
@@ -15,10 +19,6 @@ use super::queue::MessageQueue;
 use super::remote::Remote;
 use super::shared::Shared;
 use super::statistics::add;
-use crate::limits;
-use crate::runtime;
-use crate::tls::Identity;
-use crate::version::Range;
 
 /// Why a connection could not be made, or ended.
 pub(super) enum Ended {

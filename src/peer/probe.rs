@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::ids::MemberId;
+use urd_base::limits;
+use urd_member::raft::message;
 
 use super::frame::{self, Deframer, Hello, Kind, Malformed, Numbered};
-use super::message;
-use crate::ids::MemberId;
-use crate::limits;
 
 /// The kind of a frame with a raft message.
 pub const MESSAGE: u8 = Kind::Message as u8;

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message};
 use tokio::sync::{Notify, oneshot};
+use urd_base::limits;
 
 use super::error::RequestError;
 use super::frame::Numbered;
-use crate::limits;
 
 /// Raft messages for one connection.
 #[derive(Default)]

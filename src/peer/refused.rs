@@ -6,8 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use rustls::{AlertDescription, CertificateError, Error};
-
-use crate::tls::Failure;
+use urd_client::tls::Failure;
 
 /// An error that has not occurred for this long is logged again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);

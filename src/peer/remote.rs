@@ -7,6 +7,9 @@ use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
+use urd_base::ids::MemberId;
+use urd_base::random::SplitMix64;
+use urd_base::version::{Feature, Range};
 
 use super::address::Address;
 use super::connection::Broken;
@@ -15,9 +18,6 @@ use super::queue::{MessageQueue, Requests};
 use super::refused::Logged;
 use super::shared::Shared;
 use super::statistics::{Statistics, add};
-use crate::ids::MemberId;
-use crate::random::SplitMix64;
-use crate::version::{Feature, Range};
 
 pub(super) struct Remote {
     pub(super) id: MemberId,

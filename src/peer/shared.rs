@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::limits;
+use urd_base::version::{self, Range, UNDERSTOOD, Version};
+use urd_client::tls::Identity;
 
 use super::error::Refusal;
 use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
-use crate::ids::{ClusterId, MemberId};
-use crate::limits;
-use crate::tls::Identity;
-use crate::version::{self, Range, UNDERSTOOD, Version};
 
 /// This member's identity, and the limits of its connections.
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ pub trait Handler {
     /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The future is dropped when
     /// the connection ends.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture;
-    /// Receives a snapshot. `header` is for [`snapshot_message`](super::snapshot_message).
+    /// Receives a snapshot. `header` is for [`snapshot_message`](urd_member::raft::message::snapshot_message).
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader);
     /// A peer refused a connection of this member.
     fn refused(&self, refusal: &Refusal);

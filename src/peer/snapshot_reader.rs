@@ -8,6 +8,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_lite::future::or;
 use tokio::sync::mpsc;
+use urd_base::ids::MemberId;
+use urd_base::limits;
 
 use super::connection::{Broken, Reader, Writer, within};
 use super::error::SnapshotError;
@@ -15,8 +17,6 @@ use super::frame::{self, Kind, Malformed};
 use super::remote::Remote;
 use super::shared::Shared;
 use super::statistics::{Statistics, Transfer, add};
-use crate::ids::MemberId;
-use crate::limits;
 
 /// A connection for a snapshot.
 struct Link {

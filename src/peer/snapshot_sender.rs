@@ -6,6 +6,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use urd_base::limits;
+use urd_runtime as runtime;
 
 use super::connection::{Broken, Reader, Writer};
 use super::error::SnapshotError;
@@ -15,7 +17,6 @@ use super::remote::Remote;
 use super::shared::Shared;
 use super::snapshot_reader::not_resumed;
 use super::statistics::{Transfer, add};
-use crate::{limits, runtime};
 
 /// A transfer under way.
 struct Sender<'a> {

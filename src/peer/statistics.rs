@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::durations::{Attempts, Durations, doubling};
+use urd_base::durations::{Attempts, Durations, doubling};
 
 /// Upper bounds of the histogram's buckets, as in etcd.
 const ROUND_TRIP_BOUNDS: [Duration; 16] = doubling(Duration::from_micros(100));

@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::version::{FIRST, Range, UNDERSTOOD, Version};
+use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
 use super::connection::{Broken, Reader, Writer, connect, halves};
 use super::frame::{self, Hello, Kind, Purpose};
@@ -16,9 +19,6 @@ use super::{
     Address, Handler, Options, Peer, Refusal, RefusalReason, RequestError, ResponseFuture,
     SnapshotError, SnapshotReader, Stream, Transport, accept_tls, request_once,
 };
-use crate::ids::{ClusterId, MemberId};
-use crate::runtime::{self, Executor, Task, TcpListener};
-use crate::version::{FIRST, Range, UNDERSTOOD, Version};
 
 /// The longest time that anything here takes, on a slow machine.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -562,7 +562,7 @@ fn a_removed_peer_gets_the_messages_that_are_queued() {
 fn damaged_frames_end_the_connection() {
     run(async {
         let (one, _two) = pair();
-        let mut random = crate::random::SplitMix64::new(3);
+        let mut random = urd_base::random::SplitMix64::new(3);
         for _ in 0..50 {
             let hello = Hello {
                 understood: UNDERSTOOD,

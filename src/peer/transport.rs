@@ -7,6 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::limits;
+use urd_base::version::{UNDERSTOOD, Version};
+use urd_client::tls::Identity;
+use urd_runtime as runtime;
 
 use super::address::{Address, Peer};
 use super::connection::{Broken, Stream, within};
@@ -17,11 +22,6 @@ use super::remote::{Peers, Remote};
 use super::shared::{Handler, Options, Shared};
 use super::statistics::Statistics;
 use super::{incoming, refused, snapshot_sender};
-use crate::ids::{ClusterId, MemberId};
-use crate::limits;
-use crate::runtime;
-use crate::tls::Identity;
-use crate::version::{UNDERSTOOD, Version};
 
 /// This member's connections with its peers. Everything runs on the executor on which it was started.
 pub struct Transport {

@@ -12,10 +12,10 @@ use std::fmt;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use urd_base::command_line::{accept_go_flags, commands_first};
 
 use self::options::{GatewayOptions, GrpcOptions};
 use crate::config::Config;
-use crate::config::command_line::{accept_go_flags, commands_first};
 use crate::logging;
 
 /// The command line of a proxy.

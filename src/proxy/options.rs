@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
+use urd_base::url::Url;
+use urd_base::values;
+use urd_client::dns;
+use urd_client::tls::{self, CipherSuite, Names, Version};
+use urd_client::{Source, connect};
 
 use super::grpc::{GrpcProxy, OwnCertificate, Resolver, Settings};
 use super::tcp::{Endpoint, Gateway};
 use crate::api::Scope;
-use crate::client::{Source, connect};
-use crate::config::values;
-use crate::dns;
 use crate::net;
-use crate::tls::{self, CipherSuite, Names, Version};
-use crate::url::Url;
 
 /// Flags of `gateway start`.
 #[derive(Args)]
@@ -452,9 +452,9 @@ fn listen_address(flag: &str, text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory, Parser};
+    use urd_client::tls::authority::{Authority, Request};
 
     use super::*;
-    use crate::tls::authority::{Authority, Request};
 
     #[derive(Parser)]
     struct Line {

@@ -4,13 +4,13 @@ use std::future::Future;
 use std::io;
 use std::path::Path;
 
+use urd_base::limits;
 use urd_wal::disk::real::{RealDisk, Threads};
 
 use super::choice::Io;
 use super::executor::current;
 use super::task::spawn_blocking;
 use super::threads::Pool;
-use crate::limits;
 
 /// One thread for each write in flight, one for a vote beside them, and one that prepares the next segment.
 const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;

@@ -107,7 +107,7 @@ impl TcpStream {
 
     /// Connects to a unix socket. Does not wait if its backlog is full.
     pub fn connect_unix(path: &Path) -> io::Result<Self> {
-        crate::socket::connect_unix(path).map(Self::from)
+        crate::unix::connect_unix(path).map(Self::from)
     }
 
     /// Waits for bytes, and copies them without taking them. 0 is the end of the stream.
@@ -231,12 +231,11 @@ impl TcpListener {
         }))
     }
 
-    #[cfg(test)]
+    /// For tests: it sets no options.
     pub fn bind(address: impl net::ToSocketAddrs) -> io::Result<Self> {
         net::TcpListener::bind(address).map(|listener| OwnedFd::from(listener).into())
     }
 
-    #[cfg(test)]
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Listener::Uring(listener) => Ok(listener.local_addr()?),

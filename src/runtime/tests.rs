@@ -30,7 +30,7 @@ fn on_both(test: impl AsyncFn() + Copy + 'static) {
 #[test]
 fn glommios_version_was_checked() {
     const CHECKED_VERSION: &str = "0.9.0";
-    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.lock");
+    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.lock");
     let locked = std::fs::read_to_string(lock).unwrap();
     assert!(
         locked.contains(&format!("name = \"glommio\"\nversion = \"{CHECKED_VERSION}\"")),

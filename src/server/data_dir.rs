@@ -12,7 +12,7 @@
 //! | `LOCK`, if it exists | earlier releases |
 //!
 //! `identity.json` is written once, before the log. Later starts use its ids, not the flags, since the log belongs to these ids.
-//! In a new cluster it also has the first members, with which the store begins ([`bootstrap`](super::bootstrap)).
+//! In a new cluster it also has the first members, with which the store begins ([`bootstrap`](super::start::bootstrap)).
 
 mod error;
 pub(super) mod etcd_paths;
@@ -36,7 +36,7 @@ pub(super) use self::identity::IDENTITY;
 pub(super) use self::identity::store as store_identity;
 pub use self::identity::{StoredIdentity, refuse_first_release};
 use crate::config::state_dir;
-pub use crate::storage::CHECKPOINT_FILE;
+pub use urd_store::storage::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
 /// An empty file of a member that has begun a migration.
@@ -233,8 +233,9 @@ pub(super) fn free_bytes(directory: &Path) -> u64 {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use urd_base::identity::InitialMember;
+
     use super::*;
-    use crate::identity::InitialMember;
 
     fn first_member(id: u64) -> InitialMember {
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];

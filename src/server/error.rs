@@ -3,16 +3,16 @@
 use std::io;
 
 use thiserror::Error;
+use urd_base::ids::MemberId;
+use urd_base::ownership;
+use urd_member::Failure;
+use urd_member::raft::Fatal;
 
-use super::cpus::CpuError;
 use super::data_dir::DataDirError;
-use super::discovery::error::{DnsError, TokenError};
-use super::resources::Missing;
-use crate::ids::MemberId;
-use crate::member::Failure;
-use crate::member::raft::Fatal;
+use super::start::discovery::error::{DnsError, TokenError};
+use super::system::cpus::CpuError;
+use super::system::resources::Missing;
 use crate::net::BindError;
-use crate::ownership;
 
 #[derive(Debug, Error)]
 pub enum RunError {
@@ -23,9 +23,9 @@ pub enum RunError {
     #[error(transparent)]
     Missing(#[from] Missing),
     #[error("--io=uring: {0}; or use --io=auto, which then runs on epoll")]
-    NoRing(#[from] crate::runtime::NoRing),
+    NoRing(#[from] urd_runtime::NoRing),
     #[error(transparent)]
-    Tls(#[from] crate::tls::Error),
+    Tls(#[from] urd_client::tls::Error),
     /// The flags that only a first start uses are wrong.
     #[error(transparent)]
     InitialCluster(Box<crate::config::Failure>),
@@ -80,9 +80,9 @@ pub enum RunError {
     #[error("open the checkpoint's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
     TreeDir { directory: String, source: io::Error },
     #[error("{source}{}", ownership::explain(directory.as_ref(), source))]
-    OpenCheckpoint { directory: String, source: crate::storage::Failure },
+    OpenCheckpoint { directory: String, source: urd_store::storage::Failure },
     #[error("open the checkpoint: {0}")]
-    Store(#[from] crate::store::Fault),
+    Store(#[from] urd_store::Fault),
     #[error("replay the log: {0}")]
     Replay(Fatal),
     #[error(
@@ -101,7 +101,7 @@ pub enum RunError {
     #[error("--restore-from: {0}")]
     Restore(String),
     #[error("--migrate-from: {0}")]
-    Migration(#[from] crate::client::StartError),
+    Migration(#[from] urd_client::StartError),
     #[error(
         "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it \
          out, or start a new cluster with empty data directories"
@@ -112,7 +112,7 @@ pub enum RunError {
     #[error(transparent)]
     Audit(#[from] crate::audit::OpenError),
     #[error(transparent)]
-    Archive(#[from] crate::archive::OpenError),
+    Archive(#[from] urd_formats::archive::OpenError),
     #[error("handle signals: {0}")]
     Signals(io::Error),
     #[error(transparent)]

@@ -4,6 +4,8 @@
 //! `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change it. Reads are always allowed, and so is
 //! the expiry of leases.
 
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_engine::{Engine, Reader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -15,8 +17,6 @@ use super::command::Command;
 use super::encoding::header;
 use super::keys;
 use super::view::View;
-use crate::error::Rejected;
-use crate::ids::Revision;
 
 /// The kinds of alarm that any member has raised.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,6 +7,9 @@
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, LeaseId, Revision, Term};
+use urd_base::version::Feature;
 use urd_engine::Medium;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -24,9 +27,6 @@ use super::prefetch::LookUp;
 use super::store::Store;
 use super::work::{self, at_once, spend};
 use super::{mirror, txn, v2};
-use crate::error::Rejected;
-use crate::ids::{Index, LeaseId, Revision, Term};
-use crate::version::Feature;
 
 /// The state of applying, between two calls.
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Store {
     }
 
     /// Takes look-ups for the next entry. They save time, and change no outcome.
-    pub(crate) fn offer(&mut self, mut look_ups: Vec<LookUp>) {
+    pub fn offer(&mut self, mut look_ups: Vec<LookUp>) {
         look_ups.sort_unstable_by_key(|it| it.commands.start);
         self.application.look_ups = look_ups.into();
     }
@@ -127,7 +127,7 @@ impl Store {
 
     /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
     /// is reached.
-    pub(crate) fn apply_until(
+    pub fn apply_until(
         &mut self,
         index: Index,
         term: Term,

@@ -1,6 +1,6 @@
 //! The ids of changes, with the store's type for revisions.
 
-use crate::ids::Revision;
+use urd_base::ids::Revision;
 
 /// One change of one key: number `sub` in revision `main`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

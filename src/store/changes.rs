@@ -6,6 +6,7 @@
 
 use bytes::BytesMut;
 use prost::encoding::encoded_len_varint;
+use urd_base::ids::Revision;
 use urd_engine::Change;
 
 use super::change_id::ChangeId;
@@ -13,7 +14,6 @@ use super::encoding::{KeyValueFields, Shape, encode_tombstone};
 use super::record::Live;
 use super::view::View;
 use super::walk::is_newest;
-use crate::ids::Revision;
 
 /// The most changes in a block.
 const CHANGES_MAX: usize = 32 * 1024;

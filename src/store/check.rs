@@ -12,6 +12,8 @@
 //!
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
 
+use urd_base::ids::{LeaseId, Revision};
+
 use super::auth::{self, Auth};
 use super::change_id::ChangeId;
 use super::fault::Fault;
@@ -22,7 +24,6 @@ use super::meta::Meta;
 use super::record::{self, Live};
 use super::view::View;
 use super::{mirror, v2};
-use crate::ids::{LeaseId, Revision};
 
 /// The check stops after this many faults.
 const FAULTS_MAX: usize = 20;

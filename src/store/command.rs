@@ -19,7 +19,7 @@
 //! Raft's empty entries (a new leader's first) are batches without requests.
 //!
 //! A member stops at an entry with an unknown kind of request. So a new kind is proposed only once all members know it;
-//! see [`version`](crate::version).
+//! see [`version`](urd_base::version).
 //!
 //! A front shard copies a request's bytes once, from the socket's buffer. The batches of several shards are joined without
 //! decoding. Decoded requests share the entry's memory. The bytes come from a peer or the disk, so [`Batch::decode`] trusts
@@ -36,6 +36,7 @@ use std::borrow::Cow;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use thiserror::Error;
+use urd_base::version::{NEWER, UNDERSTOOD, Version};
 use urd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseGrantRequest,
     LeaseRevokeRequest, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -48,7 +49,6 @@ use super::auth::state::Caller;
 use super::v2::request::{Action as V2Action, Expiry as V2Expiry, Request as V2Request};
 use super::value::Value;
 use super::{compressed, mirror};
-use crate::version::{NEWER, UNDERSTOOD, Version};
 
 /// The version of the layout above. Other versions are rejected with an error of their own.
 pub const FORMAT_VERSION: u8 = 1;
@@ -249,7 +249,7 @@ impl Command {
     }
 
     /// Whether it changes raft's voters or learners, and so must be in raft's own kind of entry.
-    pub(crate) fn is_conf_change(&self) -> bool {
+    pub fn is_conf_change(&self) -> bool {
         matches!(self, Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_))
     }
 

@@ -7,6 +7,8 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::task::{Poll, ready};
 
+use urd_base::error::Rejected;
+use urd_base::limits;
 use urd_engine::Reader;
 use urd_proto::etcdserverpb::Compare;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,8 +17,6 @@ use super::record::Live;
 use super::value::Value;
 use super::walk::{Bounds, walk_newest};
 use super::work::{self, spend};
-use crate::error::Rejected;
-use crate::limits;
 
 /// Progress in the compares of one transaction and those nested in it.
 #[derive(Debug, Default)]

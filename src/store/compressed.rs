@@ -4,6 +4,7 @@
 //! they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
 
 use bytes::Bytes;
+use urd_base::limits;
 use urd_engine::Reader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -11,7 +12,6 @@ use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use super::compression;
 use super::keys::COMPRESSED_KEY;
 use super::value::{Form, Value};
-use crate::limits;
 
 /// Shorter values are not compressed. They would gain little for the time that each read takes.
 pub const VALUE_BYTES_MIN: usize = 1536;

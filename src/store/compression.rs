@@ -7,12 +7,12 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::LazyLock;
 
+use urd_base::limits;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::dict::{DecoderDictionary, EncoderDictionary};
 use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_size};
 
 use super::dictionary::DICTIONARY;
-use crate::limits;
 
 /// zstd's fastest level with entropy coding for all parts. Level 3 saves another 3 % and takes half as long again.
 const LEVEL: i32 = 1;

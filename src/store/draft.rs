@@ -10,6 +10,7 @@
 use std::task::{Poll, ready};
 
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -23,7 +24,6 @@ use super::outcome::Response;
 use super::scan::{Scan, ScanEnd};
 use super::view::View;
 use super::work::{self, spend};
-use crate::ids::Revision;
 
 /// About the memory of one operation while its response is made: request, response and scan.
 pub(super) const OPERATION_BYTES: usize = 1024;

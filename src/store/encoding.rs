@@ -2,13 +2,13 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
 
 use super::record::{Live, Record};
 use super::value::Value;
-use crate::ids::Revision;
 
 /// Tag of `RangeResponse.kvs`: field 2, length-delimited.
 pub(super) const KVS_TAG: u8 = 2 << 3 | 2;

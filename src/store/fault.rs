@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use urd_base::version::NEWER;
 use urd_engine::Damage;
-
-use crate::version::NEWER;
 
 /// An inconsistency in the data.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,6 +18,8 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, BytesMut};
 use crc32c::{crc32c, crc32c_append};
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_engine::{Change, Replaced};
 
 use super::change_id::ChangeId;
@@ -25,8 +27,6 @@ use super::encoding::{KeyValueFields, Shape, encode_tombstone};
 use super::record::Live;
 use super::view::View;
 use super::walk::{Bounds, Direction, Progress, Walk};
-use crate::error::Rejected;
-use crate::ids::Revision;
 
 /// The name of etcd's table, with which the hash begins.
 const BUCKET: &[u8] = b"key";
@@ -88,7 +88,7 @@ impl HashScan {
 
     /// Hashes up to the last compacted revision, with the data as before that compaction. `None` if superseded changes may
     /// have been removed since, or if nothing was compacted since the start.
-    pub(crate) fn before_compaction(view: View) -> Option<Self> {
+    pub fn before_compaction(view: View) -> Option<Self> {
         let before = view.compacted_before()?;
         if view.started_compaction() > before.max(Revision(0)) {
             return None;

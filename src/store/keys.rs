@@ -10,7 +10,7 @@
 //! | `alarm` | `04`, kind (4), member (8) | nothing |
 //! | `member` | `05`, member (8) | `Member` message ([`members`](super::members)) |
 //! | `removed` | `06`, member (8) | nothing |
-//! | `version` | `07` | the [cluster version](crate::version) (1); without a record the first |
+//! | `version` | `07` | the [cluster version](urd_base::version) (1); without a record the first |
 //! | `auth` | `08` | whether authentication is enabled, and the auth revision ([`super::auth`]) |
 //! | `user` | `09`, name | `authpb.User` message |
 //! | `role` | `0A`, name | `authpb.Role` message |
@@ -30,7 +30,7 @@
 //!
 //! Encoders of long keys write into a buffer that the caller reuses.
 
-use crate::ids::{LeaseId, MemberId};
+use urd_base::ids::{LeaseId, MemberId};
 
 const LEASE: u8 = 0x00;
 const ATTACHED: u8 = 0x01;

@@ -115,7 +115,7 @@ impl LargeRead {
     }
 
     /// The response, with `head` as its header. Everything must have been measured.
-    pub(crate) fn into_message(mut self, head: ResponseHeader) -> Message {
+    pub fn into_message(mut self, head: ResponseHeader) -> Message {
         let is_measured = self.current.is_none() && self.waiting.len() == 0;
         assert!(is_measured, "invariant: the response's length is known");
         *match &mut self.response {

@@ -14,11 +14,11 @@
 //! The store has no clock. The leader's `server::lessor` follows [`LeaseChange`]s, and proposes the expiry of leases.
 
 use prost::encoding::{decode_varint, encode_varint};
+use urd_base::ids::{Index, LeaseId};
 use urd_engine::{Engine, Reader};
 
 use super::keys;
 use super::view::View;
-use crate::ids::{Index, LeaseId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
@@ -35,7 +35,7 @@ impl Lease {
     pub const NONE: LeaseId = LeaseId(0);
 
     /// The TTL that a new leader gives the lease.
-    pub(crate) fn seconds_left(&self) -> i64 {
+    pub fn seconds_left(&self) -> i64 {
         if self.remaining == 0 { self.ttl } else { self.remaining }
     }
 
@@ -45,7 +45,7 @@ impl Lease {
     }
 
     /// Decodes a record of the store.
-    pub(crate) fn read(mut bytes: &[u8]) -> Self {
+    pub fn read(mut bytes: &[u8]) -> Self {
         let mut number =
             || decode_varint(&mut bytes).expect("invariant: a lease's numbers are whole");
         Self { ttl: number() as i64, remaining: number() as i64, granted: Index(number()) }
@@ -120,7 +120,7 @@ impl View {
     }
 
     /// Calls `show` for up to `leases_max` leases, from `from` on, sorted by id. Returns the next id, if there are more.
-    pub(crate) fn for_each_lease(
+    pub fn for_each_lease(
         &self,
         from: LeaseId,
         leases_max: usize,
@@ -143,7 +143,7 @@ impl View {
 
     /// Calls `show` for the keys attached to a lease, from `from` on in key order, until about `bytes_max` were shown. Returns
     /// the next key, if there are more.
-    pub(crate) fn for_each_attached(
+    pub fn for_each_attached(
         &self,
         id: LeaseId,
         from: &[u8],
@@ -164,7 +164,7 @@ impl View {
     }
 
     /// Counts the keys attached to a lease, up to `max`.
-    pub(crate) fn count_attached(&self, id: LeaseId, max: usize) -> usize {
+    pub fn count_attached(&self, id: LeaseId, max: usize) -> usize {
         let mut count = 0;
         walk_attached(self.snapshot(), id, &[], |_| {
             count += 1;

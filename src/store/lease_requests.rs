@@ -2,6 +2,8 @@
 
 use std::task::{Poll, ready};
 
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, LeaseId};
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
@@ -11,8 +13,6 @@ use super::encoding::header;
 use super::lease::{Lease, LeaseChange, find, insert, remove};
 use super::mvcc::Writer;
 use super::work::{self, spend};
-use crate::error::Rejected;
-use crate::ids::{Index, LeaseId};
 
 pub(super) struct Leases<'a, 'engine> {
     writer: &'a mut Writer<'engine>,

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
+use urd_base::ids::{Index, LeaseId, Revision, Term};
+use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Engine;
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
@@ -20,8 +22,6 @@ use super::record::{Live, Record};
 use super::store::Store;
 use super::value::Form;
 use super::{auth, keys, v2};
-use crate::ids::{Index, LeaseId, Revision, Term};
-use crate::limits::RECEIVED_NUMBER_MAX;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {

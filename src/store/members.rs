@@ -17,12 +17,12 @@ use std::collections::BTreeSet;
 use prost::Message;
 pub use urd_proto::etcdserverpb::Member;
 
+use urd_base::ids::{Index, MemberId, Term};
+use urd_base::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
 use urd_engine::{Engine, Reader};
 
 use super::fault::Fault;
 use super::keys;
-use crate::ids::{Index, MemberId, Term};
-use crate::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
 
 /// The index at which the log of a new cluster begins, after the first members.
 pub const FIRST_INDEX: Index = Index(1);

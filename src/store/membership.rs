@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, MemberId, Term};
+use urd_base::version::{Feature, UNDERSTOOD, Version};
 use urd_engine::Engine;
 use urd_proto::etcdserverpb::{
     DowngradeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
@@ -15,9 +18,6 @@ use super::outcome::{Outcome, Response};
 use super::store::Store;
 use super::v2::meta::Numbers;
 use super::view::View;
-use crate::error::Rejected;
-use crate::ids::{Index, MemberId, Term};
-use crate::version::{Feature, UNDERSTOOD, Version};
 
 struct Change<'a> {
     engine: &'a mut Engine,
@@ -209,7 +209,7 @@ impl Store {
 
     /// Makes a store with etcd's data continue that cluster, whose log it has up to `index` and `term`. The cluster version is
     /// fixed, so that all members have the same one, whichever release takes over their data.
-    pub(crate) fn continue_cluster(
+    pub fn continue_cluster(
         &mut self,
         members: &[Member],
         removed: &[MemberId],
@@ -222,7 +222,7 @@ impl Store {
     }
 
     /// Sets the members of a store that an old version without a members table has written. Readers see them at once.
-    pub(crate) fn set_members(&mut self, members: &[Member]) {
+    pub fn set_members(&mut self, members: &[Member]) {
         assert!(self.state.members.is_empty(), "the store has no members");
         members.iter().for_each(|member| write(&mut self.engine, member));
         self.read_members();

@@ -10,9 +10,9 @@
 //!
 //! All big-endian. `finished` is this member's own progress, not replicated state. The engine knows it, too.
 
-use crate::error::Rejected;
-use crate::ids::{Index, Revision, Term};
-use crate::limits::NUMBER_MAX;
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, Revision, Term};
+use urd_base::limits::NUMBER_MAX;
 
 const META_BYTES: usize = 5 * 8;
 

@@ -9,6 +9,8 @@
 use std::ops::ControlFlow;
 use std::task::Poll;
 
+use urd_base::error::Rejected;
+use urd_base::ids::{LeaseId, Revision};
 use urd_engine::{Engine, Place, Reader};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
@@ -20,8 +22,6 @@ use super::record::{Live, Record};
 use super::value::Value;
 use super::walk::{Bounds, newest, walk_newest};
 use super::work::{self, spend};
-use crate::error::Rejected;
-use crate::ids::{LeaseId, Revision};
 
 /// Work of the keys that a deletion collects before it deletes them.
 const ROUND_WORK: usize = 1024 * work::DELETED_KEY;

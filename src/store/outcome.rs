@@ -1,5 +1,6 @@
 //! The outcomes of applied requests.
 
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::{
     AlarmResponse, CompactionResponse, DeleteRangeResponse, DowngradeResponse, LeaseGrantResponse,
     LeaseRevokeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
@@ -8,7 +9,6 @@ use urd_proto::etcdserverpb::{
 
 use super::draft::Draft;
 use super::{auth, v2};
-use crate::error::Rejected;
 
 /// The result of a request, equal on every member.
 pub type Outcome = Result<Response, Rejected>;

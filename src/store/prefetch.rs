@@ -9,6 +9,7 @@
 use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 
+use urd_base::ids::LeaseId;
 use urd_engine::{Found, Medium, Reader};
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -19,7 +20,6 @@ use super::lease::{Lease, walk_attached};
 use super::v2;
 use super::view::View;
 use super::walk::{Bounds, newest, walk_newest};
-use crate::ids::LeaseId;
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
@@ -68,12 +68,7 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 
 impl View {
     /// Looks up the keys that these commands of an entry put.
-    pub(crate) fn look_up(
-        &self,
-        batch: &Batch,
-        mut commands: Range<usize>,
-        from: Medium,
-    ) -> Vec<LookUp> {
+    pub fn look_up(&self, batch: &Batch, mut commands: Range<usize>, from: Medium) -> Vec<LookUp> {
         let mut all = Vec::new();
         while !commands.is_empty() {
             let next = LookUp::of(self.snapshot(), batch, commands.clone(), from);
@@ -84,12 +79,12 @@ impl View {
     }
 
     /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side.
-    pub(crate) fn request_leaves(&self, commands: &[Command]) {
+    pub fn request_leaves(&self, commands: &[Command]) {
         self.snapshot().request_keys(put_keys(commands));
     }
 
     /// Reads the leases, and up to `keys_max` attached keys of each.
-    pub(crate) fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
+    pub fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
         for &id in leases {
             black_box((self.lease(id), self.count_attached(id, keys_max)));
         }

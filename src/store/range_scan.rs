@@ -1,6 +1,8 @@
 //! Ranges for readers: [`RangeScan`] encodes a response in slices.
 
 use bytes::BytesMut;
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
@@ -9,8 +11,6 @@ use super::encoding::{KeyValueFields, Shape, header, key_value};
 use super::record::Live;
 use super::scan::{Length, Scan, ScanEnd, Sink};
 use super::view::View;
-use crate::error::Rejected;
-use crate::ids::Revision;
 
 /// Cost of measuring a key-value, however long it is.
 const MEASURED_BYTES_MAX: usize = 512;

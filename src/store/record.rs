@@ -11,11 +11,11 @@
 //! So only a reader that needs the bytes of a value reads the history.
 
 use prost::encoding::{decode_varint, encode_varint};
+use urd_base::ids::Revision;
 use urd_engine::{Change, Entry, Reader};
 
 use super::change_id::ChangeId;
 use super::value::{Form, Value};
-use crate::ids::Revision;
 
 const HAS_LEASE: u8 = 1 << 1;
 const FORM_SHIFT: u32 = 2;

@@ -13,6 +13,8 @@
 
 use std::ops::ControlFlow;
 
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_engine::Reader;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -24,8 +26,6 @@ use super::record::Live;
 use super::sorted::Sorted;
 use super::view::View;
 use super::walk::{Bounds, Direction, Progress, Walk};
-use crate::error::Rejected;
-use crate::ids::Revision;
 
 /// Accepts the key-values of a range.
 pub(super) trait Sink {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{Disk, Done, Engine, Failure, Finished, Job, Kind, Reader, Statistics, Wanted};
 use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 
@@ -20,8 +22,6 @@ use super::mirror;
 use super::mvcc::Scratch;
 use super::v2;
 use super::view::{Compaction, Parts, State, View};
-use crate::error::Rejected;
-use crate::ids::{Index, Revision, Term};
 
 /// The replicated state, with its only writer.
 #[derive(Debug, Default)]
@@ -254,8 +254,7 @@ impl Store {
     }
 
     /// Inserts a record that no request would write.
-    #[cfg(test)]
-    pub(crate) fn insert_raw(&mut self, key: &[u8], value: &[u8]) {
+    pub fn insert_raw(&mut self, key: &[u8], value: &[u8]) {
         self.engine.insert(key, value);
     }
 

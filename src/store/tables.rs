@@ -1,8 +1,9 @@
 //! Leases, users, roles and v2's records with the order and keys of etcd's buckets, for copies of the store in etcd's format.
 
+use urd_base::ids::{LeaseId, MemberId};
+
 use super::keys;
 use super::view::View;
-use crate::ids::{LeaseId, MemberId};
 
 /// A table of the store, as a bucket of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl View {
         }
     }
 
-    pub(crate) fn removed_members(&self) -> Vec<MemberId> {
+    pub fn removed_members(&self) -> Vec<MemberId> {
         let mut place = Vec::new();
         keys::removed(&mut place, MemberId(0));
         let mut cursor = self.snapshot().cursor_at(&place);

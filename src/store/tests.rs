@@ -22,6 +22,8 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_lite::future::block_on;
+use urd_base::ids::{Index, Term};
+use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -30,9 +32,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use super::{Outcome, Response, Store, View, check};
-use crate::ids::{Index, Term};
 use crate::storage;
-use crate::version::UNDERSTOOD;
 
 /// A store to which commands are applied one after the other, as from a raft log.
 #[derive(Default)]

@@ -12,6 +12,7 @@
 //! superseded change may be in `kv` only.
 
 use prost::encoding::{decode_varint, encode_varint};
+use urd_base::ids::Revision;
 use urd_engine::{Engine, Failure};
 
 use super::change_id::ChangeId;
@@ -22,7 +23,6 @@ use super::mvcc::append;
 use super::record::{Live, Record};
 use super::value::{Form, Value};
 use super::view::View;
-use crate::ids::Revision;
 use crate::tree::Tree;
 use crate::tree::build::{Build, Built, Part};
 

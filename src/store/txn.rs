@@ -16,6 +16,8 @@ use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_engine::Reader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
@@ -32,8 +34,6 @@ use super::mvcc::{Writer, check_put};
 use super::validate;
 use super::view::View;
 use super::work::{self, spend};
-use crate::error::Rejected;
-use crate::ids::Revision;
 
 /// Whether a transaction has only ranges, in both branches. A nested transaction is not a range.
 pub fn is_read_only(request: &TxnRequest) -> bool {

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use urd_base::error::Rejected;
+use urd_base::limits;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -14,8 +16,6 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::scan::{has_revision_filter, is_default_order};
-use crate::error::Rejected;
-use crate::limits;
 
 pub fn range(request: &RangeRequest) -> Result<(), Rejected> {
     if request.key.is_empty() {

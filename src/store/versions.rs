@@ -2,11 +2,12 @@
 
 use std::ops::ControlFlow;
 
+use urd_base::ids::Revision;
+
 use super::change_id::ChangeId;
 use super::record::{Live, Record};
 use super::store::Store;
 use super::view::View;
-use crate::ids::Revision;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version<'a> {
@@ -37,7 +38,7 @@ pub fn for_each_version<B>(
 
 impl Store {
     /// Calls `each` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
-    pub(crate) fn for_each_change<B>(
+    pub fn for_each_change<B>(
         &self,
         first: Revision,
         mut each: impl FnMut(Version<'_>) -> ControlFlow<B>,

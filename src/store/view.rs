@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{Export, Snapshot};
 
 use super::auth::state::Auth;
@@ -10,7 +11,6 @@ use super::members::Members;
 use super::meta::Meta;
 use super::mirror::{Hold, Mirror};
 use super::v2::meta::Numbers;
-use crate::ids::{Index, Revision, Term};
 use crate::tree::{Format, Stamp};
 
 /// A published state. Clones share it, and keep its memory and its files.
@@ -71,7 +71,7 @@ impl View {
         Self(Arc::new(parts))
     }
 
-    pub(crate) fn snapshot(&self) -> &Snapshot {
+    pub fn snapshot(&self) -> &Snapshot {
         &self.0.snapshot
     }
 
@@ -143,7 +143,7 @@ impl View {
     }
 
     /// Superseded changes before this revision may be missing, because their removal has begun.
-    pub(crate) fn started_compaction(&self) -> Revision {
+    pub fn started_compaction(&self) -> Revision {
         self.0.started_compaction
     }
 
@@ -162,7 +162,7 @@ impl View {
     }
 
     /// Tells the kernel whether reads are scattered over the files, so that read-ahead does not help.
-    pub(crate) fn expect_scattered_reads(&self, scattered: bool) {
+    pub fn expect_scattered_reads(&self, scattered: bool) {
         self.0.snapshot.expect_scattered_reads(scattered);
     }
 }

@@ -6,13 +6,13 @@
 use std::ops::ControlFlow;
 use std::task::Poll;
 
+use urd_base::ids::Revision;
 pub(super) use urd_engine::Direction;
 use urd_engine::{Entry, Reader};
 
 use super::change_id::ChangeId;
 use super::record::Live;
 use super::work::spend;
-use crate::ids::Revision;
 
 /// Cost of reading one key in a slice's budget, besides the bytes that it yields.
 const KEY_COST_BYTES: usize = 32;

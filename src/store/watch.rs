@@ -7,6 +7,7 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
+use urd_base::ids::Revision;
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
@@ -15,7 +16,6 @@ use super::encoding::{KeyValueFields, Shape, encode_tombstone, key_value};
 use super::record::Live;
 use super::view::View;
 use super::walk::find;
-use crate::ids::Revision;
 
 /// Cost of one change in the budget, besides the bytes that it yields.
 pub const CHANGE_COST_BYTES: usize = 256;

@@ -17,13 +17,13 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Request, Status as Failure};
 use tonic_prost::ProstCodec;
+use urd_client::connect::{Connector, ServerAddress};
 
 use super::otlp::{
     Attribute, EXPORT, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans,
     Span,
 };
 use super::{Options, Status};
-use crate::client::connect::{Connector, ServerAddress};
 
 /// Calls whose spans may wait, and spans that are sent at once: the defaults of OpenTelemetry's SDKs.
 const QUEUED_MAX: usize = 2048;

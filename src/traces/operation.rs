@@ -5,10 +5,10 @@ use prost::Message;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
+use urd_store as store;
 
 use super::otlp::Attribute;
 use crate::api::Method;
-use crate::store;
 
 /// The name and the attributes of an operation.
 pub(super) type Operation = (&'static str, Vec<Attribute>);

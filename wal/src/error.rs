@@ -2,11 +2,10 @@
 
 use std::io;
 
+use urd_base::version::NEWER;
+
 use crate::disk::ReadDisk;
 use crate::format::Position;
-
-/// Advice to the operator about data that a newer version has written. The data is not damaged.
-pub const NEWER: &str = "written by a newer version: start that one; delete nothing";
 
 /// Bytes on the disk that differ from what the log wrote there.
 ///

@@ -64,7 +64,7 @@ mod segment;
 mod writer;
 
 pub use error::{
-    AppendError, CheckError, CloseError, Damage, FileError, LostEnd, NEWER, OpenError, ReadError,
+    AppendError, CheckError, CloseError, Damage, FileError, LostEnd, OpenError, ReadError,
     WriteError, is_full,
 };
 pub use format::{HARD_STATE_BYTES_MAX, Position, SegmentId};

@@ -10,15 +10,15 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use serde_json::{Value, json};
+use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 
 use crate::api::busiest::Sampler;
 use crate::api::http::responses;
+use crate::api::member_report::{MemberReport, Reported};
 use crate::api::node::{Log, State, Upkeep};
 use crate::api::v2;
 use crate::api::v3::{Rank, migration, rank};
-use crate::ids::MemberId;
-use crate::member_report::{MemberReport, Reported};
 
 pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,

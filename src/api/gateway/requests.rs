@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
+use urd_base::error::Unavailable;
 
 use super::routes::Route;
 use super::{Connection, body_bytes_max, json::too_large};
 use crate::api::body::Body;
 use crate::api::status::Status;
-use crate::error::Unavailable;
 use crate::fair::{Held, Level, Memory};
 
 /// Bytes of an incomplete request that a stream may hold while memory is scarce.

@@ -17,6 +17,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
+use urd_base::error::Unavailable;
 
 use self::responses::{not_found, text};
 use super::body::Body;
@@ -26,7 +27,6 @@ use super::node::Node;
 use super::scope::Scope;
 use super::status::Status;
 use super::{v2, v3};
-use crate::error::Unavailable;
 
 /// Answers a request to an address of `scope`.
 pub async fn serve<N: Node>(

@@ -6,13 +6,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
+use urd_base::version::ETCD_VERSION;
 
 use super::command_line;
 use super::health::{self, Checks, Parameters};
 use super::paths::redirect;
 use super::responses::{JSON, method_not_allowed, not_found, with_type};
 use crate::api::node::{Log, State, Upkeep};
-use crate::version::ETCD_VERSION;
 
 enum Page {
     Health,

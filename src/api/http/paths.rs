@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use urd_store::v2::Path;
 
 use super::responses::{with_status, with_type};
-use crate::store::v2::Path;
 
 /// Removes empty, `.` and `..` parts. A slash at the end stays.
 pub fn clean(path: &str) -> String {

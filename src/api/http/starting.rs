@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
+use urd_base::error::Unavailable;
 
 use super::pages::is_monitoring;
 use super::responses::{TEXT, not_found, text, with_type};
@@ -12,7 +13,6 @@ use crate::api::body::Body;
 use crate::api::call::{Call, Client};
 use crate::api::scope::Scope;
 use crate::api::service::Service;
-use crate::error::Unavailable;
 
 /// The reason in a failed probe of a member that does not accept clients yet.
 pub const STARTING: &str = "the member is starting";

@@ -7,13 +7,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, header};
+use urd_store::auth::User;
 
 use crate::api::call::{Client, Credentials};
 use crate::api::node::{Log, linearizable};
 use crate::api::status::Status;
 use crate::api::v3;
 use crate::auth::Secret;
-use crate::store::auth::User;
 
 /// The name and password hash of the user that a request proves: by a password, by a token, or else by its certificate.
 pub(in crate::api) async fn identify<N: Log>(

@@ -10,8 +10,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-
-use crate::store::command::Command;
+use urd_store::command::Command;
 
 /// Bytes of a request that are logged. Keys and transactions can be longer.
 const BYTES_MAX: usize = 2048;

@@ -5,9 +5,8 @@
 
 use bytes::Bytes;
 use http::{Method, Request, header};
-
-use crate::go::quote;
-use crate::limits;
+use urd_base::go::quote;
+use urd_base::limits;
 
 /// See the module's page.
 #[derive(Debug, Default)]

@@ -11,6 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, Request};
+use urd_base::version::Feature;
+use urd_store::View;
+use urd_store::auth::ROOT;
 
 use super::auth::access;
 use crate::api::call::Client;
@@ -18,9 +21,6 @@ use crate::api::http::user::identify;
 use crate::api::limits::Limits;
 use crate::api::node::{Log, Tasks, linearizable};
 use crate::api::status::Status;
-use crate::store::View;
-use crate::store::auth::ROOT;
-use crate::version::Feature;
 
 /// Error text of a denied request.
 pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \

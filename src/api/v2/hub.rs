@@ -12,10 +12,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use slab::Slab;
+use urd_store::View;
+use urd_store::v2::{FoundEvent, Interest};
 
 use super::json;
-use crate::store::View;
-use crate::store::v2::{FoundEvent, Interest};
 
 /// Events that may wait for one client.
 const EVENTS_PER_WATCH_MAX: usize = 100;
@@ -224,10 +224,11 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
+    use urd_store::Store;
+    use urd_store::command::{Batch, BatchBuilder};
+    use urd_store::v2::{Action, Path, Request};
+
     use super::*;
-    use crate::store::Store;
-    use crate::store::command::{Batch, BatchBuilder};
-    use crate::store::v2::{Action, Path, Request};
 
     /// A hub, and the store whose events it sends.
     struct Scene {

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::go::push_json;
-use crate::rfc3339::Time;
-use crate::store::v2::{Error, Event, Node};
+use urd_base::go::push_json;
+use urd_base::rfc3339::Time;
+use urd_store::v2::{Error, Event, Node};
 
 /// An event. Without its node if `bare`.
 pub(super) fn event(event: &Event, bare: bool) -> String {
@@ -122,9 +122,10 @@ pub(super) fn string(text: &mut String, bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::store::v2::{ErrorCode, EventAction};
     use bytes::Bytes;
+    use urd_store::v2::{ErrorCode, EventAction};
+
+    use super::*;
 
     fn file(key: &str, value: &str, index: u64) -> Node {
         Node {

@@ -6,6 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::limits;
+use urd_member::published::Published;
+use urd_store::v2::{Action, Error, ErrorCode, Event, Listing, Path, Request as Change};
 
 use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
@@ -20,11 +24,7 @@ use crate::api::node::{Log, Tasks, Watching, linearizable, next_turn};
 use crate::api::quota;
 use crate::api::reply::response_to;
 use crate::api::status::REQUEST_TOO_LARGE;
-use crate::error::{Rejected, Unavailable};
 use crate::fair::{Held, Share};
-use crate::limits;
-use crate::published::Published;
-use crate::store::v2::{Action, Error, ErrorCode, Event, Listing, Path, Request as Change};
 
 const NANOSECONDS: i64 = 1_000_000_000;
 

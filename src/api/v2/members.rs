@@ -5,9 +5,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::identity::added_member_id;
+use urd_base::ids::MemberId;
+use urd_base::url;
 use urd_proto::etcdserverpb::{
     Member, MemberAddResponse, MemberRemoveRequest, MemberUpdateRequest,
 };
+use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 
 use super::auth::access;
 use super::guard::Admission;
@@ -18,11 +23,6 @@ use crate::api::http::responses;
 use crate::api::node::{Log, State};
 use crate::api::reply::response_to;
 use crate::api::status::{REQUEST_TOO_LARGE, Status};
-use crate::error::Rejected;
-use crate::identity::added_member_id;
-use crate::ids::MemberId;
-use crate::store::command::{BatchBuilder, Command, Kind, MemberAdd};
-use crate::url;
 
 /// `rest` is the path after `/v2/members`.
 pub(super) async fn serve<N: Log>(

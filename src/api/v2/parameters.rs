@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use http::{Method, Request};
+use urd_store::v2::{Error, ErrorCode};
 
 use super::form::Form;
-use crate::store::v2::{Error, ErrorCode};
 
 /// See the module's page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use urd_base::go::GoDuration;
+use urd_base::rfc3339::Time;
+use urd_store::v2::Counts;
 
 use super::json;
 use crate::api::http::responses;
 use crate::api::node::{Leader, State, Upkeep};
-use crate::go::GoDuration;
-use crate::peer_traffic::RoundTrips;
-use crate::rfc3339::Time;
-use crate::store::v2::Counts;
+use crate::api::peer_traffic::RoundTrips;
 
 /// `/v2/stats/self`.
 pub(super) fn own<N: Leader + Upkeep>(node: &N, method: &Method) -> Response<Bytes> {

@@ -12,8 +12,11 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
+use urd_base::error::Rejected;
+use urd_base::limits;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
+use urd_store::auth::{Auth, Caller};
 
 use super::{cost, decode, kv, migration, serve};
 use crate::api::call::{Call, Client, Credentials};
@@ -24,9 +27,6 @@ use crate::api::reply::{Reply, ReplyStream, Respond};
 use crate::api::slow::Stages;
 use crate::api::status::{Code, Status};
 use crate::auth::{Now, Proof, Secret};
-use crate::error::Rejected;
-use crate::limits;
-use crate::store::auth::{Auth, Caller};
 
 /// Bytes of a user's name that are logged.
 const LOGGED_NAME_BYTES: usize = 64;

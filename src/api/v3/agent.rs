@@ -13,8 +13,10 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::or;
 use prost::Message;
+use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_store::auth::Caller;
 
 use super::{access, decode, dispatch, serve};
 use crate::api::call::{Call, Credentials};
@@ -23,8 +25,6 @@ use crate::api::method::Method;
 use crate::api::node::Node;
 use crate::api::reply::{Cancelled, Reply, ReplyStream, Respond, unless_cancelled};
 use crate::api::status::{Code, Status};
-use crate::error::{Rejected, Unavailable};
-use crate::store::auth::Caller;
 
 /// Maximum size of a part of a large response.
 const PART_BYTES_MAX: usize = 256 * 1024;

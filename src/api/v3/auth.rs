@@ -12,11 +12,15 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
+use urd_store::auth::{Auth, Authenticate, Caller, Request, User};
+use urd_store::command::Kind;
 
 use super::{access, await_feature, decode};
 use crate::api::call::Credentials;
@@ -26,10 +30,6 @@ use crate::api::node::{Log, Tasks, header, linearizable};
 use crate::api::reply::{Reply, response_to};
 use crate::api::status::{Code, REQUEST_TOO_LARGE, Status};
 use crate::auth::{Passwords, Secret, Tokens, new_token};
-use crate::error::{Rejected, Unavailable};
-use crate::store::auth::{Auth, Authenticate, Caller, Request, User};
-use crate::store::command::Kind;
-use crate::version::Feature;
 
 /// Attempts to log in while users change.
 const LOGIN_ATTEMPTS: usize = 16;

@@ -8,10 +8,17 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::identity::added_member_id;
+use urd_base::ids::{MemberId, Revision};
+use urd_base::url;
+use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest,
 };
+use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
+use urd_store::members::Members;
 
 use super::kv::check_size;
 use super::{await_feature, decode};
@@ -20,13 +27,6 @@ use crate::api::node::{Log, State, header};
 use crate::api::read::Read;
 use crate::api::reply::Reply;
 use crate::api::status::{Code, Status};
-use crate::error::Rejected;
-use crate::identity::added_member_id;
-use crate::ids::{MemberId, Revision};
-use crate::store::command::{BatchBuilder, Command, Kind, MemberAdd};
-use crate::store::members::Members;
-use crate::url;
-use crate::version::Feature;
 
 /// A request to promote a member automatically that is added as a voter.
 const NO_LEARNER: Status = Status {

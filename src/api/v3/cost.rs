@@ -7,8 +7,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::limits::{LIGHT_REQUEST_ITEMS_MAX, PROXIED_TXN_ITEMS_MAX, REQUEST_ITEM_BYTES};
+use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
+use urd_store as store;
 
 use super::{decode_txn, malformed};
 use crate::api::call::Call;
@@ -16,11 +20,7 @@ use crate::api::method::Method;
 use crate::api::node::State;
 use crate::api::observed::{End, Observed, Observer};
 use crate::api::status::{Code, Status};
-use crate::error::{Rejected, Unavailable};
 use crate::fair::{Decoded, Memory};
-use crate::limits::{LIGHT_REQUEST_ITEMS_MAX, PROXIED_TXN_ITEMS_MAX, REQUEST_ITEM_BYTES};
-use crate::store;
-use crate::version::Feature;
 
 /// A transaction with no more items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;

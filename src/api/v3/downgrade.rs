@@ -2,23 +2,23 @@
 //!
 //! While a downgrade is enabled, `Status`, `/version` and the metrics report its target as the version of the cluster
 //! and its storage. Nothing else changes: all members of Urd have the same version of etcd's API. A downgrade lasts
-//! until it is canceled, and Urd's [cluster version](crate::version) never decreases.
+//! until it is canceled, and Urd's [cluster version](urd_base::version) never decreases.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::version::Feature;
 use urd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use urd_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
+use urd_store::command::{Downgrade, Kind};
 
 use super::{await_feature, decode};
 use crate::api::encoded::Encoded;
 use crate::api::node::{Log, header, linearizable};
 use crate::api::reply::Reply;
 use crate::api::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
-use crate::error::Rejected;
-use crate::store::command::{Downgrade, Kind};
-use crate::version::Feature;
 
 /// `Downgrade`.
 pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
@@ -30,7 +31,6 @@ use crate::api::method::Method;
 use crate::api::node::Node;
 use crate::api::reply::Reply;
 use crate::api::status::{Code, Status};
-use crate::error::Unavailable;
 
 /// Serves all methods except [`observe`].
 pub fn call<N: Node>(

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_base::error::Unavailable;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
@@ -15,7 +16,6 @@ use crate::api::encoded::Encoded;
 use crate::api::node::{State, Tasks};
 use crate::api::reply::Reply;
 use crate::api::status::{Code, Status};
-use crate::error::Unavailable;
 
 /// As in etcd, a member without a leader is serving: it has serializable reads, and probes would otherwise restart the remaining
 /// members of a cluster that has lost its quorum. A member without a complete copy of etcd refuses all reads.

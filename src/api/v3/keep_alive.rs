@@ -11,7 +11,12 @@ use std::task::{Context, Poll, ready};
 
 use futures_lite::future::or;
 use tokio::sync::oneshot;
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::ids::LeaseId;
+use urd_base::limits;
+use urd_member::lease_request::LeaseResponse;
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use urd_store::View;
 
 use super::migration::renewal;
 use super::{access, decode, end_without_leader};
@@ -21,11 +26,6 @@ use crate::api::method::Method;
 use crate::api::node::{Leader, header};
 use crate::api::reply::{Reply, ReplyStream};
 use crate::api::status::Status;
-use crate::error::{Rejected, Unavailable};
-use crate::ids::LeaseId;
-use crate::lease_request::LeaseResponse;
-use crate::limits;
-use crate::store::View;
 
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;

@@ -11,8 +11,18 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::ids::Revision;
+use urd_base::limits;
+use urd_base::version::Feature;
+use urd_member::published::Published;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
+};
+use urd_store::command::Kind;
+use urd_store::compressed;
+use urd_store::{
+    self as store, Begun, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, View, validate,
 };
 
 use super::large::{self, Origin};
@@ -26,17 +36,7 @@ use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond, callback_for};
 use crate::api::slow::Details;
 use crate::api::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
-use crate::error::{Rejected, Unavailable};
 use crate::fair::{Credit, Held, Level};
-use crate::ids::Revision;
-use crate::limits;
-use crate::published::Published;
-use crate::store::command::Kind;
-use crate::store::compressed;
-use crate::store::{
-    self, Begun, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, View, validate,
-};
-use crate::version::Feature;
 
 /// The checks of a request that come before those of its credentials.
 pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Result<(), Status> {

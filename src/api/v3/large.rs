@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
+use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
+use urd_store::{LargeRead, Message};
 
 use crate::api::node::Tasks;
 use crate::api::reply::{Reply, ReplyStream};
 use crate::api::slow::Details;
 use crate::api::status::{CANCELLED, Code, Status};
 use crate::fair::{Credit, Held, Share};
-use crate::limits;
-use crate::store::{LargeRead, Message};
 
 /// Bytes that one slice measures. That takes less time than to encode them.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;

@@ -6,10 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::ids::LeaseId;
+use urd_base::limits;
+use urd_member::lease_request::LeaseRequest;
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use urd_store::command::Kind;
+use urd_store::lease::Lease;
+use urd_store::{View, validate};
 
 use super::decode;
 use super::migration::hold;
@@ -18,13 +25,6 @@ use crate::api::node::{Leader, State, Tasks, header, linearizable, next_turn};
 use crate::api::quota;
 use crate::api::reply::{Reply, callback_for};
 use crate::api::status::{CANCELLED, Code, Status};
-use crate::error::{Rejected, Unavailable};
-use crate::ids::LeaseId;
-use crate::lease_request::LeaseRequest;
-use crate::limits;
-use crate::store::command::Kind;
-use crate::store::lease::Lease;
-use crate::store::{View, validate};
 
 /// The TTL of a lease that does not exist.
 const NO_TTL: i64 = -1;

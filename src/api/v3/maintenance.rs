@@ -4,25 +4,25 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use urd_base::error::Unavailable;
+use urd_base::ids::MemberId;
+use urd_base::limits;
+use urd_base::version::ETCD_VERSION;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
+use urd_store::command::Kind;
+use urd_store::{HashScan, TreeHash};
 
 use super::decode;
 use crate::api::encoded::Encoded;
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, header, linearizable};
 use crate::api::reply::{Reply, unless_cancelled};
 use crate::api::status::{CANCELLED, Status};
-use crate::error::Unavailable;
 use crate::fair::Share;
-use crate::ids::MemberId;
-use crate::limits;
-use crate::store::command::Kind;
-use crate::store::{HashScan, TreeHash};
-use crate::version::ETCD_VERSION;
 
 /// Interval at which a call checks whether its defragmentation has ended.
 const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);

@@ -29,15 +29,16 @@ use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 
 pub(super) use self::access::{Rank, identify, is_root, rank};
 
+use urd_base::error::Unavailable;
+use urd_base::limits;
+use urd_base::version::Feature;
+
 use super::call::Call;
 use super::method::Method;
 use super::node::{Leader, Node, Tasks, Upkeep};
 use super::read::Read;
 use super::reply::Reply;
 use super::status::{Code, Status};
-use crate::error::Unavailable;
-use crate::limits;
-use crate::version::Feature;
 
 /// Starts a call. The response goes to `call.reply`, now or later.
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {

@@ -10,6 +10,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_lite::future::{or, yield_now};
 use prost_reflect::{DescriptorPool, FileDescriptor};
+use urd_base::error::Unavailable;
 use urd_proto::grpc_reflection_v1::server_reflection_request::MessageRequest;
 use urd_proto::grpc_reflection_v1::server_reflection_response::MessageResponse;
 use urd_proto::grpc_reflection_v1::{
@@ -21,7 +22,6 @@ use super::decode;
 use crate::api::encoded::Encoded;
 use crate::api::reply::ReplyStream;
 use crate::api::status::{Code, Status};
-use crate::error::Unavailable;
 
 /// A request has a name or two. Its response repeats it, so this limit also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;

@@ -10,18 +10,18 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use urd_base::error::Unavailable;
+use urd_base::limits::{SNAPSHOT_STALL_MAX, SNAPSHOT_STEP_RECORDS};
+use urd_formats::etcd::export::{Export, Plan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use urd_store::mirror::Phase;
 
 use super::decode;
 use crate::api::encoded::Encoded;
 use crate::api::node::{Tasks, Upkeep};
 use crate::api::reply::{Cancelled, Reply, ReplyStream};
 use crate::api::status::{CANCELLED, Code, Status};
-use crate::error::Unavailable;
-use crate::etcd::export::{Export, Plan, STORAGE_VERSION};
 use crate::fair::Share;
-use crate::limits::{SNAPSHOT_STALL_MAX, SNAPSHOT_STEP_RECORDS};
-use crate::store::mirror::Phase;
 
 /// `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;

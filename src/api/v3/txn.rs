@@ -7,7 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::limits::RANGE_SLICE_BYTES;
+use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
+use urd_store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
 
 use super::kv::{self, answer_later};
 use super::large::{self, Origin};
@@ -16,11 +20,7 @@ use crate::api::operations::Operations;
 use crate::api::reply::Reply;
 use crate::api::slow::Details;
 use crate::api::status::{CANCELLED, Status};
-use crate::error::{Rejected, Unavailable};
 use crate::fair::Held;
-use crate::limits::RANGE_SLICE_BYTES;
-use crate::published::Published;
-use crate::store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
 
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the one that has published it.
 pub fn answer_write<N: Tasks>(

@@ -3,10 +3,11 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use urd_client::tls::CipherSuite;
+
 use super::{file, run};
 use crate::config::{AutoCompaction, Config};
 use crate::logging::Level;
-use crate::tls::CipherSuite;
 
 /// The lines of the sample files, each with the first and the last minor version of etcd 3 that has it.
 const LINES: &[(u32, u32, &str)] = &[

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::config::values::{
+use urd_base::url::{Scheme, Url};
+use urd_base::values::{
     boolean, bytes, cpus, duration, duration_with_days, integer, list, milliseconds, nanoseconds,
     unsigned, urls,
 };
+
 use crate::config::{Config, ListenAddress, ListenUrl};
-use crate::url::{Scheme, Url};
 
 #[test]
 fn booleans_have_gos_syntax() {

@@ -31,7 +31,7 @@
 //!
 //! # Held leases
 //!
-//! After a migration, etcd may still renew a [held](crate::store::mirror::Hold) lease. Such a lease has no timer: it neither
+//! After a migration, etcd may still renew a [held](urd_store::mirror::Hold) lease. Such a lease has no timer: it neither
 //! expires nor gets checkpoints, and it can be renewed after its time has run out.
 
 mod wheel;
@@ -42,16 +42,16 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use urd_base::error::Unavailable;
+use urd_base::ids::{LeaseId, Term};
+use urd_base::limits;
 use urd_proto::etcdserverpb::LeaseCheckpoint;
+use urd_store::View;
+use urd_store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
+use urd_store::lease::LeaseChange;
 
 use self::wheel::{Timer, Wheel};
-use crate::error::Unavailable;
-use crate::ids::{LeaseId, Term};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::limits;
-use crate::store::View;
-use crate::store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
-use crate::store::lease::LeaseChange;
 
 /// The wheel's unit. A lease may end this much too late, plus the time until the next pass; never too early.
 const TICK: Duration = Duration::from_millis(100);

@@ -1,11 +1,12 @@
 //! Tests of the lessor with a store and a simulated clock.
 
-use super::*;
-use crate::ids::Index;
-use crate::store::Store;
-use crate::store::command::Batch;
-use crate::store::mirror::{self, Step};
+use urd_base::ids::Index;
 use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use urd_store::Store;
+use urd_store::command::Batch;
+use urd_store::mirror::{self, Step};
+
+use super::*;
 
 type Answer = (u32, LeaseResponse);
 

@@ -7,12 +7,12 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
+use urd_base::ids::Index;
+use urd_base::version::Version;
+use urd_store::command::raised_version;
 use urd_wal::WriteNumber;
 
 use super::replay;
-use crate::ids::Index;
-use crate::store::command::raised_version;
-use crate::version::Version;
 
 /// Entries in the log's order.
 #[derive(Debug, Default)]
@@ -82,9 +82,9 @@ impl ClusterChanges {
 #[cfg(test)]
 mod tests {
     use raft::eraftpb::EntryType;
+    use urd_store::command::{BatchBuilder, ClusterVersion, Command};
 
     use super::*;
-    use crate::store::command::{BatchBuilder, ClusterVersion, Command};
 
     fn write(number: u64) -> WriteNumber {
         WriteNumber(number)

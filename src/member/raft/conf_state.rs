@@ -1,10 +1,9 @@
 //! Derives raft-rs' configuration from the store's table of members.
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
-
-use crate::ids::MemberId;
-use crate::store::command::Command;
-use crate::store::members::Members;
+use urd_base::ids::MemberId;
+use urd_store::command::Command;
+use urd_store::members::Members;
 
 pub(super) fn of_members(members: &Members) -> ConfState {
     let (voters, learners) = members.conf();
@@ -50,9 +49,9 @@ fn change_of(change_type: ConfChangeType, node_id: u64) -> ConfChangeV2 {
 mod tests {
     use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
     use urd_proto::etcdserverpb::Member;
+    use urd_store::Store;
 
     use super::*;
-    use crate::store::Store;
 
     #[test]
     fn the_configuration_follows_the_table_one_change_at_a_time() {

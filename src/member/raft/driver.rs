@@ -23,6 +23,10 @@ pub use self::applying::Prepared;
 pub use self::checkpoints::LogSize;
 pub use self::elections::Follower;
 
+use urd_base::ids::{Index, Term};
+use urd_base::limits::WINDOW_BYTES_MAX;
+use urd_store::{Store, View};
+
 use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
 use self::elections::ElectionTimeout;
@@ -40,9 +44,6 @@ use super::read_index::ReadIndex;
 use super::replay::{self, ApplyObserver};
 use super::window::Window;
 use super::{conf_state, entry, logging};
-use crate::ids::{Index, Term};
-use crate::limits::WINDOW_BYTES_MAX;
-use crate::store::{Store, View};
 
 /// See the module's page. `P` is the caller's data for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {

@@ -11,14 +11,14 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use thiserror::Error;
+use urd_base::limits::NUMBER_MAX;
+use urd_base::version::NEWER;
+use urd_store::command::{Batch, DecodeError};
 use urd_wal::disk::Disk;
 use urd_wal::{AppendError, Log};
 
 use super::conf_state;
 use super::pending::ProposalId;
-use crate::limits::NUMBER_MAX;
-use crate::store::command::{Batch, DecodeError};
-use crate::version::NEWER;
 
 /// Size of an entry's head without the context.
 pub const HEAD_BYTES: usize = 13;

@@ -1,10 +1,10 @@
 //! Errors that end the member.
 
 use thiserror::Error;
+use urd_base::ids::MemberId;
+use urd_store::command::DecodeError;
 
 use super::entry::MalformedRecord;
-use crate::ids::MemberId;
-use crate::store::command::DecodeError;
 
 /// Why the member must stop. A retry would fail again.
 #[derive(Debug, Error)]

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use crate::error::Unavailable;
-use crate::ids::{Index, MemberId};
-use crate::limits;
-use crate::store::command::Command;
-use crate::store::members::{Members, is_started};
+use urd_base::error::Unavailable;
+use urd_base::ids::{Index, MemberId};
+use urd_base::limits;
+use urd_store::command::Command;
+use urd_store::members::{Members, is_started};
 
 /// Another member, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,10 +133,10 @@ fn quorum(voters: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use urd_proto::etcdserverpb::{Member, MemberPromoteRequest, MemberRemoveRequest};
+    use urd_store::Store;
+    use urd_store::command::MemberAdd;
 
     use super::*;
-    use crate::store::Store;
-    use crate::store::command::MemberAdd;
 
     const LONG: Option<Duration> = Some(Duration::from_secs(5));
     const SHORT: Option<Duration> = Some(Duration::from_secs(4));

@@ -62,6 +62,7 @@ pub mod entry;
 mod fatal;
 mod logging;
 pub(crate) mod membership;
+pub mod message;
 mod options;
 mod output;
 pub(crate) mod pending;

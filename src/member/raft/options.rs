@@ -1,7 +1,7 @@
 //! Options of the [`Driver`](super::Driver).
 
-use crate::ids::MemberId;
-use crate::limits;
+use urd_base::ids::MemberId;
+use urd_base::limits;
 
 /// Identity, timeouts and limits of a member.
 #[derive(Clone, Debug)]

@@ -3,12 +3,12 @@
 use std::pin::Pin;
 
 use raft::eraftpb::Message;
+use urd_store::auth;
+use urd_store::lease::LeaseChange;
+use urd_store::{Outcome, View};
 use urd_wal::{Completed, WriteError};
 
 use super::pending::UnknownOutcome;
-use crate::store::auth;
-use crate::store::lease::LeaseChange;
-use crate::store::{Outcome, View};
 
 /// A write to the log, for the caller to run.
 pub struct Write {

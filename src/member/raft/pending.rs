@@ -14,8 +14,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::Unavailable;
-use crate::ids::MemberId;
+use urd_base::error::Unavailable;
+use urd_base::ids::MemberId;
 
 /// Identifies a proposal in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,8 +174,9 @@ impl<P> Pending<P> {
 
 #[cfg(test)]
 mod tests {
+    use urd_base::error::Unavailable::{LeaderFailed, TimedOut};
+
     use super::*;
-    use crate::error::Unavailable::{LeaderFailed, TimedOut};
 
     /// Unbound proposals made at the given ticks, in a new term every second tick, and their encoded ids.
     fn pending(proposals: &[(u64, &'static str)]) -> (Pending<&'static str>, Vec<[u8; 24]>) {

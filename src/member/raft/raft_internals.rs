@@ -123,7 +123,7 @@ fn entry(index: u64, term: u64) -> Entry {
 
 #[test]
 fn the_version_was_checked() {
-    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.lock");
+    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.lock");
     let locked = std::fs::read_to_string(lock).unwrap();
     assert!(
         locked.contains(&format!("name = \"raft\"\nversion = \"{CHECKED_VERSION}\"")),

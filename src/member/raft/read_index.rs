@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use crate::ids::{Index, MemberId};
+use urd_base::ids::{Index, MemberId};
 
 /// See the module's page. `R` is the caller's data for a read.
 #[derive(Debug)]

@@ -4,14 +4,14 @@
 //! one. It also ends when it reads a damaged record, so each is read here. The engine has checked the files on receipt.
 
 use raft::eraftpb::Message;
+use urd_base::ids::{Index, Term};
+use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Incoming;
+use urd_store::tree::Stamp;
+use urd_store::{self as store, Store};
 use urd_wal::disk::Disk;
 
 use super::conf_state;
-use crate::ids::{Index, Term};
-use crate::limits::RECEIVED_NUMBER_MAX;
-use crate::store::{self, Store};
-use crate::tree::Stamp;
 
 /// Checks a completely received snapshot, also against the message that announced it.
 ///

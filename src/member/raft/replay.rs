@@ -8,17 +8,17 @@ use std::thread;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
+use urd_base::ids::{Index, MemberId, Revision, Term};
+use urd_base::limits;
+use urd_store::command::Batch;
+use urd_store::members::FIRST_INDEX;
+use urd_store::{Outcome, Store, View};
 use urd_wal::Entries;
 use urd_wal::disk::ReadDisk;
 
 use super::entry;
 use super::fatal::{Fatal, InvalidEntry};
 use super::pending::ProposalId;
-use crate::ids::{Index, MemberId, Revision, Term};
-use crate::limits;
-use crate::store::command::Batch;
-use crate::store::members::FIRST_INDEX;
-use crate::store::{Outcome, Store, View};
 
 /// Bytes of the entries whose pages are requested together. Those of small puts take some 20 MB.
 const LOT_BYTES: usize = 512 << 10;
@@ -162,7 +162,7 @@ pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<Vec<Outcome>, Fat
 }
 
 /// Decodes the entry that `store` applies next.
-pub(crate) fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
+pub fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
     check_next(store, &entry)?;
     decode_batch(entry)
 }

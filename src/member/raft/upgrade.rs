@@ -1,4 +1,4 @@
-//! Decides when the leader raises the cluster version; see [`version`](crate::version).
+//! Decides when the leader raises the cluster version; see [`version`](urd_base::version).
 //!
 //! The leader proposes the highest version that all members understand, learners too, once they have been connected with it
 //! for a while: a member that is down may start again with its old program, and a member that keeps restarting may be rolled
@@ -9,9 +9,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::ids::MemberId;
-use crate::store::members::Members;
-use crate::version::{Feature, PREVIOUS_RELEASE, Version};
+use urd_base::ids::MemberId;
+use urd_base::version::{Feature, PREVIOUS_RELEASE, Version};
+use urd_store::members::Members;
 
 /// See the module's page.
 #[derive(Debug)]
@@ -64,12 +64,12 @@ impl Upgrade {
 mod tests {
     use std::time::Duration;
 
+    use urd_base::ids::{Index, Term};
     use urd_proto::etcdserverpb::Member;
+    use urd_store::Store;
+    use urd_store::command::{Batch, BatchBuilder, ClusterVersion, Command};
 
     use super::*;
-    use crate::ids::{Index, Term};
-    use crate::store::Store;
-    use crate::store::command::{Batch, BatchBuilder, ClusterVersion, Command};
 
     fn store() -> Store {
         let client_ur_ls = vec!["http://127.0.0.1:2379".to_owned()];

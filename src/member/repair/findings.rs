@@ -1,7 +1,11 @@
 //! Finds out which of a member's files are damaged.
 
 use raft::eraftpb::HardState;
+use urd_base::ids::{Index, Term};
 use urd_engine::{Failure, Salvage};
+use urd_store::Store;
+use urd_store::storage;
+use urd_store::tree::Stamp;
 use urd_wal::disk::Disk;
 use urd_wal::{Offline, OpenError, salvage};
 
@@ -9,11 +13,7 @@ use super::log::Tail;
 use super::marker::Marker;
 use super::pieces::Pieces;
 use super::{Files, Setback, disk};
-use crate::ids::{Index, Term};
-use crate::member::raft::{entry, replay};
-use crate::storage;
-use crate::store::Store;
-use crate::tree::Stamp;
+use crate::raft::{entry, replay};
 
 pub(super) struct Findings {
     /// The store's last entry, or its damage.

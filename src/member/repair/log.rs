@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::eraftpb::HardState;
+use urd_base::ids::{Index, Term};
+use urd_store::tree::Stamp;
 
 use super::pieces::{Wanted, term_of};
-use crate::ids::{Index, Term};
-use crate::tree::Stamp;
 
 #[derive(Clone)]
 pub(super) struct Tail {

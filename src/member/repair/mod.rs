@@ -39,10 +39,11 @@ use self::findings::{Findings, LogState};
 use self::marker::Marker;
 pub use self::pieces::{Offer, Pieces, Wanted};
 pub(super) use self::serving::Orders;
+use urd_base::ids::{Index, MemberId};
+use urd_store::Store;
+use urd_store::storage;
+
 use super::snapshots::Arrived;
-use crate::ids::{Index, MemberId};
-use crate::storage;
-use crate::store::Store;
 
 /// The surroundings of a member under repair.
 pub trait Surroundings {

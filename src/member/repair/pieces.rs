@@ -6,10 +6,9 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
+use urd_base::ids::{Index, MemberId, Term};
 use urd_engine::{ChangeId, Salvage};
 use urd_wal::salvage::Fragment;
-
-use crate::ids::{Index, MemberId, Term};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
@@ -24,7 +23,7 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    pub(in crate::member) fn encode(self, from: MemberId) -> Bytes {
+    pub(crate) fn encode(self, from: MemberId) -> Bytes {
         let (kind, one, other) = match self {
             Self::Change(id) => (0, id.revision, id.sub.into()),
             Self::EntryBefore { index, term } => (1, index.0, term.0),
@@ -36,7 +35,7 @@ impl Wanted {
         bytes.into()
     }
 
-    pub(in crate::member) fn decode(mut bytes: &[u8]) -> Option<(MemberId, Self)> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<(MemberId, Self)> {
         let kind = bytes.try_get_u8().ok()?;
         let mut number = || bytes.try_get_u64_le().ok();
         let (from, one, other) = (number()?, number()?, number()?);

@@ -1,21 +1,17 @@
 //! A running member's responses to one under repair.
 
 use bytes::Bytes;
+use urd_base::ids::MemberId;
 
 use super::pieces::{Offer, Wanted, entry_before};
-use crate::ids::MemberId;
-use crate::member::Member;
-use crate::member::world::World;
+use crate::Member;
+use crate::world::World;
 
 /// Snapshots that were offered and are not sent yet: one for each member at most.
-pub(in crate::member) type Orders = std::collections::BTreeMap<MemberId, Offer>;
+pub(crate) type Orders = std::collections::BTreeMap<MemberId, Offer>;
 
 impl<W: World> Member<W> {
-    pub(in crate::member) fn serve_repair(
-        &mut self,
-        to: MemberId,
-        wanted: Wanted,
-    ) -> Option<Bytes> {
+    pub(crate) fn serve_repair(&mut self, to: MemberId, wanted: Wanted) -> Option<Bytes> {
         let (view, term) = (self.driver.published(), self.driver.term());
         view.members().get(to)?;
         let index = match wanted {
@@ -35,7 +31,7 @@ impl<W: World> Member<W> {
     }
 
     /// Sends the offered snapshots whose entries are published.
-    pub(in crate::member) fn send_offered_snapshots(&mut self) {
+    pub(crate) fn send_offered_snapshots(&mut self) {
         let (applied, term) = (self.driver.published().applied(), self.driver.term());
         let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;
         for (to, offer) in self.snapshots.orders.extract_if(.., is_over) {

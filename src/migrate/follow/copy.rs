@@ -8,18 +8,18 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use tokio::time::Instant;
+use urd_base::ids::Revision;
+use urd_base::version::Feature;
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::buckets::{self, ChangeKey, refused};
+use urd_formats::etcd::{Error, restore, snapshot};
 use urd_proto::etcdserverpb as pb;
+use urd_store::Record;
+use urd_store::mirror::{Change, Clear, Copied, Lease, Leases, Mirror, Snapshot, Step, Users};
+use urd_store::watch::for_each_change;
 
 use super::entries::Entries;
 use super::{Follower, Interruption, Member, Proposals};
-use crate::etcd::bolt::read::Database;
-use crate::etcd::buckets::{self, ChangeKey, refused};
-use crate::etcd::{Error, restore, snapshot};
-use crate::ids::Revision;
-use crate::store::Record;
-use crate::store::mirror::{Change, Clear, Copied, Lease, Leases, Mirror, Snapshot, Step, Users};
-use crate::store::watch::for_each_change;
-use crate::version::Feature;
 
 const FILE: &str = "etcd-snapshot.part";
 /// Approximate number of changes that one entry clears.

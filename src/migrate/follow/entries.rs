@@ -5,9 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::limits::REQUEST_BYTES_MAX;
-use crate::store::mirror::{Change, Changes};
+use urd_base::limits::REQUEST_BYTES_MAX;
+use urd_store::mirror::{Change, Changes};
 
 /// Size of an entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;

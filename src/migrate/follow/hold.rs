@@ -1,4 +1,4 @@
-//! After the switch, releases the [held](crate::store::mirror::Hold) leases that have expired at etcd, and reports the clients
+//! After the switch, releases the [held](urd_store::mirror::Hold) leases that have expired at etcd, and reports the clients
 //! that are still there.
 //!
 //! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it either. While etcd does not
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use tokio::time::{Instant, sleep};
+use urd_store::mirror::{Release, Step};
 
 use super::{Follower, Interruption, LOOK_INTERVAL, Member};
 use crate::migrate::watchers;
-use crate::store::mirror::{Release, Step};
 
 /// Time between two searches for leases that may have expired.
 const INTERVAL: Duration = Duration::from_millis(500);

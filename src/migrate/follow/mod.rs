@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`run`] has a thread on each member, and works only on the leader. The progress is replicated
-//! ([`Mirror`](crate::store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the follower
+//! ([`Mirror`](urd_store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the follower
 //! continues from the newest view.
 //!
 //! The copy starts again only if etcd has compacted revisions that are not copied yet. The store applies all changes of a
@@ -28,14 +28,14 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
+use urd_base::version::Feature;
+use urd_formats::etcd;
 use urd_proto::etcdserverpb as pb;
+use urd_store::View;
+use urd_store::mirror::{Begin, Change, Phase, Step};
 
 use super::client::Client;
 use super::is_empty;
-use crate::etcd;
-use crate::store::View;
-use crate::store::mirror::{Begin, Change, Phase, Step};
-use crate::version::Feature;
 
 /// Proposals in progress.
 const UNDER_WAY_MAX: usize = 4;

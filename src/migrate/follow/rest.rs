@@ -15,14 +15,14 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
+use urd_base::ids::LeaseId;
+use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
+use urd_store::View;
+use urd_store::auth::ROOT;
+use urd_store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
 
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member};
-use crate::ids::LeaseId;
-use crate::limits::LEASE_TTL_MAX;
-use crate::store::View;
-use crate::store::auth::ROOT;
-use crate::store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
 
 /// Shortest time between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);

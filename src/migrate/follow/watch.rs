@@ -14,10 +14,10 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
+use urd_store::mirror::{Change, Changes, Phase, Step};
 
 use super::entries::Entries;
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member, Proposals};
-use crate::store::mirror::{Change, Changes, Phase, Step};
 
 /// The smallest key, and also the end of a range without an end.
 const ALL_KEYS: &[u8] = &[0];

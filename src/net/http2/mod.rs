@@ -36,6 +36,9 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use http::request::Parts;
 use http::{Method as HttpMethod, Request, Response, StatusCode};
+use urd_base::error::Unavailable;
+use urd_proto::http2::frame::PREFACE;
+use urd_runtime as runtime;
 
 use self::calls::Calls;
 use self::failure::Failure;
@@ -53,9 +56,6 @@ use super::statistics::add;
 use super::text::plain;
 use super::transport::Transport;
 use crate::api::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
-use crate::error::Unavailable;
-use crate::runtime;
-use urd_proto::http2::frame::PREFACE;
 
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,

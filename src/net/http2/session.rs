@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use slab::Slab;
+use urd_base::error::Unavailable;
 use urd_proto::http2::frame::{
     ErrorCode, HEAD_BYTES, Head as FrameHead, STREAM_ID_MAX, WINDOW_DEFAULT, WINDOW_MAX, flag,
     kind, setting,
@@ -33,7 +34,6 @@ use super::incoming::{Incoming, check_length};
 use super::sender::Sender;
 use super::stream::{CallState, Request, Response, Stream, Window};
 use crate::api::{Code, Status, gateway};
-use crate::error::Unavailable;
 use crate::fair::Level;
 use crate::net::grpc::{Assembler, Deframer};
 use crate::net::options::{

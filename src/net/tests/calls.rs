@@ -1,8 +1,9 @@
 //! gRPC calls of well-behaved clients.
 
+use urd_runtime as runtime;
+
 use super::*;
 use crate::net::options::QUEUED_BYTES_MAX;
-use crate::runtime;
 
 #[test]
 fn a_unary_call_is_answered() {

@@ -1,7 +1,8 @@
 //! The JSON gateway over HTTP/1.1, HTTP/2 and a websocket. The test service echoes the requests of a watch.
 
+use urd_runtime as runtime;
+
 use super::*;
-use crate::runtime;
 
 /// The response to the request `{}`.
 const LINE: &str = "{\"result\":{}}\n";

@@ -1,8 +1,9 @@
 //! Clients that break the protocol or flood the server, with handwritten frames.
 
-use super::*;
-use crate::runtime;
 use urd_proto::http2::frame::PREFACE;
+use urd_runtime as runtime;
+
+use super::*;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

@@ -1,7 +1,8 @@
 //! HTTP/1.1 on the same port.
 
+use urd_runtime as runtime;
+
 use super::*;
-use crate::runtime;
 
 async fn exchange(server: &Server, request: &str) -> String {
     let mut raw = server.raw().await;
@@ -142,7 +143,10 @@ fn a_second_server_gets_an_error_that_the_address_is_in_use() {
     let error = Bound::bind(address).unwrap_err().to_string();
     assert!(error.starts_with(&format!("cannot listen on {address}: the address is in use")));
     let shared = |address| {
-        Bound::bind_shared(address, crate::tcp::Sharing { address: true, other_family: false })
+        Bound::bind_shared(
+            address,
+            urd_runtime::tcp::Sharing { address: true, other_family: false },
+        )
     };
     assert!(shared(address).unwrap_err().is_in_use(), "the first one does not share");
     let first = shared("127.0.0.1:0".parse().unwrap()).unwrap();

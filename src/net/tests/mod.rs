@@ -21,6 +21,7 @@ use bytes::{Buf, Bytes};
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use h2::client::SendRequest;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, Version};
+use urd_runtime::{self as runtime, TcpStream};
 
 use super::{Bound, Connections, ListenerOptions, Options, serve};
 use crate::api::cors::Origins;
@@ -28,7 +29,6 @@ use crate::api::gateway::Settings;
 use crate::api::{
     Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
 };
-use crate::runtime::{self, TcpStream};
 
 /// Only a test that hangs takes this long.
 const PATIENCE: Duration = Duration::from_secs(60);

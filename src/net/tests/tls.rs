@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_lite::io::AsyncWriteExt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use urd_client::tls::authority::{Authority, Request, self_signed};
+use urd_client::tls::{Identity, Settings, Stream};
+use urd_runtime as runtime;
 
 use super::*;
-use crate::runtime;
-use crate::tls::authority::{Authority, Request, self_signed};
-use crate::tls::{Identity, Settings, Stream};
 
 /// Runs a test against a server with a self-signed certificate that the client trusts.
 fn with_tls<F: Future<Output = ()>>(

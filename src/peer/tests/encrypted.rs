@@ -4,13 +4,14 @@ use std::cell::Cell;
 use std::fs;
 use std::sync::Arc;
 
+use urd_base::limits;
+use urd_client::tls::authority::{Authority, Issued, Request};
+use urd_client::tls::{Identity, Settings};
+use urd_runtime::unix as socket;
+
 use super::*;
-use crate::limits;
 use crate::peer::Endpoint;
 use crate::peer::outgoing::{Ended, dial};
-use crate::socket;
-use crate::tls::authority::{Authority, Issued, Request};
-use crate::tls::{Identity, Settings};
 
 /// A CA and a directory for its files.
 struct Issuer {

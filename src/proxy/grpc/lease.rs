@@ -12,14 +12,14 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::oneshot;
+use urd_base::error::Unavailable;
+use urd_client::{Metadata, Raw, Responses};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use urd_runtime as runtime;
 
 use super::proxy::{Proxy, copied, is_transient};
 use super::renewals::{Renewals, Renewed};
 use crate::api::{Code, Method, ReplyStream, Status};
-use crate::client::{Metadata, Raw, Responses};
-use crate::error::Unavailable;
-use crate::runtime;
 
 /// Concurrent renewals of one client.
 const UNDER_WAY_MAX: usize = 1024;

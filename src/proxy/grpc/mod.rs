@@ -27,12 +27,14 @@ use std::time::Duration;
 
 use self::proxy::Proxy;
 pub use self::settings::{Resolver, Settings};
+use urd_client::tls::{self, Identity};
+use urd_client::{self as client, Client, Source};
+use urd_runtime as runtime;
+
 use crate::api::Scope;
-use crate::client::{self, Client, Source};
 use crate::net::{self, BindError};
-use crate::runtime;
-use crate::server::{RunError, own_certificate, standalone};
-use crate::tls::{self, Identity};
+use crate::server::listeners::standalone;
+use crate::server::{RunError, own_certificate};
 
 pub struct GrpcProxy {
     /// Purpose and address of each listener, and whether it uses TLS.

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::etcdserverpb::{
@@ -15,7 +16,6 @@ use urd_proto::txn;
 
 use crate::api::v3::cost;
 use crate::api::{Code, Method, Status};
-use crate::error::Rejected;
 
 /// The prefix. Without one, messages are not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -15,14 +15,14 @@ use futures_lite::future::or;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use prost::Message;
+use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use urd_runtime as runtime;
 
 use super::proxy::Proxy;
 use crate::api::Method;
-use crate::client::{Metadata, Raw};
 use crate::metrics::proxy::{self as metrics, Saved};
-use crate::runtime;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);

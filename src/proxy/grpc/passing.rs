@@ -5,11 +5,11 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use urd_base::error::Unavailable;
+use urd_client::{Metadata, Raw, Requests, Responses};
 
 use super::proxy::{Proxy, copied, has_room};
 use crate::api::{Method, ReplyStream, Status};
-use crate::client::{Metadata, Raw, Requests, Responses};
-use crate::error::Unavailable;
 
 /// Passes on a streaming call. `message` is the request, if the call does not stream its requests.
 pub(super) async fn stream(

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_client::{Client, Metadata};
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
 use super::cache::Cache;
@@ -16,8 +17,7 @@ use super::users::Users;
 use super::watch::hub::Hub;
 use crate::api::cors::Origins;
 use crate::api::{Code, Encoded, Method, ReplyStream, Status};
-use crate::client::{Client, Metadata};
-use crate::server::standalone::Front;
+use crate::server::listeners::standalone::Front;
 
 pub struct Proxy {
     pub(super) client: Client,

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use prost::Message;
 use serde_json::{Value, json};
+use urd_client::Metadata;
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, Member, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
 };
+use urd_runtime as runtime;
 
 use super::proxy::Proxy;
 use super::settings::Resolver;
 use crate::api::{Code, Method, Status};
-use crate::client::Metadata;
-use crate::runtime;
 
 /// Pause before another attempt to register.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -5,7 +5,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_client::Metadata;
 use urd_proto::etcdserverpb::{Member, MemberListResponse};
+use urd_runtime as runtime;
 
 use super::lease::keep_alive;
 use super::proxy::Proxy;
@@ -13,8 +15,6 @@ use super::{pages, passing, registration, watch as watching};
 use crate::api::method::Streaming;
 use crate::api::v3::reflection;
 use crate::api::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
-use crate::client::Metadata;
-use crate::runtime;
 
 impl Proxy {
     /// As in etcd's proxy, the list has proxies instead of members, so that clients stay connected to proxies.

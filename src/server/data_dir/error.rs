@@ -5,9 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
-
-use crate::ownership;
-use crate::version::NEWER;
+use urd_base::ownership;
+use urd_base::version::NEWER;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, Error)]

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use urd_base::identity::InitialMember;
 
 use super::error::{DataDirError, io_error};
-use crate::identity::InitialMember;
 
 pub(in crate::server) const IDENTITY: &str = "identity.json";
 pub(super) const IDENTITY_NEW: &str = "identity.json.new";

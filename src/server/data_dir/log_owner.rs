@@ -10,10 +10,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use urd_base::random;
+
 use super::error::{DataDirError, io_error};
 use super::{has_log, is_of_log, make_private, names, replace, sync};
 use crate::config::log_dir;
-use crate::random;
 
 const TOKEN: &str = "log-token";
 /// Hidden, so that no release warns of an unknown file in the log.

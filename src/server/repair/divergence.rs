@@ -3,15 +3,16 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_base::ids::MemberId;
+use urd_runtime as runtime;
+use urd_store::View;
+
 use super::restart::{self, Cause};
 use crate::api::node::State;
-use crate::ids::MemberId;
 use crate::peer::Transport;
-use crate::runtime;
-use crate::server::hasher::{Hasher, hash_of};
+use crate::server::hashes::hasher::{Hasher, hash_of};
 use crate::server::shard::Shard;
-use crate::server::stop::Stop;
-use crate::store::View;
+use crate::server::system::stop::Stop;
 
 /// Time in which the other members apply this member's newest revision.
 const LAG: Duration = Duration::from_millis(200);

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use urd_base::identity::InitialMember;
 use urd_proto::etcdserverpb::Member;
 
-use crate::identity::InitialMember;
-use crate::server::bootstrap::record;
 use crate::server::data_dir::{self, DataDirError, IDENTITY, StoredIdentity};
+use crate::server::start::bootstrap::record;
 
 pub(in crate::server) const MEMBERS: &str = "members";
 

@@ -16,13 +16,14 @@ use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{env, thread};
 
-use crate::member::raft::Fatal;
-use crate::member::repair::marker::Marker;
-use crate::member::{Failure, raft};
+use urd_member::raft::Fatal;
+use urd_member::repair::marker::Marker;
+use urd_member::{Failure, raft};
+use urd_store::storage;
+
 use crate::server::data_dir::DataDirError;
 use crate::server::error::RunError;
-use crate::server::stop::Stop;
-use crate::storage;
+use crate::server::system::stop::Stop;
 
 /// Has the [`Origin`] of a restarted process.
 const VARIABLE: &str = "_URD_RESTART";

@@ -12,7 +12,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future::zip;
+use urd_base::ids::MemberId;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
+use urd_runtime::{self as runtime, Pool};
 use urd_wal::salvage;
 
 use super::divergence;
@@ -22,15 +24,13 @@ use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
 use crate::api::node::State;
 use crate::config::Config;
-use crate::ids::MemberId;
 use crate::peer::Transport;
-use crate::runtime::{self, Pool};
 use crate::server::data_dir::StoredIdentity;
-use crate::server::hasher::Hasher;
-use crate::server::inbox::Inbox;
-use crate::server::member_reports;
+use crate::server::hashes::hasher::Hasher;
+use crate::server::log_shard::inbox::Inbox;
 use crate::server::shard::Shard;
-use crate::server::stop::Stop;
+use crate::server::system::stop::Stop;
+use crate::server::tasks::member_reports;
 
 /// An empty file whose time is that of the last scrub. Before the first one, its time is that of the first start, and it has a
 /// line.

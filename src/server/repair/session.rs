@@ -11,32 +11,34 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::ids::{ClusterId, Index, MemberId};
+use urd_base::limits;
+use urd_formats::archive;
+use urd_member::End;
+use urd_member::peer_request::{Kind, PeerRequest};
+use urd_member::repair::marker::Marker;
+use urd_member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
+use urd_member::snapshots::{self, Arrived};
 use urd_proto::etcdserverpb::Member;
+use urd_runtime as runtime;
 
 use super::known::Known;
 use super::restart::{DIFFERS, HAS_PEERS};
-use crate::archive;
 use crate::config::{self, Config};
-use crate::ids::{ClusterId, Index, MemberId};
-use crate::limits;
-use crate::member::End;
-use crate::member::peer_request::{Kind, PeerRequest};
-use crate::member::repair::marker::Marker;
-use crate::member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
-use crate::member::snapshots::{self, Arrived};
 use crate::peer::{
     self, Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader, Transport,
 };
-use crate::runtime;
-use crate::server::bootstrap::record;
-use crate::server::certificates::Certificates;
 use crate::server::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::server::error::RunError;
-use crate::server::listen::{self, Listening};
-use crate::server::member_list::{self, MemberList};
-use crate::server::service_manager::ServiceManager;
-use crate::server::stop::{POLL_INTERVAL, Stop};
-use crate::server::{discovery, executor, options, peer_port};
+use crate::server::listeners::certificates::Certificates;
+use crate::server::listeners::listen::{self, Listening};
+use crate::server::listeners::peer_port;
+use crate::server::start::bootstrap::record;
+use crate::server::start::member_list::{self, MemberList};
+use crate::server::start::{discovery, options};
+use crate::server::system::executor;
+use crate::server::system::service_manager::ServiceManager;
+use crate::server::system::stop::{POLL_INTERVAL, Stop};
 
 /// The reason in failed probes, and the service manager's status.
 pub const STATUS: &str = "the member repairs its files";
@@ -88,7 +90,7 @@ pub fn run(
     }
     members.retain(|_| !config.force_new_cluster);
     let ids = (ClusterId(identity.cluster_id), MemberId(identity.member_id));
-    let seed = crate::random::unpredictable().map_err(RunError::Random)?;
+    let seed = urd_base::random::unpredictable().map_err(RunError::Random)?;
     let options = options::peer(config, ids, seed, &certificates.peer);
     let session = Session {
         config: config.clone(),
@@ -324,7 +326,7 @@ impl Surroundings for Around {
                 _ => runtime::sleep(POLL_INTERVAL).await,
             }
         };
-        let message = peer::snapshot_message(&header, peer, self.own)?;
+        let message = urd_member::raft::message::snapshot_message(&header, peer, self.own)?;
         let next = async || reader.next().await.map_err(|error| error.to_string());
         let arrived = snapshots::receive(self.disk.clone(), message, next, async || {}).await;
         reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();

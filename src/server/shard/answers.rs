@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::time::Instant;
 
 use crate::metrics::Metrics;
-use crate::server::signal::Signal;
+use crate::server::log_shard::signal::Signal;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use urd_base::ids::MemberId;
 
 use super::unix_nanoseconds;
-use crate::ids::MemberId;
 
 /// See the module's page.
 pub(super) struct LeaderWatch {

@@ -5,10 +5,9 @@ use std::time::Instant;
 
 use slab::Slab;
 use tokio::sync::oneshot;
-
-use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::member::Key;
-use crate::random::SplitMix64;
+use urd_base::random::SplitMix64;
+use urd_member::Key;
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 
 /// Takes the response about a lease. `None` after a timeout.
 type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);

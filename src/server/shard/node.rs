@@ -8,27 +8,27 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::oneshot;
+use urd_base::error::{Error, Rejected, Unavailable};
+use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_base::limits;
+use urd_member::Request;
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
+use urd_member::published::Published;
+use urd_runtime as runtime;
+use urd_store::auth::Caller;
+use urd_store::command::Kind;
+use urd_store::{HashKv, v2};
 
 use super::waiter::Waiter;
 use super::{Shard, Shared, unix_nanoseconds};
+use crate::api::member_report::Reported;
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
+use crate::api::peer_traffic::PeerTraffic;
 use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond};
 use crate::api::state::ShardState;
-use crate::error::{Error, Rejected, Unavailable};
-use crate::ids::{LeaseId, MemberId, Revision};
-use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::limits;
 use crate::logging;
-use crate::member::Request;
-use crate::member_report::Reported;
-use crate::peer_traffic::PeerTraffic;
-use crate::published::Published;
-use crate::runtime;
-use crate::server::uplink::Uplink;
-use crate::store::auth::Caller;
-use crate::store::command::Kind;
-use crate::store::{HashKv, v2};
+use crate::server::mesh::uplink::Uplink;
 
 impl State for Shard {
     fn is_starting(&self) -> bool {

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
+use urd_base::identity::Identity;
+use urd_member::defragmentation::Requests;
+use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
 
 use crate::api::busiest::Busiest;
@@ -12,16 +15,13 @@ use crate::api::limits::Limits;
 use crate::api::slow::SlowLog;
 use crate::api::v2::hub::Tally;
 use crate::auth::Tokens;
-use crate::identity::Identity;
-use crate::member::defragmentation::Requests;
 use crate::metrics::Metrics;
 use crate::migrate::Migration;
-use crate::published::Published;
-use crate::server::compaction_hashes::CompactionHashes;
-use crate::server::member_reports::MemberReports;
-use crate::server::observers::Observers;
-use crate::server::progress::Progress;
-use crate::server::watching::Watching;
+use crate::server::hashes::compaction_hashes::CompactionHashes;
+use crate::server::mesh::watching::Watching;
+use crate::server::system::progress::Progress;
+use crate::server::tasks::member_reports::MemberReports;
+use crate::server::tasks::observers::Observers;
 
 /// See the module's page.
 pub struct Shared {

@@ -8,10 +8,11 @@ use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_base::ids::Index;
+use urd_runtime as runtime;
+
 use super::Shard;
 use crate::api::node::State;
-use crate::ids::Index;
-use crate::runtime;
 
 /// A timer of this length expires when no task can run. Before that, the executor looks for new packets. A task that
 /// yields would keep it from that for up to 100 ms (see `runtime`).

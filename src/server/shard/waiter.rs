@@ -4,15 +4,15 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use tokio::sync::oneshot;
+use urd_base::error::Unavailable;
+use urd_member::published::Published;
+use urd_store::{Outcome, Response, View};
 
 use super::Shard;
 use crate::api::node::V2Response;
 use crate::api::reply::{Reply, Respond};
 use crate::api::slow::Stages;
 use crate::api::v3;
-use crate::error::Unavailable;
-use crate::published::Published;
-use crate::store::{Outcome, Response, View};
 
 /// Takes the outcome of a request.
 pub(super) enum Waiter {

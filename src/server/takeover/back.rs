@@ -4,7 +4,7 @@
 //! etcd's database, and the later ones its log. If raft's state has not changed since the take-over, etcd gets its own files
 //! back.
 //!
-//! Not every entry [can be translated](crate::etcd::tail). A member may drop such uncommitted entries only after the other
+//! Not every entry [can be translated](urd_formats::etcd::tail). A member may drop such uncommitted entries only after the other
 //! members have elected a leader and committed an entry without it. Then they have all acknowledged writes, and no leader
 //! counts on this member's log. The operator has to confirm that.
 
@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
+use urd_formats::etcd::import::Source;
+use urd_formats::etcd::new_member::{self, RaftState};
+use urd_formats::etcd::tail;
+use urd_formats::etcd::wal::message::{Owner, Position};
+use urd_member::raft::{Fatal, replay};
+use urd_store::Store;
 
 use super::files::Files;
-use crate::etcd::import::Source;
-use crate::etcd::new_member::{self, RaftState};
-use crate::etcd::tail;
-use crate::etcd::wal::message::{Owner, Position};
-use crate::member::raft::{Fatal, replay};
 use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths};
-use crate::store::Store;
 
 /// Why a member was not reverted.
 #[derive(Debug, Error)]

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use thiserror::Error;
+use urd_formats::etcd::import;
 
-use crate::etcd::import;
 use crate::server::data_dir::DataDirError;
-use crate::server::new_member;
+use crate::server::start::new_member;
 
 const MEGABYTE: u64 = 1_000_000;
 

@@ -49,20 +49,21 @@ use std::time::Instant;
 use raft::eraftpb::HardState;
 
 pub use self::error::Error;
+use urd_base::ids::MemberId;
+use urd_base::limits;
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::import::{self, Continuation, Source};
+use urd_formats::etcd::wal::message::Owner;
+use urd_formats::etcd::{self, restore};
+use urd_member::raft::entry;
+
 use self::files::Files;
 use super::data_dir::{DataDirError, StoredIdentity, free_bytes, log_owner, names};
 use super::error::RunError;
-use super::new_member::{NewMember, Target};
 use super::shard::unix_nanoseconds;
-use super::stop::Stop;
+use super::start::new_member::{NewMember, Target};
+use super::system::stop::Stop;
 use crate::config::Config;
-use crate::etcd::bolt::read::Database;
-use crate::etcd::import::{self, Continuation, Source};
-use crate::etcd::wal::message::Owner;
-use crate::etcd::{self, restore};
-use crate::ids::MemberId;
-use crate::limits;
-use crate::member::raft::entry;
 
 /// The status in the log and the probes during a take-over.
 pub(super) const STATUS: &str = "taking over the data of etcd";

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_engine::Engine;
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::{
@@ -19,11 +20,10 @@ use urd_proto::etcdserverpb::{
 use super::ranges::is_valid;
 use super::request::{Authenticate, Change, Request, Response};
 use super::state::{Auth, ROOT, Role, User};
-use crate::error::Rejected;
-use crate::store::encoding::header;
-use crate::store::keys;
-use crate::store::mirror::Users;
-use crate::store::store::Store;
+use crate::encoding::header;
+use crate::keys;
+use crate::mirror::Users;
+use crate::store::Store;
 
 impl Store {
     /// The users and roles as of the last applied entry, published or not.
@@ -32,22 +32,19 @@ impl Store {
     }
 
     /// Logins of the last entry, and its changes that end tokens, in order.
-    pub(crate) fn auth_changes(&self) -> &[Change] {
+    pub fn auth_changes(&self) -> &[Change] {
         &self.auth_changes
     }
 
     /// Applies a request for which its caller has permission.
-    pub(in crate::store) fn change_auth(
-        &mut self,
-        request: &Request,
-    ) -> Result<Response, Rejected> {
+    pub(crate) fn change_auth(&mut self, request: &Request) -> Result<Response, Rejected> {
         let Self { engine, state, auth_changes: changes, .. } = self;
         Editor { engine, auth: &mut state.auth, changes }.apply(request)?;
         Ok(Response { header: header(self.revision()) })
     }
 
     /// Replaces all users and roles by those of another cluster.
-    pub(in crate::store) fn replace_auth(&mut self, request: &Users) -> Result<(), Rejected> {
+    pub(crate) fn replace_auth(&mut self, request: &Users) -> Result<(), Rejected> {
         let mut new = Auth::default();
         (new.is_enabled, new.revision) = (request.is_enabled, request.revision);
         for record in &request.roles {

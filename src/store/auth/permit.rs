@@ -14,6 +14,8 @@
 //! A caller without a name or with an old revision is rejected at the first key that a request names. A request without keys
 //! passes, as in etcd.
 
+use urd_base::error::Rejected;
+use urd_base::ids::LeaseId;
 use urd_engine::Reader;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
@@ -22,14 +24,12 @@ use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequ
 use super::ranges::Operation;
 use super::request::Request;
 use super::state::{Access, Auth, Caller};
-use crate::error::Rejected;
-use crate::ids::LeaseId;
-use crate::store::command::Command;
-use crate::store::lease::{Lease, walk_attached};
-use crate::store::view::View;
+use crate::command::Command;
+use crate::lease::{Lease, walk_attached};
+use crate::view::View;
 
 /// Checks a request against the state of `reader`, while authentication is enabled.
-pub(in crate::store) fn permit(
+pub(crate) fn permit(
     auth: &Auth,
     reader: &Reader,
     caller: Option<&Caller>,
@@ -146,11 +146,7 @@ impl<'a> Permit<'a> {
 
 impl View {
     /// Checks a request against this view. `Ok` while authentication is disabled.
-    pub(crate) fn permit(
-        &self,
-        caller: Option<&Caller>,
-        command: &Command,
-    ) -> Result<(), Rejected> {
+    pub fn permit(&self, caller: Option<&Caller>, command: &Command) -> Result<(), Rejected> {
         if !self.auth().is_enabled() {
             return Ok(());
         }
@@ -158,7 +154,7 @@ impl View {
     }
 
     /// Checks a read-only transaction against this view. `Ok` while authentication is disabled.
-    pub(crate) fn permit_txn(
+    pub fn permit_txn(
         &self,
         caller: Option<&Caller>,
         request: &TxnRequest,
@@ -172,17 +168,13 @@ impl View {
 
     /// Checks that the caller may read all keys attached to a lease, as a request for them needs. `Ok` while authentication
     /// is disabled.
-    pub(crate) fn permit_lease_keys(
-        &self,
-        caller: Option<&Caller>,
-        id: LeaseId,
-    ) -> Result<(), Rejected> {
+    pub fn permit_lease_keys(&self, caller: Option<&Caller>, id: LeaseId) -> Result<(), Rejected> {
         self.permit_lease(caller, id, Operation::Read)
     }
 
     /// Checks that the caller may write all keys attached to a lease, as keeping it alive needs. `Ok` while authentication is
     /// disabled.
-    pub(crate) fn permit_lease_renewal(
+    pub fn permit_lease_renewal(
         &self,
         caller: Option<&Caller>,
         id: LeaseId,

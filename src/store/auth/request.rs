@@ -51,7 +51,7 @@ pub struct Authenticate {
     #[prost(string, tag = "2")]
     pub token: String,
     /// The auth revision at which the password was verified. If it has changed, the login is rejected with
-    /// [`AuthOldRevision`](crate::error::Rejected::AuthOldRevision), and the proposer verifies the password again.
+    /// [`AuthOldRevision`](urd_base::error::Rejected::AuthOldRevision), and the proposer verifies the password again.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
@@ -96,9 +96,9 @@ impl fmt::Debug for Change {
 /// The message of a request in an entry.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-pub(in crate::store) struct Envelope {
+pub(crate) struct Envelope {
     #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub(in crate::store) request: Option<Request>,
+    pub(crate) request: Option<Request>,
 }
 
 impl Request {

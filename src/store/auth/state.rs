@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_engine::Reader;
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
 use super::ranges::{Grants, OPEN_END, Operation, Ranges};
-use crate::error::Rejected;
-use crate::store::fault::Fault;
-use crate::store::keys;
+use crate::fault::Fault;
+use crate::keys;
 
 /// The user with all permissions, and the role that gives them.
 pub const ROOT: &str = "root";
@@ -125,7 +125,7 @@ impl User {
     }
 
     /// Whether the user was created without a password, and can only log in with a certificate.
-    pub(crate) fn has_no_password(&self) -> bool {
+    pub fn has_no_password(&self) -> bool {
         self.no_password
     }
 
@@ -350,7 +350,7 @@ impl Auth {
 
     /// Checks that the caller has the role `root`. `Ok` while authentication is disabled. As in etcd, the caller's revision
     /// does not count.
-    pub(crate) fn check_root(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
+    pub fn check_root(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         if !self.is_enabled {
             return Ok(());
         }
@@ -371,12 +371,12 @@ impl Auth {
     }
 
     /// Whether users or roles have changed since the cluster was new.
-    pub(in crate::store) fn has_changed(&self) -> bool {
+    pub(crate) fn has_changed(&self) -> bool {
         self.revision != FIRST_REVISION
     }
 
-    /// Inconsistencies of users and roles, for [`check`](fn@crate::store::check).
-    pub(in crate::store) fn faults(&self) -> Vec<String> {
+    /// Inconsistencies of users and roles, for [`check`](fn@crate::check).
+    pub(crate) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         for user in self.users() {
             let roles = user.roles.iter();
@@ -402,7 +402,7 @@ impl Auth {
     }
 
     /// `None` if a record is invalid.
-    pub(in crate::store) fn read(reader: &Reader) -> Option<Self> {
+    pub(crate) fn read(reader: &Reader) -> Option<Self> {
         let mut auth = Self::default();
         if let Some(numbers) = reader.get(keys::AUTH_KEY) {
             let (&is_enabled, revision) = numbers.split_first()?;
@@ -441,13 +441,13 @@ impl fmt::Debug for Auth {
 }
 
 /// The `auth` record with these values; `None` if a store without users and roles has no such record.
-pub(in crate::store) fn numbers(is_enabled: bool, revision: u64) -> Option<[u8; NUMBERS_BYTES]> {
+pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<[u8; NUMBERS_BYTES]> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
     (auth != Auth::default()).then(|| auth.numbers())
 }
 
 /// Whether a record of the tables `auth`, `user` and `role` is valid.
-pub(in crate::store) fn is_sound(key: &[u8], value: &[u8]) -> bool {
+pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     if key == keys::AUTH_KEY {
         return value.len() == NUMBERS_BYTES;
     }
@@ -460,6 +460,6 @@ pub(in crate::store) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Reads the users and roles of tables that may be damaged.
-pub(in crate::store) fn open(reader: &Reader) -> Result<Auth, Fault> {
+pub(crate) fn open(reader: &Reader) -> Result<Auth, Fault> {
     Auth::read(reader).ok_or_else(|| Fault::new("the record of a user or a role is not readable"))
 }

@@ -8,31 +8,31 @@ use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, LeaseId, Revision};
+use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_proto::etcdserverpb::CompactionRequest;
 
 use super::{
     Begin, Change, Changes, Clear, Compaction, Failover, Finish, Leases, Mirror, Phase, Request,
     SetPhase, Snapshot, Step, revision,
 };
-use crate::error::Rejected;
-use crate::ids::{Index, LeaseId, Revision};
-use crate::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use crate::store::change_id::ChangeId;
-use crate::store::keys::{self, MIRROR_KEY};
-use crate::store::lease::{self, Lease, LeaseChange};
-use crate::store::meta::Meta;
-use crate::store::mvcc::Writer;
-use crate::store::outcome::{Outcome, Response};
-use crate::store::record::Record;
-use crate::store::store::Store;
-use crate::store::value::Form;
-use crate::store::work::{self, spend};
+use crate::change_id::ChangeId;
+use crate::keys::{self, MIRROR_KEY};
+use crate::lease::{self, Lease, LeaseChange};
+use crate::meta::Meta;
+use crate::mvcc::Writer;
+use crate::outcome::{Outcome, Response};
+use crate::record::Record;
+use crate::store::Store;
+use crate::value::Form;
+use crate::work::{self, spend};
 
 /// TTL of a lease that only a key has named so far. It must not expire before etcd has reported the real one.
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
 
 /// Changes of keys that a step has accepted and not written yet.
-pub(in crate::store) type Unwritten = std::vec::IntoIter<Change>;
+pub(crate) type Unwritten = std::vec::IntoIter<Change>;
 
 impl Store {
     /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
@@ -41,7 +41,7 @@ impl Store {
     }
 
     /// Applies a slice of a step. `unwritten` keeps the changes of keys that are left for the next slice.
-    pub(in crate::store) fn change_mirror(
+    pub(crate) fn change_mirror(
         &mut self,
         index: Index,
         request: &Request,
@@ -122,7 +122,7 @@ impl Store {
 
     /// Whether a snapshot is being copied. Compacted changes are not removed meanwhile: a deletion could go while an older
     /// version of its key stays, and the key would be back.
-    pub(in crate::store) fn is_copying(&self) -> bool {
+    pub(crate) fn is_copying(&self) -> bool {
         self.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying)
     }
 

@@ -6,15 +6,15 @@
 //! A lease is held if it was granted before the migration ended. A release counts as a new grant, so a lease needs no mark.
 
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, LeaseId};
 use urd_engine::Reader;
 
-use crate::error::Rejected;
-use crate::ids::{Index, LeaseId};
-use crate::store::fault::Fault;
-use crate::store::keys::HOLD_KEY;
-use crate::store::lease::{self, Lease, LeaseChange};
-use crate::store::store::Store;
-use crate::store::view::View;
+use crate::fault::Fault;
+use crate::keys::HOLD_KEY;
+use crate::lease::{self, Lease, LeaseChange};
+use crate::store::Store;
+use crate::view::View;
 
 /// The record of a hold.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -43,7 +43,7 @@ impl Hold {
     }
 
     /// Reads the record from tables that may be damaged.
-    pub(in crate::store) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
+    pub(crate) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
         reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
             Fault::new(&format!("the record of held leases is not readable: {error}"))
         })

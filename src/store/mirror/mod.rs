@@ -16,7 +16,7 @@
 //! **Progress** is a record in the tables ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
 //! follow. A request that was proposed twice, or after a lost one, is rejected and changes nothing.
 //!
-//! **Clients' writes** are rejected with [`Rejected::Migrating`](crate::error::Rejected::Migrating) until the migration ends.
+//! **Clients' writes** are rejected with [`Rejected::Migrating`](urd_base::error::Rejected::Migrating) until the migration ends.
 //! Changes of the members, alarms, logins and the cluster version continue.
 
 mod apply;
@@ -28,11 +28,12 @@ use urd_proto::authpb;
 
 pub(super) use self::apply::Unwritten;
 pub use self::hold::{Hold, Release};
+use urd_base::ids::Revision;
+
 use super::compressed::for_record;
 use super::fault::Fault;
 use super::keys::MIRROR_KEY;
 use super::value::{Form, Value};
-use crate::ids::Revision;
 
 /// Progress of a migration.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -175,7 +176,7 @@ pub struct Snapshot {
 impl Mirror {
     /// Whether the copying can continue with `snapshot`: no missing change was compacted there. Otherwise the copied data must
     /// be [cleared](Step::Clear) first.
-    pub(crate) fn can_continue_from(&self, snapshot: Snapshot) -> bool {
+    pub fn can_continue_from(&self, snapshot: Snapshot) -> bool {
         let is_cleared = self.revision == 0;
         let is_same = snapshot.compacted <= self.snapshot_compacted;
         let has_all = self.revision >= 0 && (is_same || snapshot.compacted <= self.revision);
@@ -232,7 +233,7 @@ pub struct Change {
 
 impl Change {
     /// Compresses the value if that saves enough.
-    pub(crate) fn compress(&mut self) {
+    pub fn compress(&mut self) {
         let mut buffer = Vec::new();
         let value = for_record(Value::plain(&self.value), &mut buffer);
         if self.form == Form::Plain as u32 && value.form() != Form::Plain {
@@ -361,6 +362,6 @@ pub(super) fn read(reader: &Reader) -> Result<Option<Mirror>, prost::DecodeError
 
 /// The revision that a request names, if it is in range.
 fn revision(number: i64) -> Option<Revision> {
-    let is_valid = u64::try_from(number).is_ok_and(|number| number <= crate::limits::NUMBER_MAX);
+    let is_valid = u64::try_from(number).is_ok_and(|number| number <= urd_base::limits::NUMBER_MAX);
     is_valid.then_some(Revision(number))
 }

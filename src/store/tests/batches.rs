@@ -2,21 +2,21 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-
-use super::{Feed, compact, delete, put, txn_of};
-use crate::ids::{Index, Term};
-use crate::store::Store;
-use crate::store::command::{
-    Batch, BatchBuilder, ClusterVersion, Command, DecodeError, Downgrade, FORMAT_VERSION, Kind,
-    LeaseCheckpoints, LeaseExpiry, MemberAdd, raised_version,
-};
-use crate::store::{auth, mirror, v2};
-use crate::version::{UNDERSTOOD, Version};
+use urd_base::ids::{Index, Term};
+use urd_base::version::{UNDERSTOOD, Version};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     LeaseCheckpoint, LeaseGrantRequest, LeaseRevokeRequest, Member, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest,
 };
+
+use super::{Feed, compact, delete, put, txn_of};
+use crate::Store;
+use crate::command::{
+    Batch, BatchBuilder, ClusterVersion, Command, DecodeError, Downgrade, FORMAT_VERSION, Kind,
+    LeaseCheckpoints, LeaseExpiry, MemberAdd, raised_version,
+};
+use crate::{auth, mirror, v2};
 
 fn commands() -> Vec<Command> {
     vec![

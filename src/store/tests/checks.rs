@@ -1,14 +1,14 @@
 //! The check finds each kind of damage in an otherwise sound store.
 
+use urd_base::ids::{LeaseId, Revision};
 use urd_engine::Engine;
 
-use crate::ids::{LeaseId, Revision};
-use crate::store::change_id::ChangeId;
-use crate::store::meta::Meta;
-use crate::store::mvcc::append;
-use crate::store::record::Record;
-use crate::store::view::{Parts, State, View};
-use crate::store::{Fault, Store, Value, check, keys};
+use crate::change_id::ChangeId;
+use crate::meta::Meta;
+use crate::mvcc::append;
+use crate::record::Record;
+use crate::view::{Parts, State, View};
+use crate::{Fault, Store, Value, check, keys};
 
 /// A store with one key: created in revision 2, changed in 3, deleted in 4 and created again in 5.
 struct Bench {

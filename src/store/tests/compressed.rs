@@ -1,17 +1,16 @@
 //! Compressed values in entries and checkpoints.
 
 use bytes::Bytes;
+use urd_base::ids::{Index, Term};
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::generator::text;
 use super::{Feed, ok, put, range, txn_of};
-use crate::ids::{Index, Term};
-use crate::store::Store;
-use crate::store::command::{Batch, BatchBuilder, Command, DecodeError};
-use crate::store::dictionary::DICTIONARY;
-
+use crate::Store;
+use crate::command::{Batch, BatchBuilder, Command, DecodeError};
+use crate::dictionary::DICTIONARY;
 use crate::tree::Format;
 
 fn long_put(key: &str, value: Bytes) -> PutRequest {

@@ -1,10 +1,11 @@
 //! The encodings of keys and records.
 
-use crate::ids::{LeaseId, Revision};
-use crate::store::Value;
-use crate::store::change_id::ChangeId;
-use crate::store::keys;
-use crate::store::record::Record;
+use urd_base::ids::{LeaseId, Revision};
+
+use crate::Value;
+use crate::change_id::ChangeId;
+use crate::keys;
+use crate::record::Record;
 
 fn change(main: i64, sub: u32) -> ChangeId {
     ChangeId { main: Revision(main), sub }

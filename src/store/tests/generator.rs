@@ -9,7 +9,7 @@ use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::store::command::{Command, LeaseCheckpoints, LeaseExpiry};
+use crate::command::{Command, LeaseCheckpoints, LeaseExpiry};
 
 /// Keys that are prefixes of each other, contain zeros or the highest byte, or are long.
 fn keys() -> Vec<Bytes> {

@@ -2,14 +2,14 @@
 
 use std::ops::ControlFlow;
 
+use urd_base::ids::{LeaseId, Revision};
 use urd_engine::Engine;
 
 use super::generator::Generator;
 use super::{Feed, put};
-use crate::ids::{LeaseId, Revision};
-use crate::store::command::Command;
-use crate::store::load::{Change, Contents, Position, Refused};
-use crate::store::{Record, Store, Value, View, for_each_version, keys};
+use crate::command::Command;
+use crate::load::{Change, Contents, Position, Refused};
+use crate::{Record, Store, Value, View, for_each_version, keys};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Changes(Vec<Owned>);

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
+use urd_base::error::Rejected;
+use urd_base::limits::COMPARED_KEYS_MAX;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -11,11 +13,9 @@ use urd_proto::etcdserverpb::{
 
 use super::model::complete;
 use super::{Feed, bytes, delete, ok, put, range, txn_of};
-use crate::error::Rejected;
-use crate::limits::COMPARED_KEYS_MAX;
-use crate::store::command::{Batch, BatchBuilder, Command, LeaseExpiry};
-use crate::store::work::{COMPARED_KEY, DELETED_KEY, OPERATION};
-use crate::store::{LargeRead, Response, TreeHash, mirror, v2};
+use crate::command::{Batch, BatchBuilder, Command, LeaseExpiry};
+use crate::work::{COMPARED_KEY, DELETED_KEY, OPERATION};
+use crate::{LargeRead, Response, TreeHash, mirror, v2};
 
 const KEYS: usize = 1000;
 const VALUE: &str = "a value that no outcome may contain";

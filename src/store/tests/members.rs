@@ -1,18 +1,18 @@
 //! The members of a new cluster, their changes, and rejected changes.
 
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, MemberId, Term};
+use urd_base::version::{ETCD_CLUSTER_VERSION, FIRST, UNDERSTOOD, Version};
 use urd_proto::etcdserverpb::{
     DowngradeResponse, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     ResponseHeader,
 };
 
 use super::{Feed, bytes, ok, put};
-use crate::error::Rejected;
-use crate::ids::{Index, MemberId, Term};
-use crate::store::command::{ClusterVersion, Command, Downgrade, MemberAdd};
-use crate::store::keys::VERSION_KEY;
-use crate::store::members::is_started;
-use crate::store::{Response, Store, TreeHash};
-use crate::version::{ETCD_CLUSTER_VERSION, FIRST, UNDERSTOOD, Version};
+use crate::command::{ClusterVersion, Command, Downgrade, MemberAdd};
+use crate::keys::VERSION_KEY;
+use crate::members::is_started;
+use crate::{Response, Store, TreeHash};
 
 fn first(id: u64, name: &str) -> Member {
     Member { id, name: name.to_owned(), peer_ur_ls: vec![url(id)], ..Member::default() }

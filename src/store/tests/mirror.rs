@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use urd_base::error::Rejected;
+use urd_base::ids::{LeaseId, Revision};
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, MemberUpdateRequest};
 
 use super::generator::{Generator, text};
 use super::{Feed, assert_sound, bytes, compact, delete, ok, put, range, txn_of};
-use crate::error::Rejected;
-use crate::ids::{LeaseId, Revision};
-use crate::store::command::{Batch, BatchBuilder, Command, DecodeError};
-use crate::store::mirror::{
+use crate::command::{Batch, BatchBuilder, Command, DecodeError};
+use crate::mirror::{
     Begin, Change, Changes, Clear, Compaction, Copied, Finish, Lease, Leases, Phase, Request,
     SetPhase, Settled, Snapshot, Step, Users,
 };
-use crate::store::record::Live;
-use crate::store::{Outcome, Response, View, auth, validate};
+use crate::record::Live;
 use crate::tree::Format;
+use crate::{Outcome, Response, View, auth, validate};
 
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
 
@@ -398,7 +398,7 @@ fn a_lease_stays_until_its_keys_are_deleted() {
     let mut copy = follower();
     let leased = Change { lease: 7, ..version(2, 0, "a") };
     ok(copy.apply(&step(Step::Changes(changes(1, vec![leased])))));
-    assert_eq!(ttls(&copy.view())[&7], crate::limits::LEASE_TTL_MAX, "not known yet");
+    assert_eq!(ttls(&copy.view())[&7], urd_base::limits::LEASE_TTL_MAX, "not known yet");
     let set = vec![Lease { id: 7, ttl: 60, remaining: 5 }];
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
     assert_eq!(copy.view().lease(LeaseId(7)).map(|it| (it.ttl, it.remaining)), Some((60, 5)));

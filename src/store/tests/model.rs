@@ -5,18 +5,18 @@ use std::task::Poll;
 use bytes::BytesMut;
 use fastrand::Rng;
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::ids::LeaseId;
+use urd_base::limits::TXN_OPS_DEFAULT;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{AlarmType, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
 
 use super::generator::Generator;
 use super::oracle::Oracle;
 use super::{Feed, assert_sound};
-use crate::error::Rejected;
-use crate::ids::LeaseId;
-use crate::limits::TXN_OPS_DEFAULT;
-use crate::store::command::Command;
-use crate::store::lease::Lease;
-use crate::store::{
+use crate::command::Command;
+use crate::lease::Lease;
+use crate::{
     Draft, LargeRead, Outcome, RangeScan, Response, Step, TxnRead, View, has_writes, validate,
 };
 

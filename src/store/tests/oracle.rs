@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::ids::Index;
 use urd_proto::etcdserverpb::compare::TargetUnion;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op;
@@ -16,11 +18,9 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::KeyValue;
 
-use crate::error::Rejected;
-use crate::ids::Index;
-use crate::store::command::Command;
-use crate::store::lease::Lease;
-use crate::store::{HashKv, Outcome, Response};
+use crate::command::Command;
+use crate::lease::Lease;
+use crate::{HashKv, Outcome, Response};
 
 type State = BTreeMap<Bytes, KeyValue>;
 

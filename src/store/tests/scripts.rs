@@ -18,6 +18,9 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
+use urd_base::ids::LeaseId;
+use urd_base::limits::TXN_OPS_DEFAULT;
+use urd_base::scripts;
 use urd_proto::etcdserverpb::compare::TargetUnion;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op;
@@ -28,12 +31,9 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::KeyValue;
 
 use super::{Feed, compact, delete, op, put, range};
-use crate::ids::LeaseId;
-use crate::limits::TXN_OPS_DEFAULT;
-use crate::scripts;
-use crate::store::command::{Command, LeaseCheckpoints, LeaseExpiry};
-use crate::store::lease::Lease;
-use crate::store::{Outcome, Response, View, validate};
+use crate::command::{Command, LeaseCheckpoints, LeaseExpiry};
+use crate::lease::Lease;
+use crate::{Outcome, Response, View, validate};
 
 #[test]
 fn scripts_match() {

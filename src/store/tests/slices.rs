@@ -6,8 +6,8 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::model::{range_in_parts, range_in_slices};
 use super::{Feed, delete, ok, put, range};
-use crate::store::command::Command;
-use crate::store::{HashScan, RangeScan, Step, TreeHash};
+use crate::command::Command;
+use crate::{HashScan, RangeScan, Step, TreeHash};
 
 const KEYS: usize = 200;
 const VERSIONS: usize = 40;

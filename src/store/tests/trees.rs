@@ -8,8 +8,8 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 use super::generator::Generator;
 use super::load::Changes;
 use super::{Feed, open, receive};
+use crate::Store;
 use crate::storage::{self, CHECKPOINT_FILE, Failure, Stream};
-use crate::store::Store;
 
 fn random_feed(seed: u64, entries: u64) -> Feed {
     let (mut feed, mut generator) = (Feed::upgraded(), Generator::new(seed));

@@ -1,11 +1,11 @@
 //! Requests that are invalid regardless of the data. Most are in the scripts; here are those with numbers.
 
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::{bytes, delete, op, put, range, txn_of};
-use crate::error::Rejected;
-use crate::store::validate;
+use crate::validate;
 
 fn puts(keys: std::ops::Range<usize>) -> Vec<RequestOp> {
     keys.map(|key| op(Request::RequestPut(put(&key.to_string(), "")))).collect()

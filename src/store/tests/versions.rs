@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::{Feed, compact, delete, ok, put};
-use crate::store::command::Command;
-use crate::store::{View, for_each_version};
+use crate::command::Command;
+use crate::{View, for_each_version};
 
 /// Key, mod revision and sub-revision; for a put also create revision, version and value.
 fn list(view: &View, prefix: &[u8]) -> Vec<String> {

@@ -15,7 +15,7 @@ use super::meta::{Counts, Ends, Numbers};
 use super::path::Path;
 use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, Request};
-use crate::store::work::{self, spend};
+use crate::work::{self, spend};
 
 /// Earlier expirations, before the year 2000, never expire, as in etcd.
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
@@ -28,7 +28,7 @@ pub const AUTH_IS_ENABLED: &str = "true";
 
 /// Progress of a request between two slices. Only the contents of a directory that it removes take more than one.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Progress {
+pub(crate) struct Progress {
     /// The beginning of the keys in a removed directory, until they are removed too.
     content: Option<Vec<u8>>,
     outcome: Option<Box<Outcome>>,
@@ -38,7 +38,7 @@ pub(in crate::store) struct Progress {
 }
 
 impl Progress {
-    pub(in crate::store) fn apply(
+    pub(crate) fn apply(
         &mut self,
         (engine, numbers): (&mut Engine, &mut Numbers),
         request: &Request,
@@ -61,7 +61,7 @@ impl Progress {
     }
 
     /// Removes expired nodes. Returns the number of events.
-    pub(in crate::store) fn expire(
+    pub(crate) fn expire(
         &mut self,
         (engine, numbers): (&mut Engine, &mut Numbers),
         request: &Expiry,

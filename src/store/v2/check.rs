@@ -9,11 +9,11 @@ use super::keys;
 use super::meta::Numbers;
 use super::path;
 use super::record::{Record, is_dir};
-use crate::store::keys::V2_NUMBERS_KEY;
-use crate::store::view::View;
+use crate::keys::V2_NUMBERS_KEY;
+use crate::view::View;
 
 /// Whether a record of v2's tables can be read.
-pub(in crate::store) fn is_sound(key: &[u8], value: &[u8]) -> bool {
+pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     if keys::path(key).is_some() {
         return Record::read(value).is_some();
     }
@@ -41,7 +41,7 @@ impl View {
 }
 
 /// Reports the faults of a view whose records can be read.
-pub(in crate::store) fn check(view: &View, mut fault: impl FnMut(String)) {
+pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) {
     let stored = view.snapshot().get(V2_NUMBERS_KEY).and_then(Numbers::decode);
     if stored.unwrap_or_default() != *view.v2() {
         fault(format!("the view has {:?} for v2, its tables {stored:?}", view.v2()));

@@ -76,7 +76,7 @@ pub struct Event {
 
 impl Event {
     /// Whether the node is new: HTTP status 201.
-    pub(crate) fn is_created(&self) -> bool {
+    pub fn is_created(&self) -> bool {
         match self.action {
             Action::Create => true,
             Action::Set => self.prev_node.is_none(),

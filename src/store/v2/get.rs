@@ -1,5 +1,6 @@
 //! Reads nodes. A directory's contents are sorted by name, without hidden nodes, and read in slices.
 
+use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_engine::Reader;
 
 use super::error::{Error, ErrorCode};
@@ -8,8 +9,7 @@ use super::keys;
 use super::meta::Counts;
 use super::path::Path;
 use super::record::{Record, is_dir};
-use crate::limits::RANGE_SLICE_BYTES;
-use crate::store::view::View;
+use crate::view::View;
 
 /// The node at a path. The error names the first part of the path that is missing, or a file above it.
 pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, Error> {
@@ -131,7 +131,7 @@ fn close_last(open: &mut Vec<(Vec<u8>, Node)>) {
 
 impl View {
     /// Reads a node with its contents at once; see [`Listing`].
-    pub(crate) fn v2_get(&self, path: &Path, recursive: bool, now: i64) -> Result<Event, Error> {
+    pub fn v2_get(&self, path: &Path, recursive: bool, now: i64) -> Result<Event, Error> {
         let mut listing = Listing::new(self.clone(), path, recursive, now)?;
         loop {
             if let Some(event) = listing.step(usize::MAX) {
@@ -141,17 +141,17 @@ impl View {
     }
 
     /// Counts of write requests. Each member counts its reads itself.
-    pub(crate) fn v2_statistics(&self) -> Counts {
+    pub fn v2_statistics(&self) -> Counts {
         self.v2().counts
     }
 
     /// Whether v2's users and roles are enforced.
-    pub(crate) fn v2_auth_enabled(&self) -> bool {
+    pub fn v2_auth_enabled(&self) -> bool {
         self.v2().auth_enabled
     }
 
     /// The earliest expiration of any node, in nanoseconds of Unix time.
-    pub(crate) fn v2_first_expiration(&self) -> Option<i64> {
+    pub fn v2_first_expiration(&self) -> Option<i64> {
         let cursor = self.snapshot().cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING));
         if !cursor.valid() {
             return None;

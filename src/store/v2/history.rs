@@ -5,6 +5,7 @@
 //! each request removes only a few more events, so that none takes long.
 
 use prost::Message;
+use urd_base::limits;
 use urd_engine::Engine;
 
 use super::error::{Error, ErrorCode};
@@ -12,8 +13,7 @@ use super::event::{Action, Event, Node};
 use super::keys;
 use super::meta::Numbers;
 use super::path::{Path, is_hidden_below};
-use crate::limits;
-use crate::store::view::View;
+use crate::view::View;
 
 /// The most events that one new event removes because of their number.
 const DROPPED_PER_EVENT: u64 = 16;
@@ -126,7 +126,7 @@ impl View {
 
     /// The first event from index `since` on that matches `interest`, among `events_max` events. Fails with
     /// [`ErrorCode::EventIndexCleared`] if some of them are not kept any more.
-    pub(crate) fn v2_event_since(
+    pub fn v2_event_since(
         &self,
         interest: &Interest,
         since: u64,
@@ -198,18 +198,18 @@ impl FoundEvent<'_> {
     }
 
     /// Whether watchers are not notified.
-    pub(crate) fn is_refresh(&self) -> bool {
+    pub fn is_refresh(&self) -> bool {
         self.head.refresh
     }
 
     /// Whether the event removed a directory. Then it also concerns watchers of its contents.
-    pub(crate) fn has_removed_dir(&self) -> bool {
+    pub fn has_removed_dir(&self) -> bool {
         let removes = matches!(self.head.action(), Action::Delete | Action::Expire);
         removes && self.head.was_dir
     }
 
     /// Whether the event matches a watcher.
-    pub(crate) fn concerns(&self, interest: &Interest) -> bool {
+    pub fn concerns(&self, interest: &Interest) -> bool {
         !self.head.refresh && interest.concerns(&self.head.key, self.has_removed_dir())
     }
 

@@ -2,6 +2,8 @@
 //!
 //! These changes are in no entry. A member that imports data makes a checkpoint before it applies an entry.
 
+use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
+
 use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, Progress};
 use super::event::{Action, Event, Node, Outcome};
 use super::history;
@@ -10,15 +12,14 @@ use super::meta::{Counts, Numbers};
 use super::path::Path;
 use super::record::Record;
 use super::request::{Expiry, Request};
-use crate::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
-use crate::store::store::Store;
-use crate::store::view::View;
-use crate::store::work::at_once;
+use crate::store::Store;
+use crate::view::View;
+use crate::work::at_once;
 
 impl Store {
     /// Removes v2's nodes and events, and sets the index. The next event has the index after it. False: `index` is out of
     /// range.
-    pub(crate) fn begin_v2(&mut self, index: u64, counts: Counts) -> bool {
+    pub fn begin_v2(&mut self, index: u64, counts: Counts) -> bool {
         if index > RECEIVED_NUMBER_MAX {
             return false;
         }
@@ -37,7 +38,7 @@ impl Store {
 
     /// Adds the event with the next index; `None` for a change that is not visible to clients. `refresh`: watchers are not
     /// notified.
-    pub(crate) fn add_v2_event(&mut self, event: Option<Event>, refresh: bool) {
+    pub fn add_v2_event(&mut self, event: Option<Event>, refresh: bool) {
         let index = self.state.v2.index + 1;
         self.state.v2.index = index;
         let nothing = || {
@@ -53,20 +54,20 @@ impl Store {
     }
 
     /// Applies a request from another server's log, regardless of v3's alarms.
-    pub(crate) fn change_v2(&mut self, request: &Request) -> Outcome {
+    pub fn change_v2(&mut self, request: &Request) -> Outcome {
         let data = (&mut self.engine, &mut self.state.v2);
         *at_once(|work| Progress::default().apply(data, request, work))
     }
 
     /// Removes the nodes that the other server found expired.
-    pub(crate) fn expire_v2(&mut self, request: &Expiry) {
+    pub fn expire_v2(&mut self, request: &Expiry) {
         let data = (&mut self.engine, &mut self.state.v2);
         at_once(|work| Progress::default().expire(data, request, work));
     }
 
     /// Adds a node that does not exist yet. Its directory may be added later. `node.key` is the whole path; the path of an auth
     /// node has the prefix of [`Path::auth`]. False: the node is invalid.
-    pub(crate) fn put_v2_node(&mut self, node: &Node) -> bool {
+    pub fn put_v2_node(&mut self, node: &Node) -> bool {
         let path = Path::of_text(&node.key);
         let (modified, created) = (node.modified_index, node.created_index);
         let is_sound = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
@@ -89,7 +90,7 @@ impl Store {
 
 impl View {
     /// The index of the oldest kept event; the one after the newest change if there is none.
-    pub(crate) fn v2_first_event(&self) -> u64 {
+    pub fn v2_first_event(&self) -> u64 {
         self.v2().first
     }
 

@@ -1,7 +1,7 @@
-//! The keys of v2's tables. [`keys`](crate::store::keys) describes them.
+//! The keys of v2's tables. [`keys`](crate::keys) describes them.
 
 use super::path;
-use crate::store::keys::{V2_EXPIRING, V2_HISTORY, V2_NODE, number, numbered};
+use crate::keys::{V2_EXPIRING, V2_HISTORY, V2_NODE, number, numbered};
 
 /// The space of clients' nodes.
 const CLIENTS: u8 = b'1';
@@ -114,7 +114,7 @@ pub(super) fn history_key(key: &[u8]) -> Option<u64> {
 }
 
 /// Whether a key of v2's tables can be decoded.
-pub(in crate::store) fn is_sound(key: &[u8]) -> bool {
+pub(crate) fn is_sound(key: &[u8]) -> bool {
     path(key).is_some() || history_key(key).is_some() || expiring_key(key).is_some()
 }
 

@@ -10,11 +10,11 @@
 //!
 //! All big-endian. Without a record, nothing has been written yet.
 
+use urd_base::limits::NUMBER_MAX;
 use urd_engine::Reader;
 
-use crate::limits::NUMBER_MAX;
-use crate::store::fault::Fault;
-use crate::store::keys::V2_NUMBERS_KEY;
+use crate::fault::Fault;
+use crate::keys::V2_NUMBERS_KEY;
 
 const COUNTS: usize = 13;
 const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
@@ -30,7 +30,7 @@ pub struct Numbers {
     pub(super) bytes: u64,
     pub(super) counts: Counts,
     /// The value of auth's own node, cached for every request.
-    pub(in crate::store) auth_enabled: bool,
+    pub(crate) auth_enabled: bool,
 }
 
 impl Default for Numbers {
@@ -71,11 +71,11 @@ impl Ends {
 
 impl Numbers {
     /// The numbers of a new cluster. There etcd makes two writes for each member, and one for the version.
-    pub(in crate::store) fn of_cluster(members: usize) -> Self {
+    pub(crate) fn of_cluster(members: usize) -> Self {
         Self { index: 2 * members as u64 + 1, ..Self::default() }
     }
 
-    pub(in crate::store) fn encode(&self) -> [u8; NUMBERS_BYTES] {
+    pub(crate) fn encode(&self) -> [u8; NUMBERS_BYTES] {
         let Self { index, first, bytes, counts, auth_enabled } = self;
         let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
         let mut encoded = [0; NUMBERS_BYTES];
@@ -90,7 +90,7 @@ impl Numbers {
     }
 
     /// Reads the numbers from tables that may be damaged.
-    pub(in crate::store) fn open(reader: &Reader) -> Result<Self, Fault> {
+    pub(crate) fn open(reader: &Reader) -> Result<Self, Fault> {
         match reader.get(V2_NUMBERS_KEY) {
             None => Ok(Self::default()),
             Some(numbers) => {
@@ -100,7 +100,7 @@ impl Numbers {
     }
 
     /// `None` if the bytes are invalid.
-    pub(in crate::store) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; NUMBERS_BYTES] = bytes.try_into().ok()?;
         let (numbers, _) = bytes.as_chunks::<8>();
         let mut numbers = numbers.iter().map(|number| u64::from_be_bytes(*number));

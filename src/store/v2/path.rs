@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::limits;
+use urd_base::limits;
 
 /// Before the first slash of auth's paths. Clients' paths begin with the slash, so they cannot name auth's nodes.
 pub(super) const AUTH: &str = "2";
@@ -56,7 +56,7 @@ impl Path {
     }
 
     /// Whether it exceeds the limits of length or depth.
-    pub(crate) fn is_too_long(&self) -> bool {
+    pub fn is_too_long(&self) -> bool {
         self.0.len() > limits::V2_PATH_BYTES_MAX || self.parts().count() > limits::V2_PATH_PARTS_MAX
     }
 

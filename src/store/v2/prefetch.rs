@@ -1,24 +1,24 @@
-//! Prefetches the pages that v2's requests need; see [`prefetch`](crate::store::prefetch()).
+//! Prefetches the pages that v2's requests need; see [`prefetch`](crate::prefetch()).
 
 use std::hint::black_box;
 
 use super::keys;
 use super::record::Record;
 use super::request::{Action, Expiry, Request};
-use crate::store::view::View;
+use crate::view::View;
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
 /// Reads the pages that applying `request` would read. Returns the used budget.
-pub(in crate::store) fn prefetch(view: &View, request: &Request, budget: usize) -> usize {
+pub(crate) fn prefetch(view: &View, request: &Request, budget: usize) -> usize {
     let mut prefetch = Prefetch { view, budget, spent: 0 };
     prefetch.request(request);
     prefetch.spent
 }
 
 /// The same for expired nodes.
-pub(in crate::store) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) -> usize {
+pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) -> usize {
     let mut prefetch = Prefetch { view, budget, spent: 0 };
     prefetch.expiry(request);
     prefetch.spent

@@ -58,7 +58,7 @@ pub struct Request {
     #[prost(bool, tag = "12")]
     pub auth: bool,
     /// The request has no user of v3, and is rejected while only v3 has authentication. Needs
-    /// [`Feature::GuestsOfV2`](crate::version::Feature::GuestsOfV2).
+    /// [`Feature::GuestsOfV2`](urd_base::version::Feature::GuestsOfV2).
     #[prost(bool, tag = "13")]
     pub is_guest: bool,
 }

@@ -8,11 +8,12 @@ mod oracle;
 mod paths;
 mod scripts;
 
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, Term};
+
 use super::{Action, Event, EventSearch, Expiry, Interest, Outcome, Path, Request};
-use crate::error::Rejected;
-use crate::ids::{Index, Term};
-use crate::store::command::{Batch, BatchBuilder, Command};
-use crate::store::{Response, Store, View};
+use crate::command::{Batch, BatchBuilder, Command};
+use crate::{Response, Store, View};
 
 /// The time at which a test begins, in nanoseconds of Unix time.
 const START: i64 = 1_700_000_000 * SECOND;

@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use urd::tls::authority::{Authority, Issued, Request};
+use urd_client::tls::authority::{Authority, Issued, Request};
 
 use crate::tls::TlsFlags;
 
@@ -114,9 +114,10 @@ fn peer(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
     use crate::tls::HTTP_2;
-    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn created_files_can_be_loaded() {

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, FromArgMatches, Parser};
-pub use urd::config::values::duration;
-use urd::config::values::unsigned;
-use urd::manual::Request;
+use urd_base::manual::Request;
+pub use urd_base::values::duration;
+use urd_base::values::unsigned;
 
 /// Parses the command line. Exits with an error if it is invalid, or with the help if it asks for that.
 ///

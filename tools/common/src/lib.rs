@@ -17,4 +17,4 @@ pub mod size;
 pub mod target;
 pub mod tls;
 
-pub use urd::runtime;
+pub use urd_runtime as runtime;

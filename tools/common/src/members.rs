@@ -1,12 +1,14 @@
 //! Status requests to members, and the leader in their responses.
 
-use crate::grpc::endpoint::Endpoint;
-use crate::grpc::unary::{UnaryError, call};
 use std::time::Duration;
-use urd::runtime;
+
 use urd_proto::etcdserverpb::{
     MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,
 };
+use urd_runtime as runtime;
+
+use crate::grpc::endpoint::Endpoint;
+use crate::grpc::unary::{UnaryError, call};
 
 pub async fn status(endpoint: &Endpoint, timeout: Duration) -> Result<StatusResponse, UnaryError> {
     call(endpoint, "/etcdserverpb.Maintenance/Status", &StatusRequest::default(), timeout).await
@@ -55,8 +57,9 @@ pub fn leader<'a>(statuses: impl Iterator<Item = Option<&'a StatusResponse>>) ->
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use urd_proto::etcdserverpb::ResponseHeader;
+
+    use super::*;
 
     fn member(id: u64, leader: u64, raft_term: u64) -> StatusResponse {
         let header = Some(ResponseHeader { member_id: id, ..ResponseHeader::default() });

@@ -12,7 +12,7 @@
 
 use std::str::FromStr;
 
-pub use urd::client::connect::ServerAddress;
+pub use urd_client::connect::ServerAddress;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {

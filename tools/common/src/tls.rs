@@ -1,6 +1,6 @@
 //! TLS of the tools, with etcdctl's flags and rules.
 //!
-//! [`urd::tls`] reads the files, as for the server. The system's certificate authorities are trusted unless `--cacert`
+//! [`urd_client::tls`] reads the files, as for the server. The system's certificate authorities are trusted unless `--cacert`
 //! names others.
 
 use std::io;
@@ -11,8 +11,10 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
-use urd::client::connect::NO_HANDSHAKE;
-use urd::tls::{ALERT_RECEIVED, Error, Failure, Flaw, Identity, ServerDomain, Settings, Stream};
+use urd_client::connect::NO_HANDSHAKE;
+use urd_client::tls::{
+    ALERT_RECEIVED, Error, Failure, Flaw, Identity, ServerDomain, Settings, Stream,
+};
 
 use crate::target::{Security, Target};
 

@@ -1,6 +1,6 @@
 //! Endpoints from SRV records, by etcdctl's rules: `--discovery-srv`, `--discovery-srv-name`, `--insecure-discovery`.
 
-use urd::dns::{self, Found, Server};
+use urd_client::dns::{self, Found, Server};
 
 /// The service of the members' client ports.
 const SERVICE: &str = "etcd-client";

@@ -1,7 +1,7 @@
 //! Text in Go's forms, which etcdctl's users and scripts know: quoted strings, numbers, booleans and JSON.
 
-use urd::go::push_json;
-pub(crate) use urd::go::{GoDuration, quote};
+use urd_base::go::push_json;
+pub(crate) use urd_base::go::{GoDuration, quote};
 pub(crate) use urd_tools::flags::duration;
 pub(crate) use urd_tools::size::show_size;
 
@@ -89,7 +89,7 @@ fn refused(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String 
 
 /// Reads the number of a flag: decimal, or with one of Go's prefixes `0x`, `0o`, `0b` and `0`.
 pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
-    urd::config::values::integer(text).map_err(|reason| {
+    urd_base::values::integer(text).map_err(|reason| {
         let reason = reason.replace("parse error", "invalid syntax");
         format!("strconv.ParseInt: parsing {}: {reason}", quote(text.as_bytes()))
     })

@@ -32,7 +32,7 @@ fn main() -> ExitCode {
     // Not a command of clap's, which would make `urdctl ma`, short for `make-mirror`, ambiguous.
     let words = arguments.get(1..).unwrap_or_default();
     if words.first().is_some_and(|command| command == "manual") {
-        return urd::manual::run(v3::command(), words);
+        return urd_base::manual::run(v3::command(), words);
     }
     let ran = which_api(arguments).and_then(|(api, arguments)| match api {
         Api::V2 => v2::run(arguments),

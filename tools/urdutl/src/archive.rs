@@ -3,21 +3,23 @@
 //!
 //! The member may continue to archive meanwhile: files with their final names are complete.
 
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use futures_lite::future::block_on;
+use serde::Serialize;
+use urd::server::start::new_member::NewMember;
+use urd_base::ids::Revision;
+use urd_formats::archive::catalogue::{self, Span};
+use urd_formats::archive::restore::{RestoreError, check_files, plan, restore};
+use urd_formats::archive::{Error, Source, Time};
+use urd_store::storage;
+use urd_wal::disk::plain::PlainDisk;
+
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::target::Target;
 use crate::{archive_log, archive_verify, complain};
-use futures_lite::future::block_on;
-use serde::Serialize;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-use urd::archive::catalogue::{self, Span};
-use urd::archive::restore::{RestoreError, check_files, plan, restore};
-use urd::archive::{Error, Source, Time};
-use urd::ids::Revision;
-use urd::server::new_member::NewMember;
-use urd::storage;
-use urd_wal::disk::plain::PlainDisk;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use urd::archive::catalogue::Target;
-use urd::archive::restore::restore;
-use urd::client::{Client, Login, Password, Source};
-use urd::store::Store;
-use urd::store::command::{Batch, BatchBuilder, Command};
-use urd::tls;
-use urd::url::Url;
+use urd_base::url::Url;
+use urd_client::tls;
+use urd_client::{Client, Login, Password, Source};
+use urd_formats::archive::catalogue::Target;
+use urd_formats::archive::restore::restore;
 use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
+use urd_store::Store;
+use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive::Place;

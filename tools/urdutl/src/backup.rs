@@ -4,17 +4,19 @@
 //! a snapshot in memory. A copy of that file alone is only a list of other files. In earlier releases it had the data, but
 //! not the log.
 
+use std::path::Path;
+
+use futures_lite::future::block_on;
+use urd::config::state_dir;
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::{self, export};
+use urd_store::Store;
+use urd_store::{storage, tree};
+use urd_wal::disk::read_only::ReadOnlyDisk;
+
 use crate::complain;
 use crate::failure::Failure;
 use crate::member::{Member, Place, check_store};
-use futures_lite::future::block_on;
-use std::path::Path;
-use urd::config::state_dir;
-use urd::etcd::bolt::read::Database;
-use urd::etcd::{self, export};
-use urd::store::Store;
-use urd::{storage, tree};
-use urd_wal::disk::read_only::ReadOnlyDisk;
 
 /// `accepts_loss`: also opens a checkpoint without its log, with a warning.
 pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {

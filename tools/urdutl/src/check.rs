@@ -3,13 +3,15 @@
 //! Checkpoint and log are first checked separately, so that damage in one does not hide damage in the other. Then the
 //! log is applied to the checkpoint in memory. All pages are verified before any code reads them.
 
+use std::io::Write;
+
+use urd_engine::Engine;
+use urd_member::raft::replay::{decode_batch, for_each_entry};
+use urd_store::Store;
+use urd_store::tree::Stamp;
+
 use crate::failure::Failure;
 use crate::member::{Log, Member, Place, check_store, replay, verified};
-use std::io::Write;
-use urd::member::raft::replay::{decode_batch, for_each_entry};
-use urd::store::Store;
-use urd::tree::Stamp;
-use urd_engine::Engine;
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///

@@ -1,14 +1,16 @@
 //! `urdutl defrag`: lets the engine of a stopped member merge all its files.
 
+use std::path::PathBuf;
+
+use urd::config::MEMBER;
+use urd::server::data_dir::DataDir;
+use urd_formats::etcd::bolt::read::Database;
+use urd_store::Store;
+use urd_store::storage;
+
 use crate::complain;
 use crate::failure::Failure;
 use crate::member::Member;
-use std::path::PathBuf;
-use urd::config::MEMBER;
-use urd::etcd::bolt::read::Database;
-use urd::server::data_dir::DataDir;
-use urd::storage;
-use urd::store::Store;
 
 /// Give the space of a stopped member's compacted data back to the file system
 ///

@@ -1,13 +1,15 @@
 //! `urdutl downgrade`: writes a member's store in the format of the releases before the present engine.
 
+use std::io::Write;
+
+use futures_lite::future::block_on;
+use urd::server::data_dir::DataDir;
+use urd_base::version::Feature;
+use urd_store::storage;
+use urd_wal::disk::read_only::ReadOnlyDisk;
+
 use crate::failure::Failure;
 use crate::member::{Member, Place, check_store};
-use futures_lite::future::block_on;
-use std::io::Write;
-use urd::server::data_dir::DataDir;
-use urd::storage;
-use urd::version::Feature;
-use urd_wal::disk::read_only::ReadOnlyDisk;
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///

@@ -1,14 +1,16 @@
 //! `urdutl export`: creates a data directory for etcd from that of a member of Urd.
 
+use std::io::Write;
+use std::path::PathBuf;
+
+use urd_formats::etcd::new_member::{self, Error};
+use urd_formats::etcd::wal::message::Owner;
+use urd_store::members;
+
 use crate::failure::Failure;
 use crate::import::cluster_of_one;
 use crate::member::{Member, Place, check_store};
 use crate::target::Target;
-use std::io::Write;
-use std::path::PathBuf;
-use urd::etcd::new_member::{self, Error};
-use urd::etcd::wal::message::Owner;
-use urd::store::members;
 
 /// Create a data directory for etcd 3.4 to 3.7
 ///

@@ -1,15 +1,17 @@
 //! Errors and their exit codes: damaged data, or data that could not be read. Under the name `etcdutl` the codes are
 //! those of etcdutl.
 
-use crate::is_etcdutl;
 use std::io;
 use std::process::ExitCode;
-use urd::error::Rejected;
-use urd::member::raft::Fatal;
+
 use urd::server::data_dir::DataDirError;
-use urd::storage;
-use urd::store::Fault;
+use urd_base::error::Rejected;
+use urd_member::raft::Fatal;
+use urd_store::Fault;
+use urd_store::storage;
 use urd_wal::ReadError;
+
+use crate::is_etcdutl;
 
 #[derive(Debug)]
 pub(crate) enum Failure {

@@ -1,13 +1,15 @@
 //! `urdutl hashkv`: the hash by which members compare their data.
 
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use urd_formats::etcd::restore;
+
 use crate::backup;
 use crate::failure::Failure;
 use crate::member::{Member, Place, check_store};
 use crate::output::{self, Format, Row};
-use serde::Serialize;
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use urd::etcd::restore;
 
 /// Print HashKV of a backup, or of checkpoint and log as a server returns it after its start
 ///

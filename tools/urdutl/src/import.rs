@@ -1,16 +1,18 @@
 //! `urdutl import`: creates a member of Urd from the data directory of an etcd member.
 
-use crate::complain;
-use crate::failure::Failure;
-use crate::target::Target;
 use std::fmt::Write as _;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
-use urd::etcd::buckets::Member;
-use urd::etcd::import::{Error, Report, Source};
-use urd::etcd::restore;
-use urd::server::new_member::{self, NewMember};
+
+use urd::server::start::new_member::{self, NewMember};
+use urd_formats::etcd::buckets::Member;
+use urd_formats::etcd::import::{Error, Report, Source};
+use urd_formats::etcd::restore;
+
+use crate::complain;
+use crate::failure::Failure;
+use crate::target::Target;
 
 /// Create a member's data directory from that of a stopped etcd member
 ///

@@ -30,17 +30,18 @@ mod target;
 mod tree_dump;
 mod wal_dump;
 
-use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
-use failure::Failure;
-use output::Format;
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, exit};
 use std::time::{Duration, Instant};
-use urd::config::command_line::{accept_go_flags, commands_first, is_called};
-use urd::version::ETCD_VERSION;
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand};
+use failure::Failure;
+use output::Format;
+use urd_base::command_line::{accept_go_flags, commands_first, is_called};
+use urd_base::version::ETCD_VERSION;
 use urd_tools::flags;
 
 /// The default of `--timeout` in etcdutl.

@@ -1,23 +1,25 @@
 //! A member's data, locked against a server and opened read-only.
 
-use crate::complain;
-use crate::failure::Failure;
-use clap::Args;
-use futures_lite::future::block_on;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
+
+use clap::Args;
+use futures_lite::future::block_on;
 use urd::config;
-use urd::ids::MemberId;
-use urd::member::raft::replay;
-use urd::server::bootstrap;
 use urd::server::data_dir::{DataDir, StoredIdentity, log_end, log_owner};
-use urd::storage;
-use urd::store::Store;
+use urd::server::start::bootstrap;
+use urd_base::ids::MemberId;
 use urd_engine::Engine;
+use urd_member::raft::replay;
+use urd_store::Store;
+use urd_store::storage;
 use urd_wal::Offline;
 use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
+
+use crate::complain;
+use crate::failure::Failure;
 
 // The member to read. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, Args)]

@@ -1,13 +1,15 @@
 //! `urdutl revert`: replaces a member's files by those of etcd, in the same data directory.
 
+use std::io::Write;
+
+use urd::config;
+use urd::server::data_dir::DataDir;
+use urd::server::takeover::back::{self, Error, Options, Revert};
+use urd_member::raft::{Fatal, replay};
+
 use crate::complain;
 use crate::failure::Failure;
 use crate::member::{Member, Place};
-use std::io::Write;
-use urd::config;
-use urd::member::raft::{Fatal, replay};
-use urd::server::data_dir::DataDir;
-use urd::server::takeover::back::{self, Error, Options, Revert};
 
 const REMOVING_V2: &str =
     "To remove such keys, start Urd once, stop it, and revert with --without-v2";

@@ -1,13 +1,13 @@
 //! Requests as one line of text. A new kind of request gets its arm in [`command`].
 
-use urd::store::auth;
-use urd::store::command::Command;
-use urd::store::mirror::{self, Step};
-use urd::store::v2;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use urd_store::auth;
+use urd_store::command::Command;
+use urd_store::mirror::{self, Step};
+use urd_store::v2;
 
 /// A key in quotes, with escapes.
 pub(crate) fn key(key: &[u8]) -> String {
@@ -211,12 +211,13 @@ fn operations(operations: &[RequestOp]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use bytes::Bytes;
-    use urd::store::command::{LeaseCheckpoints, LeaseExpiry};
     use urd_proto::etcdserverpb::{
         CompactionRequest, Compare, LeaseCheckpoint, LeaseGrantRequest, LeaseRevokeRequest,
     };
+    use urd_store::command::{LeaseCheckpoints, LeaseExpiry};
+
+    use super::*;
 
     fn put_request() -> PutRequest {
         let (key, value) = (Bytes::from_static(b"a\0\""), Bytes::from_static(b"12345"));

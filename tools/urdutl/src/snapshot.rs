@@ -1,18 +1,20 @@
 //! `urdutl snapshot`: prints the status of a backup, and creates members from it.
 
+use std::io::Write;
+use std::path::PathBuf;
+use std::thread;
+
+use urd::server::start::new_member::{self, NewMember};
+use urd_formats::etcd;
+use urd_formats::etcd::restore;
+use urd_formats::etcd::snapshot::{Status, has_hash, verify};
+use urd_tools::size::show_size;
+
 use crate::backup::{self, failure};
 use crate::complain;
 use crate::failure::Failure;
 use crate::output::{Format, Row};
 use crate::target::Target;
-use std::io::Write;
-use std::path::PathBuf;
-use std::thread;
-use urd::etcd;
-use urd::etcd::restore;
-use urd::etcd::snapshot::{Status, has_hash, verify};
-use urd::server::new_member::{self, NewMember};
-use urd_tools::size::show_size;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {

@@ -1,17 +1,19 @@
 //! `urdutl status`: the numbers that checkpoint and log record.
 
+use std::io::Write;
+
+use serde::Serialize;
+use urd::server::data_dir::StoredIdentity;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::version::Version;
+use urd_member::raft::entry::decode_hard_state;
+use urd_member::raft::replay::for_each_entry;
+use urd_store::command::raised_version;
+use urd_store::{Statistics, Store, View};
+
 use crate::failure::Failure;
 use crate::member::{Log, Member, Place};
 use crate::output::{self, Format};
-use serde::Serialize;
-use std::io::Write;
-use urd::ids::{ClusterId, MemberId};
-use urd::member::raft::entry::decode_hard_state;
-use urd::member::raft::replay::for_each_entry;
-use urd::server::data_dir::StoredIdentity;
-use urd::store::command::raised_version;
-use urd::store::{Statistics, Store, View};
-use urd::version::Version;
 
 /// Print the numbers that checkpoint and log record, without verifying all pages
 #[derive(Debug, clap::Args)]

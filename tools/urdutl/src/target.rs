@@ -1,14 +1,16 @@
 //! Flags of commands that create a data directory: its path, and the first members of its cluster.
 
-use crate::failure::Failure;
-use crate::is_etcdutl;
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use std::ffi::OsString;
 use std::path::PathBuf;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use urd::config::{Config, Loaded};
-use urd::server::bootstrap;
-use urd::server::new_member;
-use urd::url;
+use urd::server::start::bootstrap;
+use urd::server::start::new_member;
+use urd_base::url;
+
+use crate::failure::Failure;
+use crate::is_etcdutl;
 
 // Names and defaults are those of etcdutl. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, clap::Args)]

@@ -1,12 +1,14 @@
 //! `urdutl tree dump`: every version of every key in the checkpoint.
 
-use crate::failure::Failure;
-use crate::member::{Member, Place};
-use crate::show;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
-use urd::store::{Version, for_each_version};
+
+use urd_store::{Version, for_each_version};
+
+use crate::failure::Failure;
+use crate::member::{Member, Place};
+use crate::show;
 
 /// Print the store's numbers, then each version of each key, the newest version first
 ///

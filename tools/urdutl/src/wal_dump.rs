@@ -1,12 +1,14 @@
 //! `urdutl wal dump`: the log's entries as text.
 
+use std::io::Write;
+
+use urd_base::ids::MemberId;
+use urd_member::raft::entry::decode_hard_state;
+use urd_member::raft::replay;
+
 use crate::failure::Failure;
 use crate::member::{Member, Place};
 use crate::show;
-use std::io::Write;
-use urd::ids::MemberId;
-use urd::member::raft::entry::decode_hard_state;
-use urd::member::raft::replay;
 
 /// Print the log: the hard state, then each entry with its index, term and requests
 ///

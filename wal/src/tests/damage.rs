@@ -347,7 +347,10 @@ fn a_header_is_refused_by_magic_then_version_then_checksum() {
     let magic = with(&|bytes| bytes[0..40].fill(b'x'));
     assert!(magic.contains("offset 0: found \"xxxxxxxx\"; expected \"urd-wal\\n\""), "{magic}");
     let version = with(&|bytes| (bytes[8], bytes[17]) = (9, 9));
-    assert!(version.contains("log format 9") && version.contains(crate::NEWER), "{version}");
+    assert!(
+        version.contains("log format 9") && version.contains(urd_base::version::NEWER),
+        "{version}"
+    );
     let flipped = with(&|bytes| bytes[8] = 9);
     assert!(flipped.contains("offset 32: found checksum"), "{flipped}");
     let no_version = with(&|bytes| bytes[8] = 0);

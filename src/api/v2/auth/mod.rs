@@ -10,15 +10,14 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-
 use model::{GUEST, Malformed, ROOT, Role, User, conflict};
+use urd_store::View;
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, ErrorCode};
 
 use super::refusal::{Refusal, refusal};
 use super::{guard, json};
 use crate::api::http::responses;
 use crate::api::node::{Log, State, linearizable};
-use crate::store::View;
-use crate::store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, ErrorCode};
 
 /// Attempts to change a record while other requests change it.
 const ATTEMPTS: usize = 16;

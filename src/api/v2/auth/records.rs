@@ -5,11 +5,12 @@
 
 use std::rc::Rc;
 
+use urd_store::View;
+use urd_store::v2::{Action, Error, Path, Request};
+
 use super::model::{ROOT, Role, User};
 use crate::api::node::Log;
 use crate::api::v2::refusal::{Refusal, refusal};
-use crate::store::View;
-use crate::store::v2::{Action, Error, Path, Request};
 
 pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";

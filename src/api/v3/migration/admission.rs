@@ -7,6 +7,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::error::{Rejected, Unavailable};
+use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
 
 use super::super::serve;
@@ -18,8 +20,6 @@ use crate::api::method::Method;
 use crate::api::node::{Node, State, Tasks};
 use crate::api::status::{AUTH_NOT_ENABLED, Code, Status};
 use crate::auth::Secret;
-use crate::client::{Metadata, Raw};
-use crate::error::{Rejected, Unavailable};
 
 /// Whether this member must refuse guests although its authentication is not enabled.
 #[inline]

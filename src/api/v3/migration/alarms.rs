@@ -10,6 +10,8 @@
 
 use std::time::Duration;
 
+use urd_base::error::Rejected;
+use urd_client::{CALL_TIMEOUT, Client};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -19,8 +21,6 @@ use super::ASK_TIMEOUT;
 use crate::api::method::Method;
 use crate::api::node::Tasks;
 use crate::api::status::Status;
-use crate::client::{CALL_TIMEOUT, Client};
-use crate::error::Rejected;
 
 /// The upper half of the member ids in this cluster's alarms at etcd: "urd" and a zero byte.
 const MARK: u64 = 0x7572_6400_0000_0000;

@@ -3,12 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use urd_client::Client;
+use urd_store::mirror::Phase;
+
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, go_back};
 use crate::api::node::Log;
 use crate::api::status::Status;
-use crate::client::Client;
-use crate::store::mirror::Phase;
 
 /// Interval at which the leader reads the alarms of etcd.
 const INTERVAL: Duration = Duration::from_secs(3);

@@ -8,7 +8,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
+use urd_base::error::Unavailable;
+use urd_client::Client;
 use urd_proto::etcdserverpb::RangeRequest;
+use urd_store::mirror::Phase;
 
 use super::super::{access, decode, serve};
 use super::passing::is_for_etcd;
@@ -16,9 +19,6 @@ use crate::api::call::Call;
 use crate::api::method::Method;
 use crate::api::node::Node;
 use crate::api::status::Status;
-use crate::client::Client;
-use crate::error::Unavailable;
-use crate::store::mirror::Phase;
 
 /// How long a call that works without etcd waits for etcd's response.
 const TIMEOUT: Duration = Duration::from_secs(1);

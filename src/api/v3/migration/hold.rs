@@ -1,4 +1,4 @@
-//! Requests about the leases that are [held](crate::store::mirror::Hold) after the switch, and `urdctl migrate release`.
+//! Requests about the leases that are [held](urd_store::mirror::Hold) after the switch, and `urdctl migrate release`.
 //!
 //! At the switch each lease gets its whole TTL here. So a lease that has more time left at etcd than here was last renewed at
 //! etcd: its holder has not moved.
@@ -8,8 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_base::error::Unavailable;
+use urd_base::ids::LeaseId;
+use urd_client::Client;
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use urd_proto::urdpb::Remains;
+use urd_store::command::Kind;
+use urd_store::mirror::{Release, Step};
 
 use super::switch::{newest, propose, refused};
 use super::{ASK_TIMEOUT, within};
@@ -17,12 +23,6 @@ use crate::api::method::Method;
 use crate::api::node::{Leader, Log, Tasks};
 use crate::api::reply::Reply;
 use crate::api::status::Status;
-use crate::client::Client;
-use crate::error::Unavailable;
-use crate::ids::LeaseId;
-use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::store::command::Kind;
-use crate::store::mirror::{Release, Step};
 
 /// How long a client's request about a held lease waits for etcd.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,17 +5,17 @@
 
 use std::rc::Rc;
 
+use urd_base::ids::LeaseId;
+use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
+use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
+use urd_store::mirror::{Failover, Step};
 
 use super::passing::NO_CLIENT;
 use super::switch::{newest, propose, refused};
 use super::{ASK_TIMEOUT, why_incomplete, within};
 use crate::api::node::{Log, linearizable};
 use crate::api::status::{Code, Status};
-use crate::ids::LeaseId;
-use crate::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use crate::store::mirror::{Failover, Step};
-use crate::version::Feature;
 
 pub(super) async fn finish<N: Log>(
     node: &Rc<N>,

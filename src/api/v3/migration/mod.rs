@@ -37,6 +37,9 @@ pub(in crate::api) use self::admission::is_closed;
 pub use self::guard::guard;
 pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
+use urd_base::error::{Rejected, Unavailable};
+use urd_store::mirror::Phase;
+
 use super::{decode, serve_here};
 use crate::api::call::Call;
 use crate::api::encoded::Encoded;
@@ -44,8 +47,6 @@ use crate::api::method::Method;
 use crate::api::node::{Leader, Log, Node, State, Tasks, Upkeep, header};
 use crate::api::reply::Reply;
 use crate::api::status::{Code, Status};
-use crate::error::{Rejected, Unavailable};
-use crate::store::mirror::Phase;
 
 /// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond, and is well below
 /// the 5 s after which `urdctl` gives up.

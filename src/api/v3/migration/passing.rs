@@ -13,9 +13,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::ids::LeaseId;
+use urd_client::{Client, Raw};
 use urd_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, RangeResponse, ResponseHeader,
 };
+use urd_store::command::Command;
+use urd_store::mirror::Phase;
+use urd_store::{self as store, View};
 
 use super::super::{decode, decode_txn, lease, serve};
 use super::alarms;
@@ -24,12 +30,6 @@ use crate::api::encoded::Encoded;
 use crate::api::method::Method;
 use crate::api::node::{Log, Node, State, Tasks, header, linearizable};
 use crate::api::status::{Code, Status};
-use crate::client::{Client, Raw};
-use crate::error::{Rejected, Unavailable};
-use crate::ids::LeaseId;
-use crate::store::command::Command;
-use crate::store::mirror::Phase;
-use crate::store::{self, View};
 
 /// The error of a member without `--migrate-from`.
 pub(super) const NO_CLIENT: &str =
@@ -184,7 +184,8 @@ async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> 
     if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
         return Err(Unavailable::TimedOut.into());
     }
-    let header = header(&node.state().identity, &node.published(), crate::ids::Revision(revision));
+    let header =
+        header(&node.state().identity, &node.published(), urd_base::ids::Revision(revision));
     let mut encoded = Encoded::with_capacity(answer.len() + 64);
     encoded.buffer().extend_from_slice(&answer);
     // Decoders merge both headers, and use the later values.

@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use futures_lite::future::or;
 use tokio::sync::oneshot;
+use urd_base::error::Unavailable;
+use urd_base::ids::LeaseId;
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
+use urd_store::mirror::Phase;
 
 use crate::api::node::{Leader, Tasks};
-use crate::error::Unavailable;
-use crate::ids::LeaseId;
-use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::store::mirror::Phase;
 
 /// Renews a lease at etcd or at this cluster's leader.
 pub fn renew<N: Leader>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {

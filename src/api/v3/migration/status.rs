@@ -1,8 +1,10 @@
 //! `urdctl migrate status`. The response comes in time for `urdctl` even if etcd does not respond.
 
 use futures_lite::future::zip;
+use urd_client::Client;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
+use urd_store::mirror::Phase;
 
 use super::passing::NO_CLIENT;
 use super::switch::newest;
@@ -10,9 +12,7 @@ use super::{ASK_TIMEOUT, alarms, hold, own_header, within};
 use crate::api::method::Method;
 use crate::api::node::{Leader, State};
 use crate::api::status::Status;
-use crate::client::Client;
 use crate::migrate::watchers;
-use crate::store::mirror::Phase;
 
 pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
     let migration = &node.state().migration;

@@ -18,10 +18,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
+use urd_base::ids::LeaseId;
+use urd_base::version::Feature;
+use urd_client::{CALL_TIMEOUT, Client, LEARNER};
 use urd_proto::etcdserverpb::{
     AlarmType, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
 };
 use urd_proto::urdpb::{Check, FinishResponse};
+use urd_store::command::Kind;
+use urd_store::mirror::{Finish, Phase, Request, SetPhase, Step};
 
 use super::super::maintenance;
 use super::passing::NO_CLIENT;
@@ -31,13 +36,8 @@ use crate::api::node::{Log, State, Tasks, Upkeep};
 use crate::api::quota;
 use crate::api::reply::response_to;
 use crate::api::status::{Code, Status};
-use crate::client::{CALL_TIMEOUT, Client, LEARNER};
 use crate::fair::Share;
-use crate::ids::LeaseId;
 use crate::migrate::watchers;
-use crate::store::command::Kind;
-use crate::store::mirror::{Finish, Phase, Request, SetPhase, Step};
-use crate::version::Feature;
 
 /// Timeout of a switch. The guard of the leader undoes it later.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);

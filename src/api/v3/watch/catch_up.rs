@@ -2,7 +2,10 @@
 
 use std::ops::ControlFlow;
 
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_store::View;
+use urd_store::watch::{CHANGE_COST_BYTES, Position, walk_changes};
 
 use super::deliver::STEP_BYTES;
 use super::events::Events;
@@ -11,9 +14,6 @@ use super::hub::{Hub, Sizes};
 use super::large::Large;
 use super::range::{Options, Range};
 use super::stream::Progress;
-use crate::ids::Revision;
-use crate::store::View;
-use crate::store::watch::{CHANGE_COST_BYTES, Position, walk_changes};
 
 /// Work of one step for a stream with many watchers that are behind, in watchers with few events. The shard does other
 /// work between two steps.

@@ -10,13 +10,14 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
+use urd_base::ids::Revision;
+use urd_store::View;
+use urd_store::watch::{CHANGE_COST_BYTES, Change, Position, walk_changes};
+
 use super::events::{EncodedEvents, Events};
 use super::groups::{Groups, Member};
 use super::hub::{Hub, Sizes};
 use super::stream::Progress;
-use crate::ids::Revision;
-use crate::store::View;
-use crate::store::watch::{CHANGE_COST_BYTES, Change, Position, walk_changes};
 
 /// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides.
 pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_store::View;
+use urd_store::watch::{Change, EventField};
 
 use super::range::Options;
 use crate::api::encoded::Encoded;
 use crate::fair::{Memory, counted};
-use crate::store::View;
-use crate::store::watch::{Change, EventField};
 
 /// Responses share events of at least this size. Fewer bytes are copied into each response, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;

@@ -25,12 +25,13 @@ use super::groups::{Groups, Member};
 use super::outbox::{NO_WATCH_ID, Output};
 use super::range::{Options, Range};
 pub use super::stream::Owner;
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
+use urd_store::View;
+use urd_store::auth::Caller;
+
 use super::stream::{Progress, State, Stream, Watcher};
-use crate::error::Rejected;
 use crate::fair::{Level, Memory};
-use crate::ids::Revision;
-use crate::store::View;
-use crate::store::auth::Caller;
 
 /// Bytes in an outbox. Beyond that, the watchers of the stream fall behind.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;

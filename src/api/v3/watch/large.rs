@@ -11,7 +11,12 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_lite::FutureExt;
 use prost::Message;
+use urd_base::error::Unavailable;
+use urd_base::ids::Revision;
+use urd_base::limits;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_store::View;
+use urd_store::watch::{CHANGE_COST_BYTES, Change, EventField, Position, walk_changes};
 
 use super::End;
 use super::deliver::STEP_BYTES;
@@ -20,12 +25,7 @@ use super::range::{Options, Range};
 use crate::api::node::Tasks;
 use crate::api::reply::ReplyStream;
 use crate::api::status::{Code, Status};
-use crate::error::Unavailable;
 use crate::fair::{Credit, Level, Memory, Share, counted};
-use crate::ids::Revision;
-use crate::limits;
-use crate::store::View;
-use crate::store::watch::{CHANGE_COST_BYTES, Change, EventField, Position, walk_changes};
 
 /// The least size of a part: while memory is short, an event is encoded anew for each of its parts.
 const PART_BYTES_MIN: usize = 64 * 1024;

@@ -28,6 +28,10 @@ use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 pub use self::events::Outgoing;
 pub use self::hub::{Hub, Owner, Watched, watched_keys};
+use urd_base::error::{Rejected, Unavailable};
+use urd_store::View;
+use urd_store::auth::Caller;
+
 use self::large::Large;
 use self::outbox::Output;
 use super::{access, decode, end_without_leader};
@@ -36,10 +40,7 @@ use crate::api::method::Method;
 use crate::api::node::{Leader, Tasks, Watching, header};
 use crate::api::reply::{Reply, ReplyStream};
 use crate::api::status::{Code, Status};
-use crate::error::{Rejected, Unavailable};
 use crate::fair::Share;
-use crate::store::View;
-use crate::store::auth::Caller;
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;

@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::int64;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 
 use super::events::{Outgoing, Part, SHARED_BYTES_MIN};
 use super::large::Large;
 use crate::api::encoded::{Encoded, Frames};
-use crate::ids::Revision;
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
-
-use crate::store::watch::Change;
+use urd_store::watch::Change;
 
 /// One key, or the keys from `key` on. Clones share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
-use crate::ids::Revision;
-use crate::store::auth::Auth;
 
 /// Ids of ended watchers that a stream keeps as taken.
 const RETIRED_MAX: usize = 4096;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::ids::{Index, Revision, Term};
 use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
@@ -12,16 +14,14 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
+use urd_store::auth::{self, Caller};
+use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::watch::{event, for_each_change};
+use urd_store::{Store, View};
 
 use super::hub::{Hub, Owner};
 use super::outbox::Output;
-use crate::error::Rejected;
 use crate::fair::Memory;
-use crate::ids::{Index, Revision, Term};
-use crate::store::auth::{self, Caller};
-use crate::store::command::{Batch, BatchBuilder, Command};
-use crate::store::watch::{event, for_each_change};
-use crate::store::{Store, View};
 
 struct World {
     store: Store,

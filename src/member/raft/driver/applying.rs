@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use raft::eraftpb::Entry;
+use urd_base::ids::{Index, Term};
+use urd_base::limits;
+use urd_store::command::Batch;
+use urd_store::members::Members;
+use urd_store::{LookUp, Outcome};
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::super::replay;
 use super::{Driver, Output};
-use crate::ids::{Index, Term};
-use crate::limits;
-use crate::store::command::Batch;
-use crate::store::members::Members;
-use crate::store::{LookUp, Outcome};
 
 /// The work of the first turn: some 25 puts.
 const FIRST_TURN: usize = 16 << 10;
@@ -111,7 +111,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.queue.limit = limit;
     }
 
-    /// Sets how much [work](crate::limits::APPLY_WORK_PER_PASS) may be spent on entries until the next call. At first there is
+    /// Sets how much [work](urd_base::limits::APPLY_WORK_PER_PASS) may be spent on entries until the next call. At first there is
     /// no limit.
     pub(crate) fn set_apply_work(&mut self, work: usize) {
         (self.queue.work, self.queue.spent) = (work, 0);

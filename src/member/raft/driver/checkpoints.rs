@@ -1,12 +1,12 @@
 //! Checkpoints, and the part of the log that they replace.
 
+use urd_base::ids::Index;
+use urd_base::limits;
 use urd_engine::{Done, Failure, Finished, Job, Kind, Wanted};
 use urd_wal::disk::Disk;
 
 use super::super::output::Write;
 use super::Driver;
-use crate::ids::Index;
-use crate::limits;
 
 /// Size of a part of the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,7 +61,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// See [`Log::durable_parts`](urd_wal::Log::durable_parts).
-    pub(crate) fn durable_parts(&self) -> Vec<urd_wal::Position> {
+    pub fn durable_parts(&self) -> Vec<urd_wal::Position> {
         self.log.durable_parts()
     }
 

@@ -1,14 +1,14 @@
 //! The driver's part in elections and leadership transfers.
 
 use raft::{Progress, Raft, StateRole};
+use urd_base::ids::{Index, MemberId, Term};
+use urd_base::random::SplitMix64;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::super::options::Options;
 use super::super::window::Window;
 use super::Driver;
-use crate::ids::{Index, MemberId, Term};
-use crate::random::SplitMix64;
 
 /// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
 pub(super) struct ElectionTimeout {
@@ -64,7 +64,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Whether this member is the only one.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         let (own, prs) = (self.node.raft.id, self.node.raft.prs());
         prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
     }

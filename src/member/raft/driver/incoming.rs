@@ -2,13 +2,13 @@
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::{Fatal, InvalidEntry};
 use super::super::pending::UnknownOutcome;
 use super::super::replay;
 use super::{Clock, Driver};
-use crate::ids::MemberId;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Advances all timeouts by a tick. Returns proposals whose outcome stays unknown, and reads that need another read

@@ -4,14 +4,14 @@ use std::mem;
 
 use raft::eraftpb::{ConfState, Message};
 use raft::{Progress, StateRole};
+use urd_base::ids::{Index, MemberId, Term};
+use urd_store::Store;
+use urd_store::members::{Member, Members};
 use urd_wal::disk::Disk;
 
 use super::super::conf_state;
 use super::super::fatal::Fatal;
 use super::{Driver, Output};
-use crate::ids::{Index, MemberId, Term};
-use crate::store::Store;
-use crate::store::members::{Member, Members};
 
 /// How far the removal of this member is.
 pub(super) struct Removal {
@@ -63,7 +63,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Makes `own`, this member, the only one at a start. Its peer URLs stay those of the table. See
     /// [`Store::force_new_cluster`].
-    pub(crate) fn force_new_cluster(&mut self, own: &Member) -> Result<(), Fatal> {
+    pub fn force_new_cluster(&mut self, own: &Member) -> Result<(), Fatal> {
         let known = self.members().get(MemberId(own.id)).unwrap_or(own);
         let own = Member { peer_ur_ls: known.peer_ur_ls.clone(), ..own.clone() };
         self.state.force_new_cluster(&own);

@@ -4,16 +4,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use protobuf::Message as _;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use urd_base::error::Unavailable;
+use urd_base::limits;
+use urd_base::version::{Feature, Version};
+use urd_store::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use urd_wal::disk::Disk;
 
 use super::super::conf_state;
 use super::super::entry;
 use super::super::pending::ProposalId;
 use super::Driver;
-use crate::error::Unavailable;
-use crate::limits;
-use crate::store::command::{Batch, BatchBuilder, ClusterVersion, Command};
-use crate::version::{Feature, Version};
 
 /// Upper bound of what the log needs for an entry in addition to its data.
 const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;

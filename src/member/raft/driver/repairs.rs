@@ -1,14 +1,14 @@
-//! Entries and snapshots for a member under [repair](crate::member::repair).
+//! Entries and snapshots for a member under [repair](crate::repair).
 
 use bytes::Bytes;
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
+use urd_base::ids::{Index, MemberId};
+use urd_store::View;
 use urd_wal::disk::Disk;
 
 use super::super::conf_state;
 use super::Driver;
-use crate::ids::{Index, MemberId};
-use crate::store::View;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// A durable entry as the log has it, unless it is damaged.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, ProgressTracker, SnapshotStatus, StateRole};
+use urd_base::ids::{Index, MemberId};
+use urd_base::limits;
+use urd_store::Store;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::checkpoints::LogSize;
 use super::{Driver, Output};
-use crate::ids::{Index, MemberId};
-use crate::limits;
-use crate::store::Store;
 
 /// Decides how many applied entries stay in memory.
 pub(super) struct Retention {
@@ -89,7 +89,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Bytes of the entries in memory. They exceed the usual limit while a follower catches up after a snapshot.
-    pub(crate) fn window_bytes(&self) -> usize {
+    pub fn window_bytes(&self) -> usize {
         self.node.store().bytes()
     }
 
@@ -112,7 +112,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Removes all applied entries from memory, as after many more puts.
     #[cfg(test)]
-    pub(in crate::member::raft) fn remove_applied_entries(&mut self) {
+    pub(in crate::raft) fn remove_applied_entries(&mut self) {
         let applied = self.applied().0;
         self.node.mut_store().shrink(applied, 0, 0);
     }

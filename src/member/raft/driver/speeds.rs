@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft::{ProgressState, StateRole};
+use urd_base::ids::{MemberId, Term};
 use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
 
 use super::Driver;
-use crate::ids::{MemberId, Term};
 
 /// Without writes, a disk is forgotten to be slow this many times more slowly.
 const IDLE_TICKS: u32 = 10;
@@ -107,7 +107,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// How often this member has transferred leadership because of its disk.
-    pub(crate) fn disk_transfers(&self) -> u64 {
+    pub fn disk_transfers(&self) -> u64 {
         self.disks.speeds.transfers
     }
 

@@ -14,12 +14,12 @@
 
 use raft::StateRole;
 use raft::eraftpb::Entry;
+use urd_base::ids::Index;
 use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
 
 use super::Driver;
 use super::speeds::Speeds;
-use crate::ids::Index;
 
 /// Measurements of this member's disk and of its followers' disks.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Number of whole ticks that the oldest write in flight has taken.
-    pub(crate) fn write_ticks(&self) -> u32 {
+    pub fn write_ticks(&self) -> u32 {
         u32::try_from(self.disks.oldest_write.ticks).unwrap_or(u32::MAX)
     }
 

@@ -3,15 +3,15 @@
 use std::task::{Poll, ready};
 
 use raft::eraftpb::Entry;
+use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{Done, Engine, Failure, Finished};
+use urd_store::members::Member;
+use urd_store::{Outcome, Statistics, Store, View};
 use urd_wal::disk::Disk;
 
 use super::super::replay::{self, ApplyObserver};
 use super::Driver;
 use super::applying::Prepared;
-use crate::ids::{Index, Revision, Term};
-use crate::store::members::Member;
-use crate::store::{Outcome, Statistics, Store, View};
 
 /// The store with what depends on its changes.
 pub(super) struct AppliedState {

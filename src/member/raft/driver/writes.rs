@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::{HardState, Message, MessageType};
+use urd_base::ids::Index;
 use urd_wal::WriteNumber;
-
-use crate::ids::Index;
 
 /// See the module's page.
 pub(super) struct LogWrites {

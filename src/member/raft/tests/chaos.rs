@@ -2,11 +2,12 @@
 //! membership changes. In the end all members must be equal and have all acknowledged puts. No read may miss a put that was
 //! acknowledged before the read began.
 
-use super::group::Group;
-use crate::ids::MemberId;
-use crate::random::SplitMix64;
-use crate::store::command::Command;
+use urd_base::ids::MemberId;
+use urd_base::random::SplitMix64;
 use urd_proto::etcdserverpb::{MemberPromoteRequest, MemberRemoveRequest};
+use urd_store::command::Command;
+
+use super::group::Group;
 
 const SEEDS: u64 = 20;
 const STEPS: usize = 3000;

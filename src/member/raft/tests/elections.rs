@@ -1,10 +1,10 @@
 //! Elections around membership changes, restarts and full disks.
 
+use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::MemberRemoveRequest;
+use urd_store::command::Command;
 
 use super::group::Group;
-use crate::ids::MemberId;
-use crate::store::command::Command;
 
 /// Two members, led by member 1.
 fn led_by_1() -> Group {

@@ -8,19 +8,19 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use urd_base::error::Unavailable;
+use urd_base::ids::{Index, MemberId, Revision};
+use urd_base::limits;
+use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
+use urd_store::command::{BatchBuilder, Command, MemberAdd};
+use urd_store::watch::{event, for_each_change};
+use urd_store::{Outcome, Response, Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 use urd_wal::{Log, Waiting};
 
-use crate::error::Unavailable;
-use crate::ids::{Index, MemberId, Revision};
-use crate::limits;
-use crate::member::raft::{Driver, Flow, Options, Output, Write};
-use crate::peer::{self, probe};
-use crate::store::command::{BatchBuilder, Command, MemberAdd};
-use crate::store::watch::{event, for_each_change};
-use crate::store::{Outcome, Response, Store, View};
-use crate::version::UNDERSTOOD;
+use crate::raft::message;
+use crate::raft::{Driver, Flow, Options, Output, Write};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 1 << 20;
@@ -74,10 +74,9 @@ fn assert_accepted(message: &Message) {
     let (from, to) = (MemberId(message.from), MemberId(message.to));
     let bytes = message.write_to_bytes().expect("a message");
     let refused = if message.get_msg_type() == MessageType::MsgSnapshot {
-        peer::snapshot_message(&bytes, from, to).err()
+        message::read_snapshot_message(&bytes, from, to).err()
     } else {
-        let frame = probe::frame(probe::MESSAGE, &bytes).expect("a frame of a message");
-        probe::receive(&frame, from, to).1
+        message::decode(&bytes.into(), from, to).err()
     };
     assert_eq!(refused, None, "{message:?}");
 }

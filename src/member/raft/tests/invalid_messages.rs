@@ -1,12 +1,12 @@
 //! Messages that no correct member sends. The driver ignores them or returns an error; raft-rs would panic.
 
 use raft::eraftpb::{Entry, Message, MessageType};
+use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::MemberRemoveRequest;
+use urd_store::command::{BatchBuilder, Command, FORMAT_VERSION};
 
 use super::group::Group;
-use crate::ids::MemberId;
-use crate::member::raft::Fatal;
-use crate::store::command::{BatchBuilder, Command, FORMAT_VERSION};
+use crate::raft::Fatal;
 
 /// A message of the current term from member 2 to member 1, the leader.
 fn message(group: &mut Group, message_type: MessageType) -> Message {

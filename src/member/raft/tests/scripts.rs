@@ -26,12 +26,12 @@
 use std::fmt::Write;
 
 use raft::eraftpb::{Message, MessageType};
+use urd_base::ids::MemberId;
+use urd_base::scripts;
 use urd_proto::etcdserverpb::{MemberPromoteRequest, MemberRemoveRequest};
+use urd_store::command::Command;
 
 use super::group::Group;
-use crate::ids::MemberId;
-use crate::scripts;
-use crate::store::command::Command;
 
 #[test]
 fn scripts_match() {

@@ -7,17 +7,17 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, poll_once};
+use urd_base::error::Unavailable;
+use urd_base::ids::{Index, MemberId, Revision};
+use urd_base::limits;
 use urd_engine::Wanted;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
+use urd_store::Store;
+use urd_store::command::{BatchBuilder, Command};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Offline, Waiting};
 
-use crate::error::Unavailable;
-use crate::ids::{Index, MemberId, Revision};
-use crate::limits;
-use crate::member::raft::{Driver, Fatal, Flow, Options, Output, Write, replay};
-use crate::store::Store;
-use crate::store::command::{BatchBuilder, Command};
+use crate::raft::{Driver, Fatal, Flow, Options, Output, Write, replay};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 256 << 10;

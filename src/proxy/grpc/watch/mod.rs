@@ -15,17 +15,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
+use urd_base::error::Unavailable;
+use urd_client::{Metadata, Raw, Responses};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_runtime as runtime;
 
 use self::hub::Hub;
 use super::proxy::{Proxy, is_transient};
 use super::users::Identity;
 use crate::api::v3::watch::{send, watched_keys};
 use crate::api::{Code, Method, ReplyStream, Status};
-use crate::client::{Metadata, Raw, Responses};
-use crate::error::Unavailable;
-use crate::runtime;
 
 /// Requests that one poll of a stream handles.
 const POLL_REQUESTS: usize = 64;

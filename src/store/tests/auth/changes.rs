@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::store::auth::Change;
+use crate::auth::Change;
 
 /// The error, and by how much the auth revision has grown.
 fn apply(feed: &mut Feed, command: &Command) -> (Option<Rejected>, u64) {

@@ -5,10 +5,9 @@ use urd_engine::Engine;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::*;
+use crate::Store;
 use crate::storage;
-use crate::store::Store;
-use crate::store::tests::{put, receive};
-
+use crate::tests::{put, receive};
 use crate::tree::Format;
 
 /// The first release can read a checkpoint if there were never users or roles.

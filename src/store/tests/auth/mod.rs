@@ -5,6 +5,8 @@ mod lasting;
 mod permissions;
 
 use bytes::Bytes;
+use urd_base::error::Rejected;
+use urd_base::ids::Term;
 use urd_proto::authpb::permission::Type;
 use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb::{
@@ -15,11 +17,9 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::{Feed, bytes, ok};
-use crate::error::Rejected;
-use crate::ids::Term;
-use crate::store::Outcome;
-use crate::store::auth::{Authenticate, Caller, Request};
-use crate::store::command::{Batch, BatchBuilder, Command};
+use crate::Outcome;
+use crate::auth::{Authenticate, Caller, Request};
+use crate::command::{Batch, BatchBuilder, Command};
 
 const HASHED: &str = "aGFzaA==";
 

@@ -1,5 +1,7 @@
 //! The permissions that requests need, with etcd's errors.
 
+use urd_base::ids::LeaseId;
+use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
@@ -8,11 +10,9 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::*;
-use crate::ids::LeaseId;
-use crate::store::command::{ClusterVersion, LeaseCheckpoints, LeaseExpiry};
-use crate::store::tests::{compact, delete, op, put, range, txn_of};
-use crate::store::{Response, v2};
-use crate::version::UNDERSTOOD;
+use crate::command::{ClusterVersion, LeaseCheckpoints, LeaseExpiry};
+use crate::tests::{compact, delete, op, put, range, txn_of};
+use crate::{Response, v2};
 
 const DENIED: Option<Rejected> = Some(Rejected::PermissionDenied);
 
@@ -252,7 +252,7 @@ fn a_caller_is_needed_to_change_users() {
 fn reads_are_checked_against_their_own_view() {
     let mut feed = guarded();
     let (view, ann) = (feed.view(), caller(&feed, "ann"));
-    let check = |view: &crate::store::View, caller: &Caller, key: &str, end: &str| {
+    let check = |view: &crate::View, caller: &Caller, key: &str, end: &str| {
         view.auth().check_range(Some(caller), key.as_bytes(), end.as_bytes()).err()
     };
     assert_eq!(check(&view, &ann, "a", ""), None);
@@ -284,7 +284,7 @@ fn an_earlier_view_keeps_its_permissions() {
     let before = (feed.view(), caller(&feed, "ann"));
     feed.manage(&[revoke("reader", "a", "m"), grant("reader", Type::Read, "x", "")]);
     let after = (feed.view(), caller(&feed, "ann"));
-    let may_read = |(view, ann): &(crate::store::View, Caller), key: &[u8]| {
+    let may_read = |(view, ann): &(crate::View, Caller), key: &[u8]| {
         let bob = Caller { user: "bob".into(), ..ann.clone() };
         let both = [ann, &bob].map(|it| view.auth().check_range(Some(it), key, b"").is_ok());
         assert_eq!(both[0], both[1]);

@@ -1,7 +1,7 @@
 //! The nodes of auth are in the same tree, but clients do not see them.
 
 use super::*;
-use crate::store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, ErrorCode};
+use crate::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, ErrorCode};
 
 fn auth(request: Request) -> Request {
     Request { auth: true, ..request }

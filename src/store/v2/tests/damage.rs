@@ -5,11 +5,11 @@ use urd_engine::Engine;
 
 use super::super::{history, keys, record::Record};
 use super::{Feed, SECOND, START, request, set};
-use crate::store::command::{Batch, BatchBuilder, DecodeError};
-use crate::store::keys::V2_NUMBERS_KEY;
-use crate::store::v2::{Action, Numbers, Request};
-use crate::store::view::{Parts, State};
-use crate::store::{View, check};
+use crate::command::{Batch, BatchBuilder, DecodeError};
+use crate::keys::V2_NUMBERS_KEY;
+use crate::v2::{Action, Numbers, Request};
+use crate::view::{Parts, State};
+use crate::{View, check};
 
 #[test]
 fn random_bytes_are_refused() {

@@ -1,11 +1,12 @@
 //! The events that are kept, and the watchers that get them.
 
+use urd_base::ids::Term;
+use urd_base::limits;
+
 use super::{Feed, SECOND, all_below, delete, first_event, request, set};
-use crate::ids::Term;
-use crate::limits;
-use crate::store::command::{Batch, Command};
-use crate::store::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, Path, Request};
-use crate::store::{Response, Store};
+use crate::command::{Batch, Command};
+use crate::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, Path, Request};
+use crate::{Response, Store};
 
 fn exactly(path: &str) -> Interest {
     Interest { path: Path::new(path), recursive: false, hidden: false }
@@ -184,7 +185,7 @@ fn the_number_of_expired_nodes_is_limited() {
 /// Alarms reject changes in v2 as in v3.
 #[test]
 fn alarms_affect_v2() {
-    use crate::error::Rejected;
+    use urd_base::error::Rejected;
     use urd_proto::etcdserverpb::AlarmRequest;
     let mut feed = Feed::new();
     feed.apply(set("/a", "1")).expect("the request is valid");

@@ -3,16 +3,14 @@
 
 use fastrand::Rng;
 use futures_lite::future::block_on;
+use urd_base::ids::{Revision, Term};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::oracle::Oracle;
 use super::{Feed, SECOND, START, first_event};
-use crate::ids::{Revision, Term};
-use crate::store::command::{Batch, BatchBuilder, Command};
-use crate::store::v2::{
-    Action, ErrorCode, Expiry, Interest, Listing, Node, Outcome, Path, Request,
-};
-use crate::store::{Store, TreeHash, View};
+use crate::command::{Batch, BatchBuilder, Command};
+use crate::v2::{Action, ErrorCode, Expiry, Interest, Listing, Node, Outcome, Path, Request};
+use crate::{Store, TreeHash, View};
 
 const REQUESTS: usize = 600;
 const SEEDS: u64 = 12;
@@ -146,7 +144,7 @@ fn run(seed: u64) {
             }
         }
         if step % 50 == 0 {
-            assert_eq!(crate::store::check(&view), [], "{at}");
+            assert_eq!(crate::check(&view), [], "{at}");
         }
     }
     feed.finish();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::SECOND;
-use crate::store::v2::{
+use crate::v2::{
     Action, Error, ErrorCode, Event, EventAction, Interest, Node, Outcome, Path, Request,
 };
 

@@ -71,10 +71,10 @@ fn keys_are_in_depth_first_order() {
 
 #[test]
 fn long_paths_are_refused() {
-    let deep = "/a".repeat(crate::limits::V2_PATH_PARTS_MAX);
+    let deep = "/a".repeat(urd_base::limits::V2_PATH_PARTS_MAX);
     assert!(!Path::new(&deep).is_too_long());
     assert!(Path::new(&(deep + "/a")).is_too_long());
-    let long = format!("/{}", "a".repeat(crate::limits::V2_PATH_BYTES_MAX - 1));
+    let long = format!("/{}", "a".repeat(urd_base::limits::V2_PATH_BYTES_MAX - 1));
     assert!(!Path::new(&long).is_too_long());
     assert!(Path::new(&(long + "a")).is_too_long());
 }

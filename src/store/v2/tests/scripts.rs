@@ -16,9 +16,10 @@
 
 use std::fmt::Write as _;
 
+use urd_base::scripts;
+
 use super::{Feed, SECOND, first_event};
-use crate::scripts;
-use crate::store::v2::{Action, Error, Event, Interest, Node, Path, Request};
+use crate::v2::{Action, Error, Event, Interest, Node, Path, Request};
 
 #[test]
 fn scripts_match() {

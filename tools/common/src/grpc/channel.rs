@@ -13,18 +13,20 @@
 //!
 //! Calls have no timeout, and the messages that wait in a stream have no limit: the caller must read them.
 
-use super::connection::{Connection, Finished, Keep, Response};
-use super::dial::Dial;
-use super::login::Token;
-use super::status::{CallError, RETRIES_MAX};
-use super::transport::{Transport, TransportError};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
-use urd::runtime::{self, Timer};
+
+use urd_runtime::{self as runtime, Timer};
+
+use super::connection::{Connection, Finished, Keep, Response};
+use super::dial::Dial;
+use super::login::Token;
+use super::status::{CallError, RETRIES_MAX};
+use super::transport::{Transport, TransportError};
 
 /// Receives in a row before other connections are served.
 const RECEIVES_PER_TURN: usize = 16;

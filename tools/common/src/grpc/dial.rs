@@ -1,16 +1,18 @@
 //! Connecting, also again after a loss.
 
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_lite::FutureExt;
+use urd_runtime::{self as runtime, Timer};
+
 use super::connection::Connection;
 use super::endpoint::Address;
 use super::login::Login;
 use super::request_head::RequestHead;
 use super::transport::{Transport, TransportError};
 use crate::tls::Encryption;
-use futures_lite::FutureExt;
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use urd::runtime::{self, Timer};
 
 /// Pauses between attempts to connect again. They double from the first to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(10);

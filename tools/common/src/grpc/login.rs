@@ -3,14 +3,16 @@
 //! Tokens expire, and each change of users and roles makes them invalid. Then one task logs in again, and the others
 //! wait for its token.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use urd_runtime::Timer;
+
 use super::dial::Dial;
 use super::status::CallError;
 use super::unary::{UnaryError, call_at};
 use crate::login::{Credentials, Secret};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-use urd::runtime::Timer;
-use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// For a login the server hashes a password. Many clients may log in at the same time.

@@ -1,7 +1,8 @@
 //! Errors of calls, from the header blocks of responses.
 
 use std::fmt;
-use urd::go::CODE_NAMES;
+
+use urd_base::go::CODE_NAMES;
 use urd_proto::http2::frame::ErrorCode;
 use urd_proto::http2::hpack::Fields;
 
@@ -122,33 +123,7 @@ fn percent_decoded(encoded: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use urd::api::status::Status;
-    use urd::error::Unavailable;
-
     use super::*;
-
-    #[test]
-    fn client_and_server_agree_on_errors_with_an_open_outcome() {
-        for reason in [
-            Unavailable::NoLeader,
-            Unavailable::LeaderChanged,
-            Unavailable::TimedOut,
-            Unavailable::LeaderFailed,
-            Unavailable::TransferTimedOut,
-            Unavailable::TooManyRequests,
-            Unavailable::NoSpace,
-            Unavailable::DiskFull,
-            Unavailable::NotEnoughStarted,
-            Unavailable::Unhealthy,
-            Unavailable::LearnerNotReady,
-            Unavailable::Learner,
-            Unavailable::Stopped,
-        ] {
-            let Status { code, message } = reason.into();
-            let is_open = leaves_outcome_open(Code(code as u32), &message);
-            assert_eq!(is_open, reason.leaves_outcome_open(), "{message}");
-        }
-    }
 
     #[test]
     fn invalid_header_blocks_are_errors() {

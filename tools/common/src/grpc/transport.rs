@@ -5,18 +5,20 @@
 //! The connections of an executor share one receive buffer. Only the bytes of an incomplete frame are kept per
 //! connection.
 
-use super::connection::{Connection, ConnectionError, RECEIVE_BYTES_MIN};
-use super::endpoint::Address;
-use crate::tls::{self, Encryption};
-use futures_lite::{AsyncRead, AsyncWrite};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use urd::runtime::TcpStream;
-use urd::tls::Stream;
+
+use futures_lite::{AsyncRead, AsyncWrite};
+use urd_client::tls::Stream;
+use urd_runtime::TcpStream;
+
+use super::connection::{Connection, ConnectionError, RECEIVE_BYTES_MIN};
+use super::endpoint::Address;
+use crate::tls::{self, Encryption};
 
 /// Size of the receive buffer that the connections of a thread share.
 const RECEIVE_BYTES: usize = 128 * 1024;

@@ -1,15 +1,17 @@
 //! A single call on its own connection, for requests beside the load: status, compaction, hashes.
 
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_lite::{FutureExt, future};
+use prost::Message;
+use urd_runtime::Timer;
+
 use super::connection::{Keep, MESSAGE_HEAD_BYTES};
 use super::dial::Dial;
 use super::endpoint::{Endpoint, EndpointError};
 use super::status::CallError;
 use super::transport::TransportError;
-use futures_lite::{FutureExt, future};
-use prost::Message;
-use std::task::Poll;
-use std::time::Duration;
-use urd::runtime::Timer;
 
 /// Why a call has no response.
 #[derive(Debug, thiserror::Error)]

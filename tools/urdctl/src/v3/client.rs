@@ -21,7 +21,7 @@ use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
-use urd::client::connect::Connector;
+use urd_client::connect::Connector;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::grpc;
 use urd_tools::http::within_sentence;

@@ -2,7 +2,7 @@
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use urd::config::command_line::is_called;
+use urd_base::command_line::is_called;
 
 use super::print;
 use crate::failure::Failure;

@@ -48,12 +48,12 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
-use urd::config::command_line::{commands_first, is_called};
-use urd::version::ETCD_VERSION;
+use global::Global;
+use urd_base::command_line::{commands_first, is_called};
+use urd_base::version::ETCD_VERSION;
 
 use crate::failure::Failure;
 use crate::options;
-use global::Global;
 
 /// A command-line client for etcd's v3 API, with etcdctl's commands and output.
 ///

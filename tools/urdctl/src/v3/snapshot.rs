@@ -3,6 +3,7 @@
 //! The data goes to `FILE.part`, in a separate [thread](mod@file). The file gets its final name when it is complete,
 //! its hash is correct, and it is synced. After an error it is removed.
 
+mod checker;
 mod file;
 mod progress;
 

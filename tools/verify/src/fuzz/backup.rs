@@ -3,11 +3,11 @@
 //! Without edits, the restored store must be the original one. Otherwise the restore can fail, or return another store.
 
 use bytes::BytesMut;
-use urd::etcd::bolt::read::Database;
-use urd::etcd::export::Plan;
-use urd::etcd::restore;
-use urd::etcd::snapshot::{Status, verify};
-use urd::store::Store;
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::export::Plan;
+use urd_formats::etcd::restore;
+use urd_formats::etcd::snapshot::{Status, verify};
+use urd_store::Store;
 
 use super::edits::{Edits, File, FileTarget};
 use super::{Outcome, samples};
@@ -64,7 +64,7 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
     outcome
 }
 
-fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd::etcd::Error> {
+fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd_formats::etcd::Error> {
     let database = Database::from_bytes(bytes)?;
     if let Err(error) = verify(&database) {
         outcome.text(&error);

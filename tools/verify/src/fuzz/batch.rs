@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use urd::store::Store;
-use urd::store::command::{Batch, FORMAT_VERSION};
+use urd_store::Store;
+use urd_store::command::{Batch, FORMAT_VERSION};
 
 use super::{Outcome, Target, mutate, protobuf, samples};
 
@@ -94,7 +94,7 @@ fn store() -> Store {
     store
 }
 
-fn apply(store: &mut Store, batch: &Batch) -> Vec<urd::store::Outcome> {
+fn apply(store: &mut Store, batch: &Batch) -> Vec<urd_store::Outcome> {
     let outcomes = store.apply(store.applied().next(), store.term(), batch);
     store.publish();
     while !store.sweep() {}

@@ -110,7 +110,7 @@ impl Target for Certificates {
         let chain = self.chain(&if is_der { encode(&[]) } else { input.to_vec() });
         let [root, intermediate, leaf] = chain.map(|it| it.der().clone());
         let leaf = if is_der { input.to_vec().into() } else { leaf };
-        let checked = urd::tls::check_client(&leaf, &[intermediate], &[root]);
+        let checked = urd_client::tls::check_client(&leaf, &[intermediate], &[root]);
         let mut outcome = Outcome::default();
         match &checked {
             Ok(names) => assert_eq!(names.common_name, "leaf", "only the signed name is accepted"),

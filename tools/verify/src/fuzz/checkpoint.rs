@@ -5,10 +5,10 @@
 //! The offsets are from `src/tree/FORMAT.md`.
 
 use futures_lite::future::block_on;
-use urd::ids::Index;
-use urd::storage;
-use urd::store::Store;
+use urd_base::ids::Index;
 use urd_engine::Engine;
+use urd_store::Store;
+use urd_store::storage;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::edits::{Edits, File, FileTarget};

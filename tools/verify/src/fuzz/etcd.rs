@@ -4,15 +4,15 @@
 //! is an error, or at the end of the log and cut off.
 
 use prost::Message;
-use urd::etcd::import::Replay;
-use urd::etcd::snap::{self, Snapshot};
-use urd::etcd::v2;
-use urd::etcd::v2::request::Request;
-use urd::etcd::wal::Log;
-use urd::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position, Record};
-use urd::etcd::wal::write::{Writer, file_name, put_record};
-use urd::store::Store;
+use urd_formats::etcd::import::Replay;
+use urd_formats::etcd::snap::{self, Snapshot};
+use urd_formats::etcd::v2;
+use urd_formats::etcd::v2::request::Request;
+use urd_formats::etcd::wal::Log;
+use urd_formats::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position, Record};
+use urd_formats::etcd::wal::write::{Writer, file_name, put_record};
 use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use urd_store::Store;
 
 use super::Outcome;
 use super::edits::{Edits, File, FileTarget};
@@ -91,7 +91,7 @@ fn import(
     log: &Log,
     snapshot: Option<Snapshot>,
     store: &mut Store,
-) -> Result<usize, urd::etcd::import::Error> {
+) -> Result<usize, urd_formats::etcd::import::Error> {
     let begin = snapshot.as_ref().map_or(0, |snapshot| snapshot.position.index);
     let replay = Replay {
         log,

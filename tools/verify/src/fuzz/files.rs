@@ -4,9 +4,9 @@
 //! must only be no panic, also not in the jobs that follow. The offsets are from `src/engine/FORMAT.md`.
 
 use futures_lite::future::block_on;
-use urd::ids::Index;
-use urd::storage;
-use urd::store::Store;
+use urd_base::ids::Index;
+use urd_store::Store;
+use urd_store::storage;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{PAGE_BYTES, check};

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use urd::api::cors::Origins;
 use urd::api::limits::Limits;
+use urd::api::member_report::Reported;
 use urd::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
+use urd::api::peer_traffic::PeerTraffic;
 use urd::api::read::Read;
 use urd::api::slow::{SlowCalls, SlowLog};
 use urd::api::state::ShardState;
@@ -23,18 +25,16 @@ use urd::api::v3::watch::Hub;
 use urd::api::v3::{self, kv};
 use urd::api::{Reply, Respond};
 use urd::auth::{Authenticator, Tokens};
-use urd::error::Error;
 use urd::fair::Turns;
-use urd::identity::Identity;
-use urd::ids::{ClusterId, LeaseId, MemberId, Term};
-use urd::lease_request::{LeaseRequest, LeaseResponse};
-use urd::limits;
-use urd::member_report::Reported;
 use urd::migrate::Migration;
-use urd::peer_traffic::PeerTraffic;
-use urd::published::Published;
-use urd::store::command::{Batch, BatchBuilder, Command, Kind};
-use urd::store::{self, HashKv, Outcome, Response, Store};
+use urd_base::error::Error;
+use urd_base::identity::Identity;
+use urd_base::ids::{ClusterId, LeaseId, MemberId, Term};
+use urd_base::limits;
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
+use urd_member::published::Published;
+use urd_store::command::{Batch, BatchBuilder, Command, Kind};
+use urd_store::{self as store, HashKv, Outcome, Response, Store};
 
 use super::samples;
 
@@ -164,7 +164,7 @@ impl Member {
     }
 
     /// Checks the store.
-    pub(super) fn faults(&self) -> Vec<urd::store::Fault> {
+    pub(super) fn faults(&self) -> Vec<urd_store::Fault> {
         self.store.borrow().check()
     }
 
@@ -362,7 +362,7 @@ impl Watching for Member {
 
     fn set_v2_watching(&self, _: bool) {}
 
-    fn note_watched(&self, _: urd::ids::Revision) {}
+    fn note_watched(&self, _: urd_base::ids::Revision) {}
 }
 
 impl Upkeep for Member {

@@ -3,14 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 use urd::api::Method;
-use urd::ids::{Index, Term};
-use urd::store::command::{
-    Batch, BatchBuilder, ClusterVersion, Command, Downgrade, LeaseCheckpoints, LeaseExpiry,
-    MemberAdd,
-};
-use urd::store::v2::{self, Action, Expiry};
-use urd::store::{Store, TreeHash, View, auth};
-use urd::version::UNDERSTOOD;
+use urd_base::ids::{Index, Term};
+use urd_base::version::UNDERSTOOD;
 use urd_proto::authpb::Permission;
 use urd_proto::etcdserverpb::compare::TargetUnion;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -28,6 +22,12 @@ use urd_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };
 use urd_proto::v3lockpb::{LockRequest, UnlockRequest};
+use urd_store::command::{
+    Batch, BatchBuilder, ClusterVersion, Command, Downgrade, LeaseCheckpoints, LeaseExpiry,
+    MemberAdd,
+};
+use urd_store::v2::{self, Action, Expiry};
+use urd_store::{Store, TreeHash, View, auth};
 
 /// The members of the samples: voters 1 to 3.
 pub fn members() -> Vec<Member> {

@@ -4,9 +4,9 @@
 //! there must only be no panic.
 
 use futures_lite::future::block_on;
-use urd::ids::Index;
-use urd::storage::{Failure, Import, Stream};
-use urd::store::Store;
+use urd_base::ids::Index;
+use urd_store::Store;
+use urd_store::storage::{Failure, Import, Stream};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{check, fix_page_checksums, places};

@@ -15,11 +15,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use urd::ids::Index;
-use urd::store::View;
-use urd::store::auth::{Auth, Caller, ROOT, Request};
-use urd::store::command::{Batch, Command};
-use urd::version::Feature;
+use urd_base::ids::Index;
+use urd_base::version::Feature;
 use urd_proto::authpb::Permission;
 use urd_proto::authpb::permission::Type;
 use urd_proto::etcdserverpb::request_op::Request as Op;
@@ -30,6 +27,9 @@ use urd_proto::etcdserverpb::{
     TxnRequest,
 };
 use urd_proto::mvccpb::Event;
+use urd_store::View;
+use urd_store::auth::{Auth, Caller, ROOT, Request};
+use urd_store::command::{Batch, Command};
 
 use self::deletions::Deletions;
 use super::clients::OPERATOR;
@@ -316,7 +316,7 @@ impl Judge {
         let models = vec![(0, Some(Rc::new(model.clone())))];
         Self {
             model,
-            next: urd::store::members::FIRST_INDEX.0 + 1,
+            next: urd_store::members::FIRST_INDEX.0 + 1,
             entries: BTreeMap::new(),
             models,
             forbidden: BTreeSet::new(),

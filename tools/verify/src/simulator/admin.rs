@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
-use urd::ids::MemberId;
-use urd::store::command::{Command, MemberAdd};
-use urd::store::members::Members;
-use urd::version::Feature;
+use urd_base::ids::MemberId;
+use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{Member as Record, MemberPromoteRequest, MemberRemoveRequest};
+use urd_store::command::{Command, MemberAdd};
+use urd_store::members::Members;
 
 use super::member::Member;
 use super::settings::Time;

@@ -1,9 +1,8 @@
 //! Requests of clients to members, and their responses.
 
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
-
-use urd::store::Response;
-use urd::store::command::Command;
+use urd_store::Response;
+use urd_store::command::Command;
 
 /// Unique number of a call.
 pub(super) type CallId = u64;

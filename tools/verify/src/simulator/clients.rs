@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use urd::store::Response as Applied;
-use urd::store::command::Command;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use urd_store::Response as Applied;
+use urd_store::command::Command;
 
 use super::calls::{Call, CallId, Reply};
 use super::settings::{SECOND, Time};

@@ -13,12 +13,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use fastrand::Rng;
 use raft::eraftpb::{Message, MessageType};
-use urd::ids::{Index, MemberId};
-use urd::member::PeerEvent;
-use urd::store::View;
-use urd::store::lease::LeaseChange;
-use urd::version::FIRST;
+use urd_base::ids::{Index, MemberId};
+use urd_base::version::FIRST;
+use urd_member::PeerEvent;
 use urd_proto::etcdserverpb::Member as Record;
+use urd_store::View;
+use urd_store::lease::LeaseChange;
 
 use self::room::Room;
 use super::access::{self, Judge};

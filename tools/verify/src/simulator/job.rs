@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
-use urd::member::Event;
+use urd_member::Event;
 use urd_wal::disk::memory::MemoryDisk;
 
 /// See the module's page.

@@ -8,13 +8,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use urd::ids::{Index, MemberId};
-use urd::member::raft::replay::ApplyObserver;
-use urd::member::raft::{Flow, Options, entry};
-use urd::storage;
-use urd::store::Store;
+use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
+use urd_member::raft::replay::ApplyObserver;
+use urd_member::raft::{Flow, Options, entry};
 use urd_proto::etcdserverpb::Member as Record;
+use urd_store::Store;
+use urd_store::storage;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Recovered, Waiting};
 

@@ -1,4 +1,4 @@
-//! Runs a whole cluster in one thread, from one seed: the server's own [`Member`](urd::member::Member) and watch hub, on
+//! Runs a whole cluster in one thread, from one seed: the server's own [`Member`](urd_member::Member) and watch hub, on
 //! simulated disks, links and clocks, with faults in all of them.
 //!
 //! Everything random comes from the seed, and time passes only from event to event. So a seed gives the same run every time. A

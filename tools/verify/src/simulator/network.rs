@@ -6,9 +6,9 @@ use std::fmt::Display;
 use fastrand::Rng;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use urd::ids::MemberId;
 use urd::peer::probe::Received;
 use urd::peer::{self, probe};
+use urd_base::ids::MemberId;
 
 use super::settings::{Links, Time};
 
@@ -18,7 +18,8 @@ pub(super) fn cross(message: &Message, bytewise: bool) -> Result<Message, String
     let refused = |what: &dyn Display| format!("{message:?} is refused: {what}");
     let bytes = message.write_to_bytes().map_err(|error| refused(&error))?;
     if message.get_msg_type() == MessageType::MsgSnapshot {
-        return peer::snapshot_message(&bytes, from, to).map_err(|what| refused(&what));
+        return urd_member::raft::message::snapshot_message(&bytes, from, to)
+            .map_err(|what| refused(&what));
     }
     let frame = probe::frame(probe::MESSAGE, &bytes).ok_or_else(|| refused(&"no frame"))?;
     let piece = if bytewise { 1 } else { frame.len() };

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use raft::eraftpb::Message;
 use urd::api::v3::watch::Hub;
-use urd::ids::MemberId;
-use urd::member::defragmentation::Requests;
-use urd::member::{self, Event, Failure, Member, Next, PeerEvent, Request, snapshots};
-use urd::published::Published;
-use urd::storage::Stream;
-use urd::store::View;
-use urd::store::command::{Command, raised_version};
-use urd::version::Feature;
-use urd::version::{FIRST, Version};
+use urd_base::ids::MemberId;
+use urd_base::version::Feature;
+use urd_base::version::{FIRST, Version};
+use urd_member::defragmentation::Requests;
+use urd_member::published::Published;
+use urd_member::{self as member, Event, Failure, Member, Next, PeerEvent, Request, snapshots};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use urd_store::View;
+use urd_store::command::{Command, raised_version};
+use urd_store::storage::Stream;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::{self, Judged};
@@ -270,7 +270,7 @@ impl Process {
     }
 
     /// Entries that were applied since the last call.
-    pub(super) fn take_entries(&mut self) -> Vec<(urd::ids::Index, bytes::Bytes)> {
+    pub(super) fn take_entries(&mut self) -> Vec<(urd_base::ids::Index, bytes::Bytes)> {
         self.entries.0.take()
     }
 
@@ -359,7 +359,7 @@ impl Process {
 
     /// The link by which a snapshot arrives is gone, or the snapshot is of no use.
     pub(super) fn break_off(&mut self) {
-        urd::member::World::end_snapshot(self.world(), Err("broken".to_owned()));
+        urd_member::World::end_snapshot(self.world(), Err("broken".to_owned()));
     }
 
     /// Snapshots whose senders do not know the outcome yet.

@@ -7,12 +7,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
-use urd::ids::{Index, MemberId};
-use urd::member::peer_request::PeerRequest;
-use urd::member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
-use urd::member::snapshots::{self, Arrived};
-use urd::storage::Stream;
-use urd::store::View;
+use urd_base::ids::{Index, MemberId};
+use urd_member::peer_request::PeerRequest;
+use urd_member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
+use urd_member::snapshots::{self, Arrived};
+use urd_store::View;
+use urd_store::storage::Stream;
 use urd_wal::Position;
 use urd_wal::disk::memory::MemoryDisk;
 

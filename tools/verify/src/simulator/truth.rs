@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use urd::ids::{Index, Revision};
-use urd::store::watch::{event, for_each_change};
-use urd::store::{View, v2};
+use urd_base::ids::{Index, Revision};
 use urd_proto::mvccpb::Event;
+use urd_store::watch::{event, for_each_change};
+use urd_store::{View, v2};
 
 /// The data of members are compared at indexes that are multiples of this.
 const COMPARE_EVERY: u64 = 5;

@@ -6,9 +6,9 @@
 use std::time::Instant;
 
 use fastrand::Rng;
-use urd::store::View;
-use urd::store::command::Command;
-use urd::store::v2::{Action, Event, Request};
+use urd_store::View;
+use urd_store::command::Command;
+use urd_store::v2::{Action, Event, Request};
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;

@@ -4,7 +4,7 @@
 //! reports a violation if a member is sent such an entry.
 
 use fastrand::Rng;
-use urd::version::{FIRST, UNDERSTOOD, Version};
+use urd_base::version::{FIRST, UNDERSTOOD, Version};
 
 /// The versions that a member reports when it connects.
 #[derive(Clone, Copy, Debug, Default)]

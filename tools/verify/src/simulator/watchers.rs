@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use fastrand::Rng;
 use prost::Message;
 use urd::api::v3::watch::Owner;
-use urd::store::auth::Caller;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use urd_store::auth::Caller;
 
 use super::access::{self, Judged};
 use super::process::Process;

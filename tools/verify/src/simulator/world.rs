@@ -10,21 +10,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fastrand::Rng;
 use raft::eraftpb::Message;
-use urd::ids::{Index, MemberId, Revision, Term};
-use urd::member::peer_request::{Kind, PeerRequest, PeerResponse};
-use urd::member::prefetch::Prefetched;
-use urd::member::raft::Write;
-use urd::member::raft::replay::ApplyObserver;
-use urd::member::{
+use urd_base::ids::{Index, MemberId, Revision, Term};
+use urd_base::version::Version;
+use urd_member::peer_request::{Kind, PeerRequest, PeerResponse};
+use urd_member::prefetch::Prefetched;
+use urd_member::published::Published;
+use urd_member::raft::Write;
+use urd_member::raft::replay::ApplyObserver;
+use urd_member::{
     Connection, Event, Measurement, PeerEvent, RequestId, Response, Ticket, World, Written,
 };
-use urd::published::Published;
-use urd::store::View;
-use urd::store::auth::Change;
-use urd::store::lease::LeaseChange;
-use urd::store::members::Members;
-use urd::tree::Format;
-use urd::version::Version;
+use urd_store::View;
+use urd_store::auth::Change;
+use urd_store::lease::LeaseChange;
+use urd_store::members::Members;
+use urd_store::tree::Format;
 use urd_wal::Waiting;
 use urd_wal::disk::memory::MemoryDisk;
 

@@ -27,6 +27,7 @@
 //! | [`lease`] | do keys expire with their leases, and not before, also after crashes? |
 //! | [`life`] | start, stop, flags, HTTP endpoints, a full disk |
 //! | [`metrics`] | do etcd's dashboards and alerts find their metrics? |
+//! | [`outcomes`] | do the tools and the server agree on which errors leave a write open? |
 //! | [`migrate`] | can a cluster take over from a running etcd without losing data? |
 //! | [`packages`] | do the Debian packages and the container image run, and keep data? |
 //! | [`proxy`] | do clients get the same through a proxy, and does the cluster have less load? |
@@ -74,6 +75,7 @@ mod lease;
 mod life;
 mod metrics;
 mod migrate;
+mod outcomes;
 mod packages;
 mod proxy;
 mod queues;

@@ -307,7 +307,7 @@ async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
     wait_for("the newest cluster version", READY_TIMEOUT, || {
         let page = crate::harness::http::get(&server.endpoint(), "/version").ok()?;
         page.body
-            .contains(&format!("\"urdcluster\":{}", urd::version::UNDERSTOOD.highest))
+            .contains(&format!("\"urdcluster\":{}", urd_base::version::UNDERSTOOD.highest))
             .then_some(())
     });
     server.kill();

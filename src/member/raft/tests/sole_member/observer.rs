@@ -3,10 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use urd_base::ids::Term;
+use urd_store::command::Batch;
+
 use super::*;
-use crate::ids::Term;
-use crate::member::raft::replay::ApplyObserver;
-use crate::store::command::Batch;
+use crate::raft::replay::ApplyObserver;
 
 /// Index and revision of each observed entry.
 type Seen = Rc<RefCell<Vec<(u64, Option<i64>)>>>;

@@ -5,13 +5,13 @@
 use std::cell::Cell;
 
 use raft::eraftpb::{Entry, HardState, Message};
+use urd_base::ids::{Index, Term};
 use urd_engine::{Import, Incoming};
+use urd_store::HashKv;
 use urd_wal::Recovered;
 
 use super::*;
-use crate::ids::{Index, Term};
-use crate::member::raft::{entry, received_snapshot};
-use crate::store::HashKv;
+use crate::raft::{entry, received_snapshot};
 
 const SEGMENT_BYTES: u32 = 16 * BLOCK;
 /// The entries up to this index are committed and the same in both histories.

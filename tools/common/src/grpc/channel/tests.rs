@@ -1,19 +1,21 @@
 //! The channel against a server made with `h2`.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::net::{TcpListener, TcpStream};
+use urd_proto::etcdserverpb::AuthenticateResponse;
+use urd_runtime::Executor;
+
 use super::*;
 use crate::grpc::endpoint::Address;
 use crate::grpc::login::Login;
 use crate::grpc::request_head::RequestHead;
 use crate::grpc::unary::framed;
 use crate::login::Credentials;
-use bytes::Bytes;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
-use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
-use urd::runtime::Executor;
-use urd_proto::etcdserverpb::AuthenticateResponse;
 
 const CALL: usize = 0;
 const ECHO: usize = 1;

@@ -13,8 +13,8 @@ use std::thread;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
-use urd::etcd::Error;
-use urd::etcd::snapshot::Checker;
+
+use super::checker::Checker;
 
 use crate::failure::Failure;
 
@@ -69,11 +69,10 @@ fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Re
         let file = Arc::clone(file);
         move || sync(&file, &syncs)
     });
-    let (mut checker, mut bytes, mut unsynced) = (Checker::default(), 0, 0);
+    let (mut checker, mut unsynced) = (Checker::default(), 0);
     while let Some(piece) = pieces.blocking_recv() {
         checker.update(&piece);
         (&**file).write_all(&piece).map_err(|error| failed("write", path, &error))?;
-        bytes += piece.len() as u64;
         unsynced += piece.len() as u64;
         if unsynced >= SYNC_BYTES && due.try_send(()).is_ok() {
             unsynced = 0;
@@ -82,10 +81,7 @@ fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Re
     drop(due);
     let synced = syncing.join().unwrap_or_else(|_| Err(io::Error::other("the thread panicked")));
     synced.and_then(|()| file.sync_all()).map_err(|error| failed("fsync", path, &error))?;
-    checker.finish().map_err(|error| match error {
-        Error::NoHash => Failure::error(format!("sha256 checksum not found [bytes: {bytes}]")),
-        error => Failure::error(format!("the snapshot arrived {error}")),
-    })
+    checker.finish()
 }
 
 /// Syncs the written data at each message.

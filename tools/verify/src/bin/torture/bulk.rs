@@ -7,9 +7,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use urd::runtime::Timer;
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::mvccpb::KeyValue;
+use urd_runtime::Timer;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_verify::checkers::history::Request;
 

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use urd::runtime::Timer;
 use urd_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
     MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest,
     MoveLeaderResponse, RangeRequest, RangeResponse, StatusResponse,
 };
+use urd_runtime::Timer;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::{UnaryError, call};
 use urd_tools::member::Member;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use fastrand::Rng;
-use urd::runtime::Timer;
+use urd_runtime::Timer;
 
 use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT, name};
 use crate::record::Record;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DefragmentResponse};
+use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::unary::call;
 use urd_verify::checkers::history::Request;
 

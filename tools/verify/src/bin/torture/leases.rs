@@ -8,11 +8,11 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::FutureExt;
 use prost::Message;
-use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     PutRequest,
 };
+use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::channel::Stream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
-use urd::runtime::Timer;
+use urd_runtime::Timer;
 use urd_tools::grpc::channel::{Channel, Stream};
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::endpoint::Endpoint;

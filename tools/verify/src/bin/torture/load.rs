@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use urd_proto::mvccpb::KeyValue;
+use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_verify::checkers::history::{Answer, Request, Response};
 

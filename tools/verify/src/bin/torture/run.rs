@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use urd::runtime::{Executor, Timer};
+use urd_runtime::{Executor, Timer};
 use urd_tools::server::built;
 use urd_verify::lab::network::Network;
 

@@ -6,9 +6,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use urd_runtime::Timer;
+
 use crate::cluster::{Cluster, SETTLE_TIMEOUT, name};
 use crate::record::Record;
-use urd::runtime::Timer;
 
 /// Time with load after each replacement. Requests that were sent before its end belong to it.
 const CALM: Duration = Duration::from_millis(500);

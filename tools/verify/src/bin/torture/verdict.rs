@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use urd::runtime::Timer;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
+use urd_runtime::Timer;
 use urd_verify::checkers::history::{Answer, Operation, Request, Response, Timeline};
 use urd_verify::checkers::watching::Truth;
 use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::FutureExt;
 use prost::Message;
-use urd::runtime::{self, Timer};
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::channel::Stream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use raft::eraftpb::{Message, MessageType};
-use urd::ids::{Index, MemberId, Term};
-use urd::member::raft::{Driver, Fatal, Flow, Options, Output, Write};
-use urd::store::Store;
-use urd::store::command::{Batch, BatchBuilder, Command};
+use urd_base::ids::{Index, MemberId, Term};
+use urd_member::raft::{Driver, Fatal, Flow, Options, Output, Write};
+use urd_store::Store;
+use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::disk::memory::MemoryDisk;
 use urd_wal::{Log, Waiting};
 
@@ -69,7 +69,7 @@ impl Member {
             force_new_cluster: false,
             start_id: 1,
             request_ticks: REQUEST_TICKS,
-            window_entries: urd::limits::WINDOW_ENTRIES_MAX,
+            window_entries: urd_base::limits::WINDOW_ENTRIES_MAX,
             flow: Flow::default(),
         };
         let driver = Driver::open(&options, log, &recovered, store).expect("a driver");

@@ -13,11 +13,11 @@ use fastrand::Rng;
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use urd::ids::MemberId;
-use urd::member::peer_request::{HashAnswer, Kind, PeerRequest, PeerResponse};
-use urd::member_report::MemberReport;
+use urd::api::member_report::MemberReport;
 use urd::peer::probe::{self, Received};
-use urd::server::member_list::{self, MemberList};
+use urd::server::start::member_list::{self, MemberList};
+use urd_base::ids::MemberId;
+use urd_member::peer_request::{HashAnswer, Kind, PeerRequest, PeerResponse};
 
 use self::member::Member;
 use super::{Outcome, Target, mutate, protobuf as wire, samples};

@@ -21,7 +21,7 @@ use serde_json::Value;
 use urd::api::node::{State, Tasks};
 use urd::api::{Body, Call, Scope, Service};
 use urd::net::http1_probe::{self, Client};
-use urd::store::command::Command;
+use urd_store::command::Command;
 
 use self::request::Request;
 use self::responses::{Head, Reader, Received};

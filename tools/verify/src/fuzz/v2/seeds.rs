@@ -1,9 +1,9 @@
 //! Initial inputs: the requests of etcd's v2 client, states of a member, and values for changes.
 
 use fastrand::Rng;
-use urd::store::command::Command;
-use urd::store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Request as Change};
 use urd_proto::etcdserverpb::AlarmRequest;
+use urd_store::command::Command;
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Request as Change};
 
 use super::request::Request;
 use super::{Step, encode, state, who};

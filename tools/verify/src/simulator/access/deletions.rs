@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use urd::store::auth::Caller;
-use urd::store::command::Command;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
+use urd_store::auth::Caller;
+use urd_store::command::Command;
 
 use super::{Model, is_in};
 
@@ -143,10 +143,10 @@ fn add_ranges<'a>(request: &'a TxnRequest, ranges: &mut Vec<&'a DeleteRangeReque
 
 #[cfg(test)]
 mod tests {
-    use urd::store::command::LeaseExpiry;
     use urd_proto::authpb::permission::Type;
     use urd_proto::etcdserverpb::LeaseRevokeRequest;
     use urd_proto::mvccpb::KeyValue;
+    use urd_store::command::LeaseExpiry;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use urd::ids::Index;
+use urd_base::ids::Index;
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::settings::{MILLISECOND, SECOND, Time};
@@ -167,7 +167,7 @@ impl Cluster {
                     "in the end member {id} has hashes {hash:?}, {other} {expected:?}"
                 ));
             }
-            if let Some(fault) = urd::store::check(view).first() {
+            if let Some(fault) = urd_store::check(view).first() {
                 return Err(format!("in the end, member {id}: {fault}"));
             }
             v2::check(view, &self.truth.v2_answered, self.settings.space.v2_history)

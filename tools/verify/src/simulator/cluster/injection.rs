@@ -1,14 +1,14 @@
 //! Injects faults.
 
-use urd::ids::MemberId;
-use urd::store::View;
+use urd_base::ids::MemberId;
+use urd_proto::etcdserverpb::alarm_request::AlarmAction;
+use urd_store::View;
+use urd_wal::disk::memory::Fault as DiskFault;
 
 use super::super::faults::Fault;
 use super::super::member::{Loss, Member};
 use super::super::settings::{Canary, Time};
 use super::{Cluster, Event};
-use urd_proto::etcdserverpb::alarm_request::AlarmAction;
-use urd_wal::disk::memory::Fault as DiskFault;
 
 impl Cluster {
     pub(super) fn plan_fault(&mut self) {

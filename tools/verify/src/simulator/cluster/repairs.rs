@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use raft::eraftpb::Message;
-use urd::ids::{Index, MemberId};
-use urd::member::peer_request::PeerRequest;
-use urd::store::View;
+use urd_base::ids::{Index, MemberId};
+use urd_member::peer_request::PeerRequest;
+use urd_store::View;
 
 use super::super::damage::{self, Flip};
 use super::super::faults::Fault;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use urd::version::UNDERSTOOD;
+use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;

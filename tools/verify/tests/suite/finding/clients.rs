@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use urd::tls::authority::{Authority, Request};
+use urd_client::tls::authority::{Authority, Request};
 use urd_tools::process::Child;
 
 use super::{Member, address, wait_for_health, wait_until_healthy};

@@ -1,6 +1,6 @@
 //! Members that find each other by SRV records.
 
-use urd::tls::authority::{Authority, Request};
+use urd_client::tls::authority::{Authority, Request};
 
 use super::{Member, address, members, refused, wait_until_healthy};
 use crate::harness::names::{Names, Record, with_names};

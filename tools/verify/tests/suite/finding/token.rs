@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use urd::tls::authority::{Authority, Request};
+use urd_client::tls::authority::{Authority, Request};
 
 use super::{Member, address, members, refused, wait_until_healthy};
 use crate::harness::names::with_names;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use urd::client::{Client, Login, Password, Source};
-use urd::tls;
-use urd::url::Url;
+use urd_base::url::Url;
+use urd_client::tls;
+use urd_client::{Client, Login, Password, Source};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 

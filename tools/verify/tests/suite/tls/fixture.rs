@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
-use urd::tls::authority::{Authority, Issued, Request};
+use urd_client::tls::authority::{Authority, Issued, Request};
 
 use crate::harness::{Launch, Program, Server, etcdctl_path, ports, scratch_directory};
 

@@ -1,0 +1,59 @@
+//! The report that a member sends to the other members, for their consoles and their initial checks.
+
+use prost::Message;
+use urd_base::ids::MemberId;
+
+/// A protobuf message, so that later versions can add fields. Zero also means that an earlier version does not report it.
+#[derive(Clone, PartialEq, Message)]
+pub struct MemberReport {
+    /// Newest committed entry that the member knows.
+    #[prost(uint64, tag = "1")]
+    pub committed: u64,
+    /// Newest entry that the member has applied.
+    #[prost(uint64, tag = "2")]
+    pub applied: u64,
+    /// The revision after that entry.
+    #[prost(int64, tag = "20")]
+    pub revision: i64,
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    /// The leader that the member follows; 0 if it knows none.
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+    /// Bytes of the file with the data.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// Used bytes of that file.
+    #[prost(uint64, tag = "6")]
+    pub bytes_in_use: u64,
+    /// `--quota-backend-bytes`; negative: no quota.
+    #[prost(int64, tag = "7")]
+    pub quota_bytes: i64,
+    /// gRPC calls that clients have started since the member's start.
+    #[prost(uint64, tag = "8")]
+    pub calls: u64,
+    /// Requests that the member has applied since its start, also those of other members.
+    #[prost(uint64, tag = "13")]
+    pub requests_applied: u64,
+    /// Time of the report by the member's clock, in nanoseconds of Unix time.
+    #[prost(int64, tag = "12")]
+    pub time: i64,
+    /// Time of the member's start, in nanoseconds of Unix time.
+    #[prost(int64, tag = "9")]
+    pub started: i64,
+    /// The program's version.
+    #[prost(string, tag = "10")]
+    pub version: String,
+    #[prost(bool, tag = "11")]
+    pub is_disk_full: bool,
+    /// Damage in the member's files that is not repaired yet.
+    #[prost(string, tag = "21")]
+    pub damage: String,
+}
+
+/// The newest report of a member, or why there is none.
+#[derive(Clone, Debug)]
+pub struct Reported {
+    pub member: MemberId,
+    pub report: Result<MemberReport, String>,
+}

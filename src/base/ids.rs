@@ -1,0 +1,71 @@
+//! Types for numbers that must not be mixed up, such as revisions and log indexes.
+
+use std::fmt;
+
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(pub $inner);
+
+        impl $name {
+            /// The number after this one.
+            #[must_use]
+            pub const fn next(self) -> Self {
+                Self(self.0 + 1)
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.0.fmt(f)
+            }
+        }
+    };
+}
+
+number! {
+    /// A position in the raft log. The first entry has index 1; 0 means "before the log".
+    Index(u64)
+}
+number! {
+    /// A raft term. 0 means that no election was ever held.
+    Term(u64)
+}
+number! {
+    /// The main number of a revision. Each applied request that changes a key increments it. As in etcd, an empty store has
+    /// revision 1, so its first put gets 2.
+    Revision(i64)
+}
+number! {
+    /// The position of a page in the [tree](urd_store::tree) of an earlier release. 0 means "no page".
+    PageId(u64)
+}
+
+macro_rules! id {
+    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(pub $inner);
+
+        /// Writes hexadecimal digits without leading zeros, as etcd does.
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{:x}", self.0)
+            }
+        }
+    };
+}
+
+id! {
+    /// A member of the cluster.
+    MemberId(u64)
+}
+id! {
+    /// A cluster.
+    ClusterId(u64)
+}
+id! {
+    /// A lease. Clients may choose any number except 0, which means "no lease".
+    LeaseId(i64)
+}

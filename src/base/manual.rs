@@ -1,0 +1,101 @@
+//! Manual pages and completion scripts, made from clap's table of a program's commands and flags.
+//!
+//! Every program has the commands `manual DIRECTORY` and `completion SHELL`, which packages are built with.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Command, FromArgMatches, Subcommand};
+use clap_complete::Shell;
+use clap_mangen::Man;
+
+use crate::command_line::is_called;
+
+/// The commands for manual pages and completion scripts.
+#[derive(Debug, Subcommand)]
+pub enum Request {
+    /// Print a completion script for a shell
+    Completion {
+        /// The shell
+        shell: Shell,
+    },
+    /// Write the manual pages to a directory
+    Manual {
+        /// The directory, which is created if it is missing
+        directory: PathBuf,
+    },
+}
+
+impl Request {
+    /// Adds these commands to those of a program.
+    #[must_use]
+    pub fn add_to(program: Command) -> Command {
+        let requests = Self::augment_subcommands(Command::new("requests"));
+        program.subcommands(requests.get_subcommands().cloned())
+    }
+
+    /// Serves the request for the program with this command line.
+    #[must_use]
+    pub fn serve(&self, program: Command) -> ExitCode {
+        let name = program.get_name().to_owned();
+        match self.write(program) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("{name}: {error}");
+                ExitCode::FAILURE
+            }
+        }
+    }
+
+    fn write(&self, mut program: Command) -> io::Result<()> {
+        match self {
+            Request::Completion { shell } => {
+                let (own, mut script) = (program.get_name(), Vec::new());
+                let of_etcd = own.replace("urd", "etcd");
+                let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
+                clap_complete::generate(*shell, &mut program, name, &mut script);
+                io::stdout().write_all(&script)
+            }
+            Request::Manual { directory } => {
+                let mut program = program.disable_help_subcommand(true);
+                program.build();
+                let written = fs::create_dir_all(directory);
+                written.and_then(|()| write_pages(&program, directory)).map_err(|error| {
+                    io::Error::new(error.kind(), format!("{}: {error}", directory.display()))
+                })
+            }
+        }
+    }
+}
+
+/// Writes a page for the command and one for each of its subcommands: `urdctl-lease-grant.1`.
+fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
+    for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
+        write_pages(inner, directory)?;
+    }
+    let source = concat!("Urd ", env!("CARGO_PKG_VERSION"));
+    Man::new(command.clone()).source(source).manual("Urd").generate_to(directory)?;
+    Ok(())
+}
+
+/// Whether the first of the arguments after a program's name is one of these commands.
+#[must_use]
+pub fn is_meant(arguments: &[OsString]) -> bool {
+    arguments.first().is_some_and(|first| first == "completion" || first == "manual")
+}
+
+/// Runs such a command for `program`. `arguments` begin after its name.
+#[must_use]
+pub fn run(program: Command, arguments: &[OsString]) -> ExitCode {
+    let name = program.get_name().to_owned();
+    let requests = Request::augment_subcommands(Command::new(name.clone()));
+    let line = [OsString::from(&name)].into_iter().chain(arguments.iter().cloned());
+    let matches = requests.try_get_matches_from(line);
+    match matches.and_then(|matches| Request::from_arg_matches(&matches)) {
+        Ok(request) => request.serve(program),
+        Err(error) => error.exit(),
+    }
+}

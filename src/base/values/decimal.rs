@@ -1,0 +1,21 @@
+//! Multiplies decimal numbers in texts with units.
+
+/// Returns `number`, such as `1.5`, times `unit`. Computes with integers, so the result is exact. Returns `None` if the text
+/// is not a decimal number or the result overflows.
+pub(crate) fn times(number: &str, unit: i64) -> Option<i64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+        return None;
+    }
+    let mut value = if whole.is_empty() { 0 } else { whole.parse::<i64>().ok()? };
+    value = value.checked_mul(unit)?;
+    // Further digits are less than a nanosecond of an hour. The product of 18 digits and a unit needs more than 64 bits.
+    let mut scale: u128 = 1;
+    let mut numerator: u128 = 0;
+    for digit in fraction.chars().take(18) {
+        numerator = numerator * 10 + u128::from(digit.to_digit(10)?);
+        scale *= 10;
+    }
+    let part = numerator * u128::try_from(unit).ok()? / scale;
+    value.checked_add(i64::try_from(part).ok()?)
+}

@@ -1,0 +1,134 @@
+//! Suggests valid values for invalid ones such as `8G`, `1d`, `100ms` or `10.0.0.1:2379`.
+//!
+//! Suggestions are only shown in errors. They are never used as values, so they may be wrong guesses.
+
+use super::decimal::times;
+use crate::url::Url;
+
+const SECOND: i64 = 1_000_000_000;
+
+/// Go's units of time, longer names for them, and further units. In nanoseconds.
+const TIMES: &[(&[&str], i64)] = &[
+    (&["ns", "nanosecond", "nanoseconds"], 1),
+    (&["us", "µs", "μs", "usec", "microsecond", "microseconds"], 1_000),
+    (&["ms", "msec", "millisecond", "milliseconds"], SECOND / 1000),
+    (&["s", "sec", "secs", "second", "seconds"], SECOND),
+    (&["m", "min", "mins", "minute", "minutes"], 60 * SECOND),
+    (&["h", "hr", "hrs", "hour", "hours"], 3600 * SECOND),
+    (&["d", "day", "days"], 24 * 3600 * SECOND),
+    (&["w", "week", "weeks"], 7 * 24 * 3600 * SECOND),
+];
+
+/// Units of size in lower case, without a final `b` or `ib`. They are powers of 1024, as in etcd's documentation.
+const SIZES: [&str; 5] = ["k", "m", "g", "t", "p"];
+
+/// Returns the advice for a value that is not a whole number.
+pub(crate) fn for_number(text: &str) -> String {
+    if let Some(bytes) = in_bytes(text) {
+        return format!("write the bytes as a number: {bytes}");
+    }
+    match plain_number(text) {
+        Some(number) => format!("write {number}"),
+        None => "write a whole number".to_owned(),
+    }
+}
+
+/// Returns the advice for a value that is not a duration.
+pub(crate) fn for_duration(text: &str) -> String {
+    if let Some(nanoseconds) = in_nanoseconds(text) {
+        return format!("write {}", in_gos_units(nanoseconds));
+    }
+    let text = text.trim();
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return format!("write the unit too, like {text}s, {text}m or {text}h");
+    }
+    "write numbers with units, like 90s, 1h30m or 250ms".to_owned()
+}
+
+/// Returns the advice for an item of a list that is not a URL.
+pub(crate) fn for_url(text: &str) -> String {
+    let bare = text.trim().trim_matches(['"', '\'']);
+    if bare.is_empty() {
+        return "remove the empty item from the list".to_owned();
+    }
+    let (scheme, rest) = bare.split_once("://").unwrap_or(("http", bare));
+    let scheme = if scheme.eq_ignore_ascii_case("https") { "https" } else { "http" };
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    // In an IPv6 address without brackets, assume that a port follows the last colon.
+    let authority = match authority.rsplit_once(':') {
+        Some((host, port)) if host.contains(':') && !authority.starts_with('[') => {
+            format!("[{host}]:{port}")
+        }
+        _ => authority.to_owned(),
+    };
+    let url = format!("{scheme}://{authority}");
+    if Url::parse(&url).is_ok() {
+        format!("write {url}")
+    } else if Url::parse(&format!("{url}:2379")).is_ok() {
+        format!("write the port too, like {url}:2379")
+    } else {
+        "write a URL like http://10.0.0.1:2379".to_owned()
+    }
+}
+
+/// Parses a duration that was set where a number of milliseconds is expected.
+pub(crate) fn in_milliseconds(text: &str) -> Option<i64> {
+    in_nanoseconds(text).map(|nanoseconds| nanoseconds / (SECOND / 1000)).filter(|it| *it > 0)
+}
+
+/// Parses a size such as `8G`, `1.5 GiB` or `512MB`.
+fn in_bytes(text: &str) -> Option<i64> {
+    let text = text.trim().to_ascii_lowercase();
+    let unit_begin = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+    let (number, unit) = text.split_at(unit_begin);
+    let unit = unit.trim_start();
+    if matches!(unit, "b" | "byte" | "bytes") {
+        return times(number, 1);
+    }
+    let unit = unit.strip_suffix('b').unwrap_or(unit);
+    let unit = unit.strip_suffix('i').unwrap_or(unit);
+    let power = SIZES.iter().position(|size| *size == unit)?;
+    times(number, 1 << (10 * (power + 1)))
+}
+
+/// Parses a number such as `8e9`, `1,000,000`, `100.0` or `"100"`.
+fn plain_number(text: &str) -> Option<i64> {
+    let text = text.trim_matches(|c: char| c.is_whitespace() || c == '"' || c == '\'');
+    let groups = text.split(',').collect::<Vec<_>>();
+    let thousands = groups.len() > 1 && groups[1..].iter().all(|group| group.len() == 3);
+    let joined = if thousands { groups.concat() } else { text.to_owned() };
+    whole(&joined)
+}
+
+/// Parses a whole number in another notation, such as `8e9` or `100.0`.
+pub fn whole(text: &str) -> Option<i64> {
+    let is_decimal = text.contains(|c: char| c.is_ascii_digit())
+        && text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-'));
+    let number: f64 = text.parse().ok().filter(|_| is_decimal)?;
+    // An `f64` is exact for whole numbers up to this one.
+    const EXACT: f64 = (1_i64 << 53) as f64;
+    (number.fract() == 0.0 && number.abs() <= EXACT).then_some(number as i64)
+}
+
+/// Parses a duration such as `1d`, `2 weeks` or `1h 30min`.
+fn in_nanoseconds(text: &str) -> Option<i64> {
+    let text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
+    let mut rest = text.as_str();
+    let mut total = 0_i64;
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
+        let (_, unit) = TIMES.iter().find(|(words, _)| words.contains(&unit))?;
+        total = total.checked_add(times(number, *unit)?)?;
+        rest = tail;
+    }
+    Some(total).filter(|total| *total > 0)
+}
+
+/// Formats a duration in the largest unit of Go that gives a whole number.
+fn in_gos_units(nanoseconds: i64) -> String {
+    let units = [("h", 3600 * SECOND), ("m", 60 * SECOND), ("s", SECOND), ("ms", SECOND / 1000)];
+    let unit = units.iter().find(|(_, unit)| nanoseconds % unit == 0).unwrap_or(&("ns", 1));
+    format!("{}{}", nanoseconds / unit.1, unit.0)
+}

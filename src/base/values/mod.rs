@@ -1,0 +1,220 @@
+//! Parses values as Go's flag package and etcd do. The command-line tools use these functions too.
+//!
+//! Errors contain Go's reason, a semicolon and the correct syntax (see `hints`). The caller adds the name of the flag.
+
+mod decimal;
+pub mod hints;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use self::decimal::times;
+use crate::url::Url;
+
+/// The error of Go's flag package for an invalid number, duration or boolean.
+const PARSE_ERROR: &str = "parse error";
+
+/// Upper bound of processor numbers. It keeps a range such as `0-4000000000` from using all memory.
+pub const CPUS_MAX: usize = 8192;
+
+/// Parses a boolean in one of Go's spellings.
+pub fn boolean(text: &str) -> Result<bool, String> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err(format!("{PARSE_ERROR}; write true or false")),
+    }
+}
+
+/// Parses a number without a sign. As in Go, it may have a prefix (`0x`, `0o`, `0b` or `0`) and `_` between digits.
+pub fn unsigned(text: &str) -> Result<u64, String> {
+    number(text, text)
+}
+
+/// Parses a number that may have a sign.
+pub fn integer(text: &str) -> Result<i64, String> {
+    let out_of_range = || "value out of range".to_owned();
+    match text.strip_prefix('-') {
+        Some(digits) => 0i64.checked_sub_unsigned(number(digits, text)?).ok_or_else(out_of_range),
+        None => {
+            let digits = text.strip_prefix('+').unwrap_or(text);
+            i64::try_from(number(digits, text)?).map_err(|_| out_of_range())
+        }
+    }
+}
+
+/// Parses `digits`, which is `whole` without its sign. Errors are about `whole`.
+fn number(digits: &str, whole: &str) -> Result<u64, String> {
+    let lower = digits.to_ascii_lowercase();
+    let (digits, radix) = if let Some(digits) = lower.strip_prefix("0x") {
+        (digits, 16)
+    } else if let Some(digits) = lower.strip_prefix("0b") {
+        (digits, 2)
+    } else if let Some(digits) = lower.strip_prefix("0o") {
+        (digits, 8)
+    } else if lower.len() > 1 && lower.starts_with('0') {
+        (&lower[1..], 8)
+    } else {
+        (lower.as_str(), 10)
+    };
+    // A `_` may follow a prefix, but a decimal number cannot begin with one.
+    let first = if radix == 10 { digits } else { digits.strip_prefix('_').unwrap_or(digits) };
+    let is_number =
+        |group: &str| !group.is_empty() && group.chars().all(|digit| digit.is_digit(radix));
+    if !first.split('_').all(is_number) {
+        return Err(format!("{PARSE_ERROR}; {}", hints::for_number(whole)));
+    }
+    // The digits are valid, so this fails only if the number is too large.
+    u64::from_str_radix(&first.replace('_', ""), radix).map_err(|_| "value out of range".to_owned())
+}
+
+/// Parses a number of milliseconds.
+pub fn milliseconds(text: &str) -> Result<u64, String> {
+    unsigned(text).map_err(|reason| match hints::in_milliseconds(text) {
+        Some(milliseconds) => format!("{PARSE_ERROR}; write the milliseconds: {milliseconds}"),
+        None => reason,
+    })
+}
+
+/// Parses a number of bytes with an optional unit: `512M`, `512MiB` and `536870912` are the same, as for systemd.
+pub fn bytes(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (digits, unit) = text.split_at(digits);
+    let shift = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => 0,
+        "k" | "ki" | "kb" | "kib" => 10,
+        "m" | "mi" | "mb" | "mib" => 20,
+        "g" | "gi" | "gb" | "gib" => 30,
+        "t" | "ti" | "tb" | "tib" => 40,
+        _ => return Err(format!("{PARSE_ERROR}; write a size like 512MiB or 2GiB")),
+    };
+    if digits.is_empty() {
+        return Err(format!("{PARSE_ERROR}; write a size like 512MiB or 2GiB"));
+    }
+    let number: Option<u64> = digits.parse().ok();
+    let bytes = number.and_then(|number| number.checked_mul(1 << shift));
+    bytes.ok_or_else(|| "value out of range".to_owned())
+}
+
+/// Parses a duration as Go does: `1h30m`, `1.5s`, `-5s`, `0`. Returns nanoseconds, because it may be negative.
+pub fn nanoseconds(text: &str) -> Result<i64, String> {
+    go_nanoseconds(text).ok_or_else(|| format!("{PARSE_ERROR}; {}", hints::for_duration(text)))
+}
+
+fn go_nanoseconds(text: &str) -> Option<i64> {
+    let (negative, mut rest) = match text.strip_prefix('-') {
+        Some(rest) => (true, rest),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if rest == "0" {
+        return Some(0);
+    }
+    if rest.is_empty() {
+        return None;
+    }
+    let mut total: i64 = 0;
+    while !rest.is_empty() {
+        let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, tail) = rest.split_at(number_len);
+        let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
+        total = total.checked_add(times(number, unit_nanoseconds(unit)?)?)?;
+        rest = tail;
+    }
+    Some(if negative { -total } else { total })
+}
+
+fn unit_nanoseconds(unit: &str) -> Option<i64> {
+    Some(match unit {
+        "ns" => 1,
+        "us" | "µs" | "μs" => 1_000,
+        "ms" => 1_000_000,
+        "s" => 1_000_000_000,
+        "m" => 60 * 1_000_000_000,
+        "h" => 3600 * 1_000_000_000,
+        _ => return None,
+    })
+}
+
+/// Parses a duration that must not be negative.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let nanoseconds = nanoseconds(text)?;
+    let nanoseconds = u64::try_from(nanoseconds).map_err(|_| "must not be negative".to_owned())?;
+    Ok(Duration::from_nanos(nanoseconds))
+}
+
+/// Parses a duration that may begin with days: `7d`, `1d12h`, `90s`. It must not be negative.
+pub fn duration_with_days(text: &str) -> Result<Duration, String> {
+    const DAY: i64 = 24 * 3600 * 1_000_000_000;
+    let Some((days, rest)) = text.split_once('d') else { return duration(text) };
+    let rest = if rest.is_empty() { Duration::ZERO } else { duration(rest)? };
+    let days = times(days, DAY).and_then(|it| u64::try_from(it).ok());
+    let days =
+        days.ok_or_else(|| format!("{text:?} is not a duration; write it like 7d or 36h"))?;
+    Ok(Duration::from_nanos(days).saturating_add(rest))
+}
+
+/// Parses a duration. A negative one means zero, which turns a feature off.
+pub fn duration_or_off(text: &str) -> Result<Duration, String> {
+    Ok(Duration::from_nanos(u64::try_from(nanoseconds(text)?).unwrap_or(0)))
+}
+
+/// Splits a comma-separated list. As in etcd, the words are sorted and duplicates are removed.
+pub fn list(text: &str) -> Vec<String> {
+    let words: BTreeSet<&str> =
+        text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
+    words.into_iter().map(str::to_owned).collect()
+}
+
+/// Parses a comma-separated list of URLs, which may be empty. Sorts it and removes duplicates.
+pub fn urls(text: &str) -> Result<Vec<Url>, String> {
+    if text.is_empty() {
+        return Ok(Vec::new());
+    }
+    let urls = text.split(',').map(url).collect::<Result<BTreeSet<Url>, String>>()?;
+    Ok(urls.into_iter().collect())
+}
+
+pub fn url(text: &str) -> Result<Url, String> {
+    Url::parse(text).map_err(|reason| format!("{reason}; {}", hints::for_url(text)))
+}
+
+/// Parses a list of web origins: URLs, or `*` for all. An empty list means all too.
+pub fn origins(text: &str) -> Result<Vec<String>, String> {
+    let words = list(text);
+    for word in words.iter().filter(|word| *word != "*") {
+        url(word)?;
+    }
+    Ok(if words.is_empty() { vec!["*".to_owned()] } else { words })
+}
+
+/// Parses a list of processors such as `0-3,5`. Sorts it and removes duplicates.
+pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
+    let number = |text: &str| -> Result<usize, String> {
+        let number = text.trim();
+        match number.parse::<usize>() {
+            Ok(cpu) if cpu < CPUS_MAX && number.starts_with(|c: char| c.is_ascii_digit()) => {
+                Ok(cpu)
+            }
+            _ => Err(format!(
+                "{number:?} is not a processor number below {CPUS_MAX}; write a list like 0-3,5"
+            )),
+        }
+    };
+    let mut cpus = BTreeSet::new();
+    for part in text.split(',') {
+        let (first, last) = match part.split_once('-') {
+            Some((first, last)) => (number(first)?, number(last)?),
+            None => {
+                let cpu = number(part)?;
+                (cpu, cpu)
+            }
+        };
+        if first > last {
+            return Err(format!("the range {} ends before it begins", part.trim()));
+        }
+        cpus.extend(first..=last);
+    }
+    Ok(cpus.into_iter().collect())
+}

@@ -1,0 +1,206 @@
+//! Versions of the API, the cluster and the protocol, and how members with different versions of the program work together.
+//!
+//! # The protocol version
+//!
+//! Members are upgraded one by one, so a cluster has two versions of the program for a while. A [`Version`] covers all data
+//! that members exchange: frames, entries, records of the store and files. A program understands all versions of its
+//! [`Range`].
+//!
+//! - **On a connection** two members use the highest version that both understand ([`Transport`](urd::peer::Transport)).
+//! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
+//!   ([`Members::version`](urd_store::members::Members::version)). The leader proposes an entry that raises it once all
+//!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the
+//!   cluster rejects members that do not understand it: they would stop at the first unknown entry.
+//!
+//! | version | what it adds |
+//! |---:|---|
+//! | 2 | the first release |
+//! | 3 | the cluster version; frames of unknown kinds are ignored |
+//! | 4 | users and roles of etcd's v3 API, and the caller in each entry |
+//! | 5 | entries that copy another cluster |
+//! | 6 | entries that enable and cancel a downgrade |
+//! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
+//! | 8 | compressed values in entries and records |
+//! | 9 | superseded changes that a compaction has removed from one of their two tables only |
+//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
+//! | 11 | snapshots that are files of the engine, and not a tree; the entry that ends a migration without its source |
+//!
+//! # How to add a feature
+//!
+//! A feature is a change that an older program does not understand: a new kind of request in entries, a field that changes
+//! the meaning of a request, a new table of the store, or a new file format.
+//!
+//! 1. Add it to [`Feature`] with the version that it needs. The first feature after a release gets a new version: increment
+//!    [`UNDERSTOOD`]`.highest`, and add a line to the table above.
+//! 2. Read it in every cluster version: decoding, applying and opening must not depend on the cluster version.
+//! 3. Before *proposing or writing* it, check `members.version().has(Feature::X)` with the members of the published view or
+//!    the store. Until that is true, work without the feature, or reject the client's request with an error that names the
+//!    version. Code that applies entries must use the members of the store, so that all members decide alike.
+//! 4. For frames and requests to one peer, check
+//!    [`Transport::highest_version`](urd::peer::Transport::highest_version) instead. Every version responds to
+//!    unknown requests with an error.
+//! 5. An older program can open a directory with a new table. If that is harmful, for example because it would ignore users
+//!    and roles, change the format of the checkpoint too: an older program rejects an unknown format.
+
+use std::fmt;
+
+/// The version of etcd whose API this program has. Clients choose features by it.
+pub const ETCD_VERSION: &str = "3.7.1";
+
+/// The cluster version and storage version that are reported to clients, unless a
+/// downgrade is enabled.
+pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
+
+/// Text for errors about files, entries and snapshots of a newer version: they are not damaged.
+pub const NEWER: &str = "written by a newer version: start that one; delete nothing";
+
+/// A protocol version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Version(pub u8);
+
+/// The version of a new cluster, before the leader raises it.
+pub const FIRST: Version = Version(2);
+
+/// The highest version of the previous release. A member that has never started is expected to understand it, and is refused if
+/// it does not. Each release sets it anew.
+pub const PREVIOUS_RELEASE: Version = Version(9);
+
+/// The versions that this program understands.
+pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
+
+/// A feature that needs a minimum version; see "How to add a feature".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// The entry that raises the cluster version, and its record in the store.
+    ClusterVersion,
+    /// Users, roles and permissions of etcd's v3 API: requests that change them, and the caller in each entry.
+    Authentication,
+    /// A migration from another cluster: requests that copy its changes, and the record of the progress.
+    Migration,
+    /// The entry that enables or cancels a downgrade, and its record.
+    Downgrade,
+    /// The term in a forwarded proposal: a leader of another term ignores it. So a follower knows that a proposal was not
+    /// applied, and proposes it again.
+    BoundProposals,
+    /// The mark of a learner that becomes a voter by itself, in the entry that adds it and in its record.
+    AutoPromotion,
+    /// Puts and transactions with compressed values, in entries and in the store.
+    CompressedValues,
+    /// Applying a transaction fails if its compares read too many keys.
+    LimitedCompares,
+    /// In a migration: changes that are larger than an entry, the mark of copied users, and the
+    /// [hold](urd_store::mirror::Hold) on etcd's leases.
+    MigrationHold,
+    /// Transactions in entries that nest [so deeply](urd_proto::txn::DEEP) that prost alone does not decode them.
+    DeepTransactions,
+    /// The mark of a guest in a write of the v2 API, by which the store rejects it after v3's authentication was enabled.
+    GuestsOfV2,
+    /// The mark of an entry from etcd's log. A cluster that has taken over etcd's data begins with this version.
+    EntriesOfEtcd,
+    /// Snapshots for other members that consist of the files of the [engine](urd_engine).
+    FileSnapshots,
+    /// The entry that ends a migration whose source is [lost](urd_store::mirror::Failover).
+    Failover,
+}
+
+impl Feature {
+    /// The lowest version that has it.
+    #[must_use]
+    pub const fn needs(self) -> Version {
+        match self {
+            Self::ClusterVersion => Version(3),
+            Self::Authentication => Version(4),
+            Self::Migration => Version(5),
+            Self::Downgrade => Version(6),
+            Self::BoundProposals => Version(7),
+            Self::AutoPromotion => Version(7),
+            Self::CompressedValues => Version(8),
+            Self::LimitedCompares => Version(10),
+            Self::MigrationHold => Version(10),
+            Self::DeepTransactions => Version(10),
+            Self::GuestsOfV2 => Version(10),
+            Self::EntriesOfEtcd => Version(10),
+            Self::FileSnapshots => Version(11),
+            Self::Failover => Version(11),
+        }
+    }
+}
+
+impl Version {
+    /// Whether a cluster or a peer with this version understands `feature`.
+    #[must_use]
+    pub const fn has(self, feature: Feature) -> bool {
+        self.0 >= feature.needs().0
+    }
+}
+
+impl Default for Version {
+    fn default() -> Self {
+        FIRST
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The versions that a program understands, both bounds included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    pub lowest: Version,
+    /// Highest version, at least `lowest`.
+    pub highest: Version,
+}
+
+impl Range {
+    /// The highest version of both ranges, or `None` if they do not overlap.
+    #[must_use]
+    pub fn common(self, other: Self) -> Option<Version> {
+        let highest = self.highest.min(other.highest);
+        (highest >= self.lowest.max(other.lowest)).then_some(highest)
+    }
+}
+
+/// Writes "version 2" or "versions 2 to 3".
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.lowest == self.highest {
+            true => write!(f, "version {}", self.highest),
+            false => write!(f, "versions {} to {}", self.lowest, self.highest),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(lowest: u8, highest: u8) -> Range {
+        Range { lowest: Version(lowest), highest: Version(highest) }
+    }
+
+    #[test]
+    fn two_programs_use_the_highest_version_that_both_understand() {
+        assert_eq!(range(2, 3).common(range(2, 2)), Some(Version(2)));
+        assert_eq!(range(2, 3).common(range(3, 5)), Some(Version(3)));
+        assert_eq!(range(2, 3).common(range(4, 5)), None);
+        assert_eq!(range(4, 5).common(range(2, 3)), None);
+    }
+
+    #[test]
+    fn this_program_understands_the_first_release_and_all_features() {
+        assert_eq!(UNDERSTOOD.lowest, FIRST);
+        assert!(UNDERSTOOD.highest.has(Feature::ClusterVersion));
+        assert!(UNDERSTOOD.highest.has(Feature::Authentication));
+        assert!(UNDERSTOOD.highest.has(Feature::Migration));
+        assert!(UNDERSTOOD.highest.has(Feature::Downgrade));
+        assert!(UNDERSTOOD.highest.has(Feature::BoundProposals));
+        assert!(UNDERSTOOD.highest.has(Feature::AutoPromotion));
+        assert!(UNDERSTOOD.highest.has(Feature::CompressedValues));
+        assert!(UNDERSTOOD.highest.has(Feature::FileSnapshots));
+        assert!(!FIRST.has(Feature::ClusterVersion));
+        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 11");
+    }
+}

@@ -1,0 +1,445 @@
+//! A client of etcd's v3 API. Its calls can be awaited on any executor.
+//!
+//! ```text
+//! shards, log shard ── Client (channels) ──> thread `urd-client` (tokio) ── tonic ──> etcd
+//! ```
+//!
+//! Shards may run on glommio, but tonic needs tokio. So a separate thread has the connections (`link`). It ends with the last
+//! [`Client`] and the last stream.
+//!
+//! **Failover.** All calls use the current connection. If there is none, the endpoints are tried in turn until one responds or
+//! the call times out. If the connection breaks during a read, the read is sent again to the next endpoint. A write is not,
+//! because it may have been carried out: its status is `Unavailable` with a text that says so. A broken stream is
+//! not opened again.
+
+pub mod connect;
+pub mod dns;
+mod get;
+mod link;
+pub mod lookup;
+mod members;
+mod passing;
+mod raw;
+pub mod tls;
+
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use futures_lite::stream::{self, Stream, StreamExt};
+use prost::Message;
+use tokio::runtime;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::LocalSet;
+use tonic::{Status, Streaming};
+use urd_proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
+};
+
+use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
+pub use self::passing::Metadata;
+pub use self::raw::Raw;
+
+use urd_base::url::Url;
+
+/// Part of the status text if etcd may have carried out the request.
+const OUTCOME_UNKNOWN: &str = "it is not known whether the request was carried out";
+
+/// Part of the status text of a login while authentication is disabled.
+const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
+
+/// The reason why the endpoint of a learner is not used.
+pub const LEARNER: &str = "it is a learner";
+
+/// Timeout of [`Client::unary`].
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
+/// Concurrent requests of [`Client::lease_times`].
+const LEASE_REQUESTS_MAX: usize = 64;
+/// Messages of a stream that may wait for their reader.
+const RESPONSES_MAX: usize = 64;
+
+/// A running cluster of etcd or Urd, and how to connect to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Client URLs of its members.
+    pub endpoints: Vec<Url>,
+    /// Certificates for `https` and `unixs` endpoints.
+    pub tls: tls::Settings,
+    /// Needed if authentication is enabled and the certificate does not name a user.
+    pub login: Option<Login>,
+    /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
+    pub ca_flag: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// Time for one endpoint to accept a connection and to respond to a first request.
+    pub dial_timeout: Duration,
+    /// Silence after which the client sends a ping. etcd closes connections with more than one ping in 5 s.
+    pub keepalive_interval: Duration,
+    /// Time for the response to a ping.
+    pub keepalive_timeout: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            dial_timeout: Duration::from_secs(2),
+            keepalive_interval: Duration::from_secs(6),
+            keepalive_timeout: Duration::from_secs(3),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Login {
+    pub user: String,
+    pub password: Password,
+}
+
+/// A password, or where it is.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Password {
+    /// Not shown by `Debug`.
+    Text(String),
+    /// A file that has only the password. A line feed at its end is ignored.
+    File(PathBuf),
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Password::Text(_) => f.write_str("(secret)"),
+            Password::File(path) => path.fmt(f),
+        }
+    }
+}
+
+impl Password {
+    fn read(&self) -> Result<String, StartError> {
+        match self {
+            Password::Text(text) => Ok(text.clone()),
+            Password::File(path) => match std::fs::read_to_string(path) {
+                Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
+                Err(error) => Err(StartError::Password { path: path.clone(), error }),
+            },
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Tls(#[from] tls::Error),
+    /// The host of an endpoint is not a valid name in a certificate.
+    #[error("cannot connect to {0} with TLS: its host is not a valid name in a certificate")]
+    Name(String),
+    /// The file with the password cannot be read.
+    #[error("read the password for etcd in {path}: {error}")]
+    Password { path: PathBuf, error: io::Error },
+    #[error("start the thread of the client for etcd: {0}")]
+    Thread(#[from] io::Error),
+}
+
+/// Runs on the client's thread.
+type Job = Box<dyn FnOnce(Rc<Endpoints>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+
+/// Clones share the thread and its connection.
+#[derive(Clone)]
+pub struct Client {
+    jobs: mpsc::UnboundedSender<Job>,
+    urls: Arc<str>,
+}
+
+impl Client {
+    /// Reads the certificates and starts the thread. The first call connects.
+    ///
+    /// # Errors
+    /// A file cannot be used, or the thread cannot be started.
+    pub fn start(source: &Source) -> Result<Client, StartError> {
+        Client::start_with(source, false, Timing::default())
+    }
+
+    /// As [`Client::start`], with other timeouts.
+    pub fn start_timed(source: &Source, timing: Timing) -> Result<Client, StartError> {
+        Client::start_with(source, false, timing)
+    }
+
+    /// As [`Client::start`], for calls of other clients ([`Client::pass`]). All streams share one connection, because there
+    /// may be thousands.
+    pub fn start_passing(source: &Source) -> Result<Client, StartError> {
+        Client::start_with(source, true, Timing::default())
+    }
+
+    fn start_with(source: &Source, passes: bool, timing: Timing) -> Result<Client, StartError> {
+        let endpoints = Endpoints::new(source, passes, timing)?;
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let (jobs, mut arrived) = mpsc::unbounded_channel::<Job>();
+        std::thread::Builder::new().name("urd-client".to_owned()).spawn(move || {
+            let local = LocalSet::new();
+            local.spawn_local(async move {
+                let endpoints = Rc::new(endpoints);
+                while let Some(job) = arrived.recv().await {
+                    tokio::task::spawn_local(job(Rc::clone(&endpoints)));
+                }
+            });
+            runtime.block_on(local);
+        })?;
+        let urls: Vec<&str> = source.endpoints.iter().map(Url::as_str).collect();
+        Ok(Client { jobs, urls: urls.join(", ").into() })
+    }
+
+    /// The URLs of all endpoints, for error messages.
+    pub fn endpoints(&self) -> &str {
+        &self.urls
+    }
+
+    /// Calls the method at `path` (`/package.Service/Method`).
+    ///
+    /// # Errors
+    /// etcd's status, or `Unavailable` if no endpoint responds in time.
+    pub async fn unary<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        self.unary_within(CALL_TIMEOUT, path, request).await
+    }
+
+    /// As [`Client::unary`], with another timeout.
+    pub async fn unary_within<Q, A>(
+        &self,
+        timeout: Duration,
+        path: &'static str,
+        request: Q,
+    ) -> Result<A, Status>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        self.run(move |endpoints| async move { endpoints.unary(timeout, path, request).await })
+            .await
+    }
+
+    /// Connects to an endpoint, unless there is a connection.
+    ///
+    /// # Errors
+    /// etcd refuses the login, or `Unavailable` with the reason of each endpoint.
+    pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
+        let deadline = Instant::now() + timeout;
+        self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
+    }
+
+    /// Whether authentication is enabled, as of a linearizable read. Every version of etcd tells that to a login without a name.
+    pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
+        let login = self.unary("/etcdserverpb.Auth/Authenticate", AuthenticateRequest::default());
+        match login.await {
+            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(false),
+            Err(status) if !status.message().contains("authentication failed") => Err(status),
+            Ok(AuthenticateResponse { .. }) | Err(_) => Ok(true),
+        }
+    }
+
+    /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0 if the lease does not exist.
+    /// Dropping the future cancels the requests that are not sent yet.
+    pub async fn lease_times(&self, ids: Vec<i64>) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
+        let ask = async |endpoints: Rc<Endpoints>, id| {
+            let request = LeaseTimeToLiveRequest { id, keys: false };
+            endpoints.unary(CALL_TIMEOUT, "/etcdserverpb.Lease/LeaseTimeToLive", request).await
+        };
+        self.run_while_wanted(async move |endpoints: Rc<Endpoints>| {
+            let mut found = Vec::with_capacity(ids.len());
+            for ids in ids.chunks(LEASE_REQUESTS_MAX) {
+                let start = |&id: &i64| tokio::task::spawn_local(ask(Rc::clone(&endpoints), id));
+                for task in ids.iter().map(start).collect::<Vec<_>>() {
+                    found.push(task.await.map_err(|_| ended())??);
+                }
+            }
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Restricts the client to endpoints of the cluster with this id.
+    pub fn stay_with(&self, cluster: u64) {
+        self.spawn(async move |endpoints: Rc<Endpoints>| endpoints.stay_with(cluster));
+    }
+
+    /// The status of each endpoint, or the reason why the endpoint cannot be used.
+    pub async fn statuses(&self) -> Vec<(String, Result<StatusResponse, String>)> {
+        let asked = self.run(|endpoints| async move { Ok(endpoints.statuses().await) }).await;
+        asked.unwrap_or_default()
+    }
+
+    /// Renews a lease. Returns its TTL, or 0 if the lease does not exist.
+    pub async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
+        let request = LeaseKeepAliveRequest { id };
+        let (_requests, mut responses) =
+            self.streaming::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, request).await?;
+        let response =
+            responses.next().await.unwrap_or_else(|| Err(Status::unavailable("no response")));
+        Ok(response?.ttl)
+    }
+
+    /// A call with a response stream, such as `Maintenance/Snapshot`.
+    pub async fn server_streaming<Q, A>(
+        &self,
+        path: &'static str,
+        request: Q,
+    ) -> Result<Responses<A>, Status>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
+        self.open(path, stream::once(request)).await
+    }
+
+    /// A call with a stream in each direction, such as `Watch/Watch`. `first` is the first request. etcd ends the stream when
+    /// the member loses its leader.
+    pub async fn streaming<Q, A>(
+        &self,
+        path: &'static str,
+        first: Q,
+    ) -> Result<(Requests<Q>, Responses<A>), Status>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
+        let (requests, later) = requests();
+        let responses = self.open(path, stream::once(first).chain(later)).await?;
+        Ok((requests, responses))
+    }
+
+    async fn open<Q, A>(
+        &self,
+        path: &'static str,
+        requests: impl Stream<Item = Q> + Send + 'static,
+    ) -> Result<Responses<A>, Status>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
+        let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
+        self.run(move |endpoints| async move {
+            let (responses, link) = endpoints.streaming(CALL_TIMEOUT, path, requests).await?;
+            tokio::task::spawn_local(forward(responses, link, sender));
+            Ok(())
+        })
+        .await?;
+        Ok(Responses(receiver))
+    }
+
+    /// Starts `work` on the client's thread.
+    fn spawn<F>(&self, work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + 'static,
+    {
+        // Cannot fail: the thread ends after all senders.
+        self.jobs.send(Box::new(move |endpoints| Box::pin(work(endpoints)))).ok();
+    }
+
+    /// As [`Client::run`], but dropping the future cancels the work.
+    async fn run_while_wanted<T, F>(
+        &self,
+        work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + 'static,
+    {
+        let (mut sender, receiver) = oneshot::channel();
+        self.spawn(async move |endpoints| {
+            let done = tokio::select! {
+                done = work(endpoints) => done,
+                () = sender.closed() => return,
+            };
+            // The caller may have dropped its future.
+            sender.send(done).ok();
+        });
+        receiver.await.unwrap_or_else(|_| Err(ended()))
+    }
+
+    /// Runs `work` on the client's thread.
+    async fn run<T, F>(
+        &self,
+        work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        self.spawn(async move |endpoints| {
+            // The caller may have dropped its future.
+            sender.send(work(endpoints).await).ok();
+        });
+        receiver.await.unwrap_or_else(|_| Err(ended()))
+    }
+}
+
+fn ended() -> Status {
+    Status::unavailable("the client for etcd has ended")
+}
+
+/// The two ends of a stream's requests.
+fn requests<Q: Send + 'static>() -> (Requests<Q>, impl Stream<Item = Q> + Send + 'static) {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let later = stream::unfold(receiver, async |mut receiver| {
+        let request = receiver.recv().await?;
+        Some((request, receiver))
+    });
+    (Requests(sender), later)
+}
+
+/// Forwards the messages of a stream until the stream ends or its reader is dropped. The stream needs its `link`. Returns
+/// whether the member has ended the stream because it knows no leader.
+async fn forward<A>(
+    mut responses: Streaming<A>,
+    _link: Link,
+    sender: mpsc::Sender<Result<A, Status>>,
+) -> bool {
+    loop {
+        let message = tokio::select! {
+            message = responses.message() => message,
+            () = sender.closed() => return false,
+        };
+        let Some(message) = message.transpose() else { return false };
+        let is_last = message.is_err();
+        let is_leaderless = message.as_ref().is_err_and(|status| status.message() == NO_LEADER);
+        if sender.send(message).await.is_err() || is_last {
+            return is_leaderless;
+        }
+    }
+}
+
+/// The request side of a stream. Dropping it ends the requests.
+pub struct Requests<Q>(mpsc::UnboundedSender<Q>);
+
+impl<Q> Requests<Q> {
+    /// Sends another request. Has no effect after the end of the stream, which [`Responses`] reports.
+    pub fn send(&self, request: Q) {
+        self.0.send(request).ok();
+    }
+}
+
+/// The response side of a stream. Dropping it ends the stream.
+pub struct Responses<A>(mpsc::Receiver<Result<A, Status>>);
+
+impl<A> Responses<A> {
+    /// The next message, or `None` after the last one. No message follows an error.
+    pub async fn next(&mut self) -> Option<Result<A, Status>> {
+        self.0.recv().await
+    }
+
+    /// As [`Responses::next`], for `poll` functions.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<A, Status>>> {
+        self.0.poll_recv(context)
+    }
+}

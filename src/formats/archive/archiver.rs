@@ -1,0 +1,186 @@
+//! The archiver's thread: takes entries from the queue at every interval, or earlier if there are many, and writes bases in
+//! between.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use urd_base::ids::Index;
+use urd_base::limits::ARCHIVE_END_TIMEOUT;
+use urd_store::View;
+
+use super::bucket::{self, Seen, Uploader};
+use super::directory::{Directory, OpenError};
+use super::file::Owner;
+use super::options::Options;
+use super::queue::{Arrivals, Needed, Queue, queue};
+use super::status::Status;
+use super::time::Time;
+use super::writer::Writer;
+
+/// The longest pause between two parts of a base.
+const REST_MAX: Duration = Duration::from_millis(50);
+
+/// Time limit for completing a base at the end.
+const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct Archiver {
+    is_ending: Arc<AtomicBool>,
+    thread: Thread,
+    /// Closed when the thread has ended.
+    ended: Receiver<()>,
+}
+
+/// The arguments of the thread.
+struct Work {
+    options: Options,
+    owner: Owner,
+    status: Arc<Status>,
+    needed: Needed,
+    arrivals: Arrivals,
+    view: Box<dyn Fn() -> View + Send>,
+    is_ending: Arc<AtomicBool>,
+}
+
+impl Archiver {
+    /// Starts the thread, which first calls `begin`. `view` returns the newest published view.
+    pub fn start(
+        directory: Result<Directory, OpenError>,
+        (options, owner): (Options, Owner),
+        status: Arc<Status>,
+        begin: impl FnOnce() + Send + 'static,
+        view: impl Fn() -> View + Send + 'static,
+    ) -> io::Result<(Self, Queue)> {
+        let needed = Needed::default();
+        // Created before the log is opened, because the log needs to know which entries the archive needs.
+        let writer = directory.map(|directory| {
+            Writer::new(directory, options.clone(), Arc::clone(&status), needed.clone())
+        });
+        Self::spawn(needed.clone(), move |arrivals, is_ending| {
+            begin();
+            Work { options, owner, status, needed, arrivals, view: Box::new(view), is_ending }
+                .run(writer);
+        })
+    }
+
+    /// Starts the thread for a bucket. `state` returns the newest published view, and whether this member leads with it.
+    pub fn start_uploading(
+        settings: bucket::Settings,
+        status: Arc<Status>,
+        begin: impl FnOnce() + Send + 'static,
+        state: impl Fn() -> (View, bool) + Send + 'static,
+    ) -> io::Result<(Self, Queue)> {
+        let needed = Needed::default();
+        Uploader::announce_needs(&settings, &needed);
+        Self::spawn(needed.clone(), move |arrivals, is_ending| {
+            begin();
+            status.compare(Index(0), Time::now());
+            let mut uploader = Uploader::new(settings, Arc::clone(&status), needed);
+            let mut ending = None;
+            loop {
+                ending = ending.or(is_ending.load(Ordering::Acquire).then(Instant::now));
+                // The order matters: every entry in the view must be in the queue or in the backlog.
+                let ((view, leads), time) = (state(), Time::now());
+                let (seen, records) = (Seen { view, leads, time }, arrivals.take());
+                let (is_busy, begun) = (!records.is_empty(), Instant::now());
+                let has_base = uploader.step(&seen, records, ending.is_some());
+                status.compare(seen.view.applied(), time);
+                drop(seen);
+                if ending.is_some_and(|since| !has_base || since.elapsed() >= LAST_BASE_TIMEOUT) {
+                    return;
+                }
+                let rest = if is_busy { begun.elapsed().min(REST_MAX) } else { Duration::ZERO };
+                thread::park_timeout(if has_base { rest } else { REST_MAX });
+            }
+        })
+    }
+
+    fn spawn(
+        needed: Needed,
+        run: impl FnOnce(Arrivals, Arc<AtomicBool>) + Send + 'static,
+    ) -> io::Result<(Self, Queue)> {
+        let (queue, arrivals) = queue(needed);
+        let (is_ending, (ends, ended)) = (Arc::<AtomicBool>::default(), mpsc::channel());
+        let flag = Arc::clone(&is_ending);
+        let started = thread::Builder::new().name("urd-archive".to_owned()).spawn(move || {
+            // Dropped at the thread's end.
+            let _ends: mpsc::Sender<()> = ends;
+            run(arrivals, flag);
+        })?;
+        let thread = started.thread().clone();
+        Ok((Self { is_ending, thread: thread.clone(), ended }, queue(thread)))
+    }
+
+    /// Archives the queued entries. Waits a few seconds at most.
+    pub fn end(self) {
+        self.is_ending.store(true, Ordering::Release);
+        self.thread.unpark();
+        if self.ended.recv_timeout(ARCHIVE_END_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tracing::warn!("the last entries are not archived: the archive is too slow");
+        }
+    }
+}
+
+impl Work {
+    fn run(self, writer: Result<Writer, OpenError>) {
+        self.status.compare(Index(0), Time::now());
+        let Some(mut writer) = self.open(writer) else { return };
+        loop {
+            let is_ending = self.is_ending();
+            // The order matters: every entry in the view must be in the queue or in the archive.
+            let view = (self.view)();
+            let time = Time::now();
+            let records = self.arrivals.take();
+            let is_busy = !records.is_empty();
+            writer.follow(&view, time, records, Instant::now());
+            self.status.compare(view.applied(), time);
+            drop(view);
+            let begun = Instant::now();
+            if is_ending {
+                writer.complete(begun);
+                // A small store gets its first base here, however short the member ran.
+                while begun.elapsed() < LAST_BASE_TIMEOUT && writer.write_base(begun) {}
+                return writer.close();
+            }
+            let rest = match writer.write_base(begun) {
+                true if is_busy => begun.elapsed().min(REST_MAX),
+                true => continue,
+                false => self.options.interval,
+            };
+            thread::park_timeout(rest);
+        }
+    }
+
+    fn is_ending(&self) -> bool {
+        self.is_ending.load(Ordering::Acquire)
+    }
+
+    /// Retries until the directory is usable. A full or missing disk must not keep the member from starting.
+    fn open(&self, mut writer: Result<Writer, OpenError>) -> Option<Writer> {
+        loop {
+            let error = match writer {
+                Ok(writer) => {
+                    self.status.is_failing.store(false, Ordering::Relaxed);
+                    return Some(writer);
+                }
+                Err(error) => error,
+            };
+            if !self.status.is_failing.swap(true, Ordering::Relaxed) {
+                tracing::warn!("cannot archive yet: {error}");
+            }
+            if self.is_ending() {
+                return None;
+            }
+            thread::park_timeout(self.options.retry());
+            drop(self.arrivals.take());
+            let directory = Directory::open(&self.options.directory, self.owner);
+            writer = directory.map(|directory| {
+                let (options, status) = (self.options.clone(), Arc::clone(&self.status));
+                Writer::new(directory, options, status, self.needed.clone())
+            });
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! S3's requests. They block.
+//!
+//! A signed URL grants access, so no error contains one.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::{Method, Request, Response};
+use md5::{Digest, Md5};
+use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
+use rusty_s3::{Bucket, Credentials, S3Action};
+use urd_client::tls;
+use ureq::Agent;
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+
+use super::address::{Address, credentials, variable};
+use crate::archive::file::Error;
+
+const ATTEMPTS: u32 = 4;
+/// The pause after the first attempt. It doubles, and half of it is random.
+const BACKOFF: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the head of a response, and for a whole request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) address: Address,
+    bucket: Bucket,
+    agent: Agent,
+}
+
+/// Why an attempt has failed.
+enum Failed {
+    /// Another one may succeed.
+    ForNow(String),
+    ForGood(io::Error),
+}
+
+/// A request before it is signed.
+struct Call<'a> {
+    /// For messages.
+    action: &'static str,
+    name: &'a str,
+    method: Method,
+    header: Option<(&'static str, String)>,
+    body: &'a [u8],
+}
+
+impl<'a> Call<'a> {
+    fn new(action: &'static str, name: &'a str, method: Method) -> Self {
+        Self { action, name, method, header: None, body: &[] }
+    }
+
+    /// The store verifies the checksum. Buckets with object locks require it.
+    fn upload(name: &'a str, body: &'a [u8]) -> Self {
+        let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
+        Self { header, body, ..Self::new("upload", name, Method::PUT) }
+    }
+
+    fn sign<'b>(&self, mut action: impl S3Action<'b>) -> String {
+        if let Some((name, value)) = &self.header {
+            action.headers_mut().insert(*name, value.clone());
+        }
+        action.sign(SIGNATURE_LIFE).into()
+    }
+}
+
+impl Client {
+    pub(super) fn new(address: &Address) -> Result<Self, Error> {
+        let failed =
+            |reason: String| Error::io("use", &address.object(""))(io::Error::other(reason));
+        let bucket = address.resolve().map_err(failed)?;
+        let is_encrypted = bucket.base_url().scheme() == "https";
+        let roots = if is_encrypted { authorities().map_err(failed)? } else { Vec::new() };
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
+        let config = Agent::config_builder()
+            .tls_config(tls.root_certs(RootCerts::new_with_certs(&roots)).build())
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_recv_response(Some(RESPONSE_TIMEOUT))
+            .timeout_global(Some(TIMEOUT));
+        Ok(Self { address: address.clone(), bucket, agent: config.build().into() })
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.address.prefix)
+    }
+
+    /// The names and sizes of the objects after `after`, in their order.
+    pub(super) fn list(&self, after: Option<&str>) -> Result<Vec<(String, u64)>, Error> {
+        let (call, prefix) = (Call::new("list", "", Method::GET), &self.address.prefix);
+        let (mut all, mut token) = (Vec::new(), None::<String>);
+        loop {
+            let response = self.send(&call, |keys| {
+                let mut action = self.bucket.list_objects_v2(Some(keys));
+                action.with_prefix(prefix);
+                action.with_delimiter("/");
+                match (&token, after) {
+                    (Some(token), _) => action.with_continuation_token(token),
+                    (None, Some(after)) => action.with_start_after(self.key(after)),
+                    (None, None) => {}
+                }
+                call.sign(action)
+            })?;
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(response.body()));
+            let page = page.map_err(|error| self.unexpected(&call, &error))?;
+            all.extend(page.contents.iter().filter_map(|object| {
+                Some((object.key.strip_prefix(prefix)?.to_owned(), object.size.unwrap_or(0)))
+            }));
+            if page.next_continuation_token.is_none() {
+                return Ok(all);
+            }
+            token = page.next_continuation_token;
+        }
+    }
+
+    /// The bytes of a range, which must not be empty. Fewer if the object ends before.
+    pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
+        let (call, key) = (Call { header, ..Call::new("read", name, Method::GET) }, self.key(name));
+        let response =
+            self.send(&call, |keys| call.sign(self.bucket.get_object(Some(keys), &key)))?;
+        if response.status() != http::StatusCode::PARTIAL_CONTENT && range.start > 0 {
+            return Err(self.unexpected(&call, &"the store ignores ranges"));
+        }
+        Ok(response.into_body())
+    }
+
+    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
+        let (call, key) = (Call::upload(name, bytes), self.key(name));
+        self.send(&call, |keys| call.sign(self.bucket.put_object(Some(keys), &key))).map(drop)
+    }
+
+    pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
+        let (call, key) = (Call::new("remove", name, Method::DELETE), self.key(name));
+        self.send(&call, |keys| call.sign(self.bucket.delete_object(Some(keys), &key))).map(drop)
+    }
+
+    /// Returns the id of a new upload in parts.
+    pub(super) fn begin_parts(&self, name: &str) -> Result<String, Error> {
+        let (call, key) = (Call::new("upload", name, Method::POST), self.key(name));
+        let sign =
+            |keys: &Credentials| call.sign(self.bucket.create_multipart_upload(Some(keys), &key));
+        let response = self.send(&call, sign)?;
+        let parsed =
+            CreateMultipartUpload::parse_response(&String::from_utf8_lossy(response.body()));
+        parsed.map(|it| it.upload_id().to_owned()).map_err(|error| self.unexpected(&call, &error))
+    }
+
+    /// Returns the part's tag. Parts are numbered from 1.
+    pub(super) fn put_part(
+        &self,
+        (name, id): (&str, &str),
+        number: u16,
+        bytes: &[u8],
+    ) -> Result<String, Error> {
+        let (call, key) = (Call::upload(name, bytes), self.key(name));
+        let sign =
+            |keys: &Credentials| call.sign(self.bucket.upload_part(Some(keys), &key, number, id));
+        let response = self.send(&call, sign)?;
+        let tag = response.headers().get("etag").and_then(|tag| tag.to_str().ok());
+        tag.map(str::to_owned).ok_or_else(|| self.unexpected(&call, &"it has no ETag"))
+    }
+
+    pub(super) fn finish_parts(
+        &self,
+        (name, id): (&str, &str),
+        tags: &[String],
+    ) -> Result<(), Error> {
+        let (key, tags) = (self.key(name), tags.iter().map(String::as_str));
+        let body = self.bucket.complete_multipart_upload(None, &key, id, tags.clone()).body();
+        let call = Call { body: body.as_bytes(), ..Call::new("upload", name, Method::POST) };
+        let sign = |keys: &Credentials| {
+            call.sign(self.bucket.complete_multipart_upload(Some(keys), &key, id, tags.clone()))
+        };
+        self.send(&call, sign).map(drop)
+    }
+
+    pub(super) fn abort_parts(&self, (name, id): (&str, &str)) -> Result<(), Error> {
+        let (call, key) = (Call::new("abort the upload of", name, Method::DELETE), self.key(name));
+        self.send(&call, |keys| call.sign(self.bucket.abort_multipart_upload(Some(keys), &key, id)))
+            .map(drop)
+    }
+
+    fn unexpected(&self, call: &Call<'_>, what: &dyn std::fmt::Display) -> Error {
+        let reason = io::Error::other(format!("the response is not one of S3: {what}"));
+        Error::io(call.action, &self.address.object(call.name))(reason)
+    }
+
+    fn send(
+        &self,
+        call: &Call<'_>,
+        sign: impl Fn(&Credentials) -> String,
+    ) -> Result<Response<Vec<u8>>, Error> {
+        let mut attempt = 1;
+        let error = loop {
+            let keys = credentials().map_err(|reason| Failed::ForGood(io::Error::other(reason)));
+            match keys.and_then(|keys| self.attempt(call, sign(&keys))) {
+                Ok(response) => return Ok(response),
+                Err(Failed::ForNow(_)) if attempt < ATTEMPTS => {}
+                Err(Failed::ForNow(reason)) => break io::Error::other(reason),
+                Err(Failed::ForGood(error)) => break error,
+            }
+            thread::sleep((BACKOFF * (1 << attempt)).mul_f64((1.0 + fastrand::f64()) / 4.0));
+            attempt += 1;
+        };
+        Err(Error::io(call.action, &self.address.object(call.name))(error))
+    }
+
+    fn attempt(&self, call: &Call<'_>, url: String) -> Result<Response<Vec<u8>>, Failed> {
+        let base = self.bucket.base_url().origin().ascii_serialization();
+        let broken = |error: &dyn std::error::Error| {
+            let text = error.to_string();
+            Failed::ForNow(format!("{base}: {}", text.split('?').next().unwrap_or_default()))
+        };
+        let mut request = Request::builder().method(call.method.clone()).uri(url);
+        if let Some((name, value)) = &call.header {
+            request = request.header(*name, value);
+        }
+        let sent = match call.method {
+            Method::PUT | Method::POST => request.body(call.body).map(|it| self.agent.run(it)),
+            _ => request.body(()).map(|it| self.agent.run(it)),
+        };
+        let (head, mut body) =
+            sent.map_err(|it| broken(&it))?.map_err(|it| broken(&it))?.into_parts();
+        let body =
+            body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(|it| broken(&it))?;
+        // The completion of an upload reports errors after the status 200.
+        let is_late_error = call.method == Method::POST && element(&body, "Error").is_some();
+        if head.status.is_success() && !is_late_error {
+            return Ok(Response::from_parts(head, body));
+        }
+        let code = element(&body, "Code").unwrap_or_default();
+        let mut reason = format!(
+            "{base} responds {}: {code} {}",
+            head.status,
+            element(&body, "Message").unwrap_or_default()
+        );
+        if let Some(region) =
+            head.headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok())
+            && region != self.bucket.region()
+        {
+            reason += &format!("; the bucket's region is {region}");
+        }
+        let is_passing =
+            head.status.is_server_error() || [408, 429].contains(&head.status.as_u16());
+        Err(match is_passing || is_late_error || code == "RequestTimeout" || code == "BadDigest" {
+            true => Failed::ForNow(reason),
+            false if code == "NoSuchKey" => {
+                Failed::ForGood(io::Error::new(io::ErrorKind::NotFound, reason))
+            }
+            false => Failed::ForGood(io::Error::other(reason)),
+        })
+    }
+}
+
+/// The text of the first XML element of this name.
+fn element(body: &[u8], name: &str) -> Option<String> {
+    let text = String::from_utf8_lossy(body);
+    let (_, rest) = text.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once(&format!("</{name}>"))?.0.chars().take(300).collect())
+}
+
+fn authorities() -> Result<Vec<Certificate<'static>>, String> {
+    let Some(path) = variable(&["AWS_CA_BUNDLE"]) else {
+        let all = tls::system_authorities().into_iter();
+        return Ok(all.map(|der| Certificate::from_der(&der).to_owned()).collect());
+    };
+    let text = fs::read(&path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
+    let found = parse_pem(&text).filter_map(|item| match item {
+        Ok(PemItem::Certificate(certificate)) => Some(certificate),
+        _ => None,
+    });
+    Ok(found.collect())
+}

@@ -1,0 +1,364 @@
+//! Decides what the bucket gets. The leader uploads. The other members list the new objects, to learn which entries to keep.
+//!
+//! The bucket is the only shared state, so a new leader goes on after its last object. Two leaders may overlap for a moment: they
+//! upload the same entries, which does no harm.
+//!
+//! The bucket may have another history than this cluster, for example after a restore. So a member continues only a timeline in
+//! which it has found an entry that it has applied. Otherwise it begins a new one, with a base.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use urd_base::ids::{ClusterId, Index, MemberId};
+use urd_base::limits::{
+    ARCHIVE_BASE_LOG_BYTES, ARCHIVE_EXPIRY_INTERVAL, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN,
+};
+use urd_engine::Export;
+use urd_store::View;
+
+use super::Address;
+use super::backlog::Backlog;
+use super::listing::Listing;
+use super::upload::{Recipients, Upload};
+use crate::archive::catalogue::{Kind, Moment, Piece, Span};
+use crate::archive::file::{self, Error, Owner, Record, UNKNOWN};
+use crate::archive::queue::Needed;
+use crate::archive::{Status, Time};
+
+/// The name of an object that shows the owner, before the id of the cluster.
+const OWNER: &str = "cluster";
+/// Bytes of entries after which an upload does not wait for the interval, and after which an object ends.
+const LOG_BYTES: usize = 16 << 20;
+/// A new base is due after so many logs, since a restore makes a request for each.
+const LOGS_MAX: usize = 10_000;
+/// Old objects that are removed in one step.
+const REMOVALS_MAX: usize = 32;
+/// Interval of whole listings, which show what another member has removed.
+const LISTING_INTERVAL: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub address: Address,
+    pub recipients: Recipients,
+    pub interval: Duration,
+    /// Zero keeps everything.
+    pub retention: Duration,
+    pub cluster: ClusterId,
+    /// The cluster was restored from this bucket, so it may go on there with another id.
+    pub takes_over: bool,
+    /// A file for the timeline that this member has checked, and the first entry that the bucket lacks.
+    pub progress: PathBuf,
+}
+
+impl Settings {
+    fn read_progress(&self) -> Option<(u64, Moment)> {
+        let piece = Piece::parse(fs::read_to_string(&self.progress).ok()?.trim_end())?;
+        Some((piece.timeline, piece.end))
+    }
+}
+
+/// The member's state. Each entry of the view is in the backlog, unless it is lost.
+pub(in crate::archive) struct Seen {
+    pub(in crate::archive) view: View,
+    /// It leads, and has applied all entries of earlier leaders.
+    pub(in crate::archive) leads: bool,
+    pub(in crate::archive) time: Time,
+}
+
+pub(in crate::archive) struct Uploader {
+    settings: Settings,
+    status: Arc<Status>,
+    needed: Needed,
+    backlog: Backlog,
+    /// With the time of its last whole listing. `None` after an error.
+    listing: Option<(Listing, Instant)>,
+    /// The timeline that has this member's history, and its last known entry.
+    checked: Option<(u64, Moment)>,
+    base: Option<(Piece, Export, Upload)>,
+    /// The next look at the bucket, and whether it is a retry, which nothing brings forward.
+    due: (Instant, bool),
+    has_led: bool,
+    expires: Instant,
+}
+
+impl Uploader {
+    /// Lets the start pass on the entries in its log that the bucket may lack.
+    pub(in crate::archive) fn announce_needs(settings: &Settings, needed: &Needed) {
+        needed.set(settings.read_progress().map(|(_, end)| end.index.next()));
+    }
+
+    pub(in crate::archive) fn new(settings: Settings, status: Arc<Status>, needed: Needed) -> Self {
+        let (checked, now) = (settings.read_progress(), Instant::now());
+        let (backlog, listing, base, due) = (Backlog::default(), None, None, (now, false));
+        Self {
+            settings,
+            status,
+            needed,
+            backlog,
+            listing,
+            checked,
+            base,
+            due,
+            has_led: false,
+            expires: now,
+        }
+    }
+
+    /// Does what is due. Returns whether a base is under way, which needs the next call soon.
+    pub(in crate::archive) fn step(
+        &mut self,
+        seen: &Seen,
+        records: Vec<Record>,
+        is_ending: bool,
+    ) -> bool {
+        records.into_iter().for_each(|record| self.backlog.push(record));
+        if seen.leads != std::mem::replace(&mut self.has_led, seen.leads) {
+            (self.base, self.listing, self.due) = (None, None, (Instant::now(), false));
+        }
+        let (now, (due, is_retry)) = (Instant::now(), self.due);
+        let is_urgent = match seen.leads {
+            true => self.backlog.bytes >= LOG_BYTES || is_ending && self.base.is_none(),
+            // A follower looks each second at most which entries it can drop.
+            false => {
+                self.backlog.bytes >= 2 * LOG_BYTES
+                    && now + self.settings.interval >= due + ARCHIVE_RETRY_MIN
+            }
+        };
+        let is_due = (now >= due || is_urgent && !is_retry) && (seen.leads || !is_ending);
+        if seen.view.applied() == Index(0) || !is_due && (is_retry || self.base.is_none()) {
+            return false;
+        }
+        let done = if is_due { self.synchronize(seen, now) } else { Ok(()) };
+        let done = done.and_then(|()| self.continue_base());
+        if let Err(error) = &done {
+            let pause = (self.settings.interval / 2).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX);
+            (self.listing, self.base, self.due) = (None, None, (Instant::now() + pause, true));
+            if !self.status.is_failing.swap(true, Relaxed) {
+                tracing::warn!(
+                    "cannot archive: {error}; this member still serves requests, and tries again"
+                );
+            }
+        } else if self.status.is_failing.swap(false, Relaxed) {
+            tracing::info!("the archive works again");
+        }
+        self.base.is_some()
+    }
+
+    fn synchronize(&mut self, seen: &Seen, now: Instant) -> Result<(), Error> {
+        self.due = (now + self.settings.interval, false);
+        self.list(seen, now)?;
+        self.check(seen);
+        if seen.leads {
+            self.upload(seen)?;
+        }
+        self.record_progress();
+        if seen.leads && now >= self.expires {
+            self.expire(seen.time, now)?;
+        }
+        Ok(())
+    }
+
+    fn listing(&mut self) -> &mut Listing {
+        &mut self.listing.as_mut().expect("invariant: the bucket is listed first").0
+    }
+
+    fn list(&mut self, seen: &Seen, now: Instant) -> Result<(), Error> {
+        let known = self.listing.take().filter(|(listing, since)| {
+            let newest = listing.catalogue.spans().last().map(|span| span.end().index);
+            let lacks_base = newest != listing.catalogue.pieces().last().map(|it| it.end.index);
+            now < *since + LISTING_INTERVAL && (seen.leads || !lacks_base)
+        });
+        let Some((mut listing, since)) = known else {
+            let listing = Listing::of(&self.settings.address)?;
+            self.check_owner(&listing, seen.leads)?;
+            self.listing = Some((listing, now));
+            return Ok(());
+        };
+        listing.update()?;
+        self.listing = Some((listing, since));
+        Ok(())
+    }
+
+    fn check_owner(&self, listing: &Listing, leads: bool) -> Result<(), Error> {
+        let own = format!("{}\n", self.settings.cluster);
+        // Without the right to read objects, a listing still shows the name.
+        let name = |cluster: &str| format!("{OWNER}-{}", cluster.trim_end());
+        let owners = listing.client.list(Some(OWNER))?.into_iter().map(|(name, _)| name);
+        let owners: Vec<String> = owners.filter(|it| it.starts_with(&name(""))).collect();
+        match owners.iter().find(|it| **it != name(&own)) {
+            Some(other) if !self.settings.takes_over => {
+                let reason = format!("it belongs to {other}: give each cluster another prefix");
+                return Err(Error::io("use", &self.settings.address.object(""))(
+                    std::io::Error::other(reason),
+                ));
+            }
+            Some(other) if leads => listing.client.delete(other)?,
+            _ => {}
+        }
+        if leads && !owners.contains(&name(&own)) {
+            listing.client.put(&name(&own), own.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Compares the bucket's last entry with this member's.
+    fn check(&mut self, seen: &Seen) {
+        let Some(last) = self.listing().catalogue.pieces().last().copied() else {
+            // The base under way is the first object.
+            return self.checked = self.checked.filter(|_| self.base.is_some());
+        };
+        if self.base.as_ref().is_some_and(|(base, ..)| {
+            (base.timeline, base.end.index) > (last.timeline, last.end.index)
+        }) {
+            return;
+        }
+        let own = self.backlog.starting_at(last.end.index).next().map(|it| it.moment.revision);
+        let is_checked = self.checked.is_some_and(|(timeline, _)| timeline == last.timeline);
+        let is_same = match own.filter(|revision| *revision != UNKNOWN) {
+            Some(revision) => {
+                revision == last.end.revision || is_checked && revision > last.end.revision
+            }
+            None => is_checked && (last.end.index <= seen.view.applied() || !seen.leads),
+        };
+        self.checked = is_same.then_some((last.timeline, last.end));
+    }
+
+    fn upload(&mut self, seen: &Seen) -> Result<(), Error> {
+        self.upload_logs()?;
+        if self.base.is_some() {
+            return Ok(());
+        }
+        let catalogue = &self.listing.as_ref().expect("invariant: it is listed").0.catalogue;
+        let (span, last) = (catalogue.spans().pop(), catalogue.pieces().last().copied());
+        let is_lacking = self.checked.is_none_or(|(_, end)| end.index < seen.view.applied());
+        let is_restorable = span.as_ref().map(|it| (it.timeline(), it.end().index))
+            == last.map(|it| (it.timeline, it.end.index));
+        if !is_lacking
+            && is_restorable
+            && !span.is_some_and(|span| self.is_base_due(&span, seen.time))
+        {
+            return Ok(());
+        }
+        if is_lacking && let Some((_, end)) = self.checked {
+            tracing::warn!(after = %end.index, "the archive has a gap; it continues with a new base");
+            self.status.gaps.fetch_add(1, Relaxed);
+        }
+        let timeline = self.checked.map_or(last.map_or(1, |it| it.timeline + 1), |it| it.0);
+        let end =
+            Moment { index: seen.view.applied(), revision: seen.view.revision(), time: seen.time };
+        let (piece, export) =
+            (Piece { timeline, kind: Kind::Base, first: end.index, end }, seen.view.export());
+        let upload = self.begin(&piece, export.bytes());
+        self.checked = self.checked.filter(|_| !is_lacking).or(Some((timeline, end)));
+        self.base = Some((piece, export, upload));
+        Ok(())
+    }
+
+    /// Whether the logs since the span's newest base are long, many or old.
+    fn is_base_due(&self, span: &Span, time: Time) -> bool {
+        let Some((listing, _)) = &self.listing else { return false };
+        let ((base, logs), retention) = (span.files_from(|_| true), self.settings.retention);
+        let bytes: u64 = logs.iter().map(|log| listing.object(log).1).sum();
+        let age = Duration::from_millis(time.0.saturating_sub(base.end.time.0));
+        bytes >= listing.object(&base).1.max(ARCHIVE_BASE_LOG_BYTES)
+            || logs.len() >= LOGS_MAX
+            || !logs.is_empty() && !retention.is_zero() && age >= retention
+    }
+
+    fn begin(&self, piece: &Piece, bytes: u64) -> Upload {
+        let (listing, _) = self.listing.as_ref().expect("invariant: the bucket is listed first");
+        let mut upload = Upload::begin(&listing.client, &self.settings.recipients, piece, bytes);
+        // Any member may write the next object.
+        let owner = Owner { cluster: self.settings.cluster, member: MemberId(0) };
+        upload.write(&file::encode_head(owner, piece.timeline, piece.kind, piece.first));
+        upload
+    }
+
+    /// Uploads the entries that follow the bucket's last one.
+    fn upload_logs(&mut self) -> Result<(), Error> {
+        while let Some((timeline, mut end)) = self.checked {
+            let (first, mut bytes) = (end.index.next(), 0);
+            let fitting = self.backlog.starting_at(first).take_while(|record| {
+                let before = bytes;
+                bytes += record.batch.len() + file::RECORD_HEAD_BYTES;
+                before < LOG_BYTES
+            });
+            let mut records: Vec<Record> = fitting.cloned().collect();
+            for Record { moment, .. } in &mut records {
+                // The clock of the former leader may be ahead.
+                moment.time = moment.time.max(end.time);
+                end = Moment { revision: moment.revision.max(end.revision), ..*moment };
+            }
+            let Some(term) = records.last().map(|last| last.term) else { break };
+            let mut upload = self.begin(&Piece { timeline, kind: Kind::Log, first, end }, 0);
+            for record in &records {
+                upload.write(&file::encode_record(record));
+                upload.write(&record.batch);
+            }
+            upload.write(&file::encode_end(records.len() as u64, end, term));
+            let (name, bytes) = upload.finish()?;
+            self.listing().add(name, bytes);
+            self.checked = Some((timeline, end));
+        }
+        Ok(())
+    }
+
+    /// Uploads one part of the base under way.
+    fn continue_base(&mut self) -> Result<(), Error> {
+        let Some((piece, mut export, mut upload)) = self.base.take() else { return Ok(()) };
+        let damaged = |damage| Error::damaged(&self.settings.address.object(&piece.name()), damage);
+        while let Some(chunk) = export.next_chunk().map_err(damaged)? {
+            upload.write(&(chunk.len() as u32).to_le_bytes());
+            upload.write(&chunk);
+            if upload.send()? {
+                self.base = Some((piece, export, upload));
+                return Ok(());
+            }
+        }
+        let (name, bytes) = upload.finish()?;
+        tracing::info!(index = %piece.end.index, revision = %piece.end.revision, bytes, "archived a base");
+        self.listing().add(name, bytes);
+        self.expires = Instant::now();
+        self.record_progress();
+        Ok(())
+    }
+
+    /// Frees the entries that the bucket has, and updates the metrics.
+    fn record_progress(&mut self) {
+        let Some((timeline, end)) = self.checked else { return };
+        self.backlog.keep_from(end.index);
+        self.needed.set(Some(end.index.next()));
+        let newest = self.listing().catalogue.spans().pop().filter(|it| it.timeline() == timeline);
+        newest.inspect(|span| self.status.complete(span.end()));
+        let text = Piece { timeline, kind: Kind::Base, first: end.index, end }.name() + "\n";
+        if fs::read_to_string(&self.settings.progress).ok().as_ref() != Some(&text) {
+            // Without the file, a restart may cause a new base.
+            fs::write(&self.settings.progress, text).ok();
+        }
+    }
+
+    /// Removes objects that are not needed to restore any moment of the retention.
+    fn expire(&mut self, time: Time, now: Instant) -> Result<(), Error> {
+        let (current, retention) =
+            (self.base.as_ref().map(|it| it.0.end.index), self.settings.retention);
+        let mut expired = self.listing().catalogue.expired(time, retention, current);
+        let has_more = expired.len() > REMOVALS_MAX;
+        self.expires = if has_more {
+            now
+        } else {
+            now + ARCHIVE_EXPIRY_INTERVAL.min(retention.max(self.settings.interval))
+        };
+        expired.truncate(REMOVALS_MAX);
+        let listing = self.listing();
+        for piece in &expired {
+            let (name, _) = listing.object(piece);
+            listing.client.delete(&name)?;
+            listing.sizes.remove(&name);
+        }
+        listing.catalogue.remove(&expired);
+        Ok(())
+    }
+}

@@ -1,0 +1,336 @@
+//! The files of an archive, and the moments that can be restored from them.
+//!
+//! ```text
+//! 0001-000000012345-000000012345-000000005000-20260301T120000.000Z.base    the state after entry 12345
+//! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log     entries 12346 to 12399
+//! timeline  first entry  last entry   revision     time (the last two: after the last entry)
+//! ```
+//!
+//! A file gets its name once it is complete and durable. Within a timeline each index is one entry. A new timeline begins
+//! when the member's history differs from the archive's, for example after its disk was restored to an older state.
+//!
+//! A [`Span`] is a base with all entries that follow it without a gap: each moment in it can be restored.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use thiserror::Error;
+use urd_base::ids::{Index, Revision};
+
+use super::time::Time;
+
+const BASE: &str = "base";
+const LOG: &str = "log";
+
+/// The content of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Log,
+    /// The whole state after an entry.
+    Base,
+}
+
+/// The state just after an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moment {
+    pub index: Index,
+    pub revision: Revision,
+    /// When the archiving member applied the entry.
+    pub time: Time,
+}
+
+/// A file of an archive, as its name describes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// From 1.
+    pub timeline: u64,
+    pub kind: Kind,
+    /// The first entry in a log. A base has the index of its last entry here.
+    pub first: Index,
+    /// The state after the last entry.
+    pub end: Moment,
+}
+
+impl Piece {
+    pub fn name(&self) -> String {
+        let Piece { timeline, kind, first, end: Moment { index, revision, time } } = self;
+        let kind = if *kind == Kind::Base { BASE } else { LOG };
+        let time = time.compact();
+        format!("{timeline:04}-{:012}-{:012}-{:012}-{time}.{kind}", first.0, index.0, revision.0)
+    }
+
+    /// Parses a file name. `None` if it is not one of an archive.
+    pub fn parse(name: &str) -> Option<Self> {
+        let (name, kind) = name.rsplit_once('.')?;
+        let kind = match kind {
+            BASE => Kind::Base,
+            LOG => Kind::Log,
+            _ => return None,
+        };
+        let mut parts = name.split('-');
+        let mut number = || {
+            let part = parts.next()?;
+            part.bytes().all(|byte| byte.is_ascii_digit()).then(|| part.parse::<u64>().ok())?
+        };
+        let (timeline, first, last, revision) = (number()?, number()?, number()?, number()?);
+        let time = Time::parse_compact(parts.next()?)?;
+        let revision = Revision(i64::try_from(revision).ok()?);
+        let is_range = first <= last && (kind == Kind::Log || first == last);
+        (parts.next().is_none() && is_range).then_some(Self {
+            timeline,
+            kind,
+            first: Index(first),
+            end: Moment { index: Index(last), revision, time },
+        })
+    }
+}
+
+/// A moment to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The end of the archive.
+    Newest,
+    /// The first state with this revision.
+    Revision(Revision),
+    /// The state after the last entry that was applied until this time.
+    Time(Time),
+}
+
+/// Consecutive moments that can all be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// Sorted, at least one.
+    bases: Vec<Piece>,
+    /// Sorted.
+    logs: Vec<Piece>,
+}
+
+impl Span {
+    pub fn timeline(&self) -> u64 {
+        self.base().timeline
+    }
+
+    pub fn begin(&self) -> Moment {
+        self.base().end
+    }
+
+    pub fn end(&self) -> Moment {
+        self.newest().end
+    }
+
+    /// The last file.
+    pub fn newest(&self) -> Piece {
+        let base = self.newest_base();
+        self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)
+    }
+
+    pub(crate) fn newest_base(&self) -> Piece {
+        *self.bases.last().expect("invariant: a span has a base")
+    }
+
+    fn base(&self) -> Piece {
+        *self.bases.first().expect("invariant: a span has a base")
+    }
+
+    /// The files from the newest base that satisfies `is_before` to the end.
+    pub(super) fn files_from(&self, is_before: impl Fn(Moment) -> bool) -> (Piece, Vec<Piece>) {
+        let base = self.bases.iter().rev().find(|base| is_before(base.end));
+        let base = base.copied().unwrap_or(self.base());
+        let logs = self.logs.iter().filter(|log| log.end.index > base.end.index);
+        (base, logs.copied().collect())
+    }
+}
+
+/// Why a moment cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum NotArchived {
+    /// There is no base.
+    #[error(
+        "the archive has no complete base yet, or its file is missing, so nothing can be restored from it"
+    )]
+    Nothing,
+    /// The archive has a later file than the end of its newest span, or had one.
+    #[error(
+        "the archive lacks a file: it goes up to revision {} ({}), but nothing after revision {} of {} (entry {}) can be \
+         restored. Copy the missing file, or wait if the member is writing a base, or choose the last complete state with \
+         --to-revision={}",
+        newest.end.revision, newest.name(), reached.revision, reached.time, reached.index, reached.revision
+    )]
+    Incomplete { reached: Moment, newest: Piece },
+    /// No span has the revision.
+    #[error("revision {revision} is not in the archive, which has {}", revisions(spans))]
+    Revision {
+        revision: Revision,
+        /// First and last revision of each span.
+        spans: Vec<(Revision, Revision)>,
+    },
+    /// No span has the time.
+    #[error("the state of {time} is not in the archive, which has {}", times(spans))]
+    Time {
+        time: Time,
+        /// First and last time of each span.
+        spans: Vec<(Time, Time)>,
+    },
+}
+
+fn revisions(spans: &[(Revision, Revision)]) -> String {
+    let spans: Vec<_> = spans.iter().map(|(from, to)| format!("{from} to {to}")).collect();
+    format!("revisions {}", spans.join(", "))
+}
+
+fn times(spans: &[(Time, Time)]) -> String {
+    let spans: Vec<_> = spans.iter().map(|(from, to)| format!("{from} to {to}")).collect();
+    format!("times {}", spans.join(", "))
+}
+
+/// The complete files of an archive, ordered by timeline and last entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalogue(Vec<Piece>);
+
+impl Catalogue {
+    /// Lists the files in `directory`, and ignores those with other names.
+    pub fn read(directory: &Path) -> io::Result<Self> {
+        let mut pieces = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            pieces.extend(entry?.file_name().to_str().and_then(Piece::parse));
+        }
+        Ok(pieces.into_iter().collect())
+    }
+
+    pub fn add(&mut self, piece: Piece) {
+        let place = self.0.partition_point(|other| order(other) <= order(&piece));
+        self.0.insert(place, piece);
+    }
+
+    pub fn remove(&mut self, pieces: &[Piece]) {
+        let removed: BTreeSet<_> = pieces.iter().map(order).collect();
+        self.0.retain(|piece| !removed.contains(&order(piece)));
+    }
+
+    pub fn pieces(&self) -> &[Piece] {
+        &self.0
+    }
+
+    /// All moments that can be restored, oldest first.
+    pub fn spans(&self) -> Vec<Span> {
+        let mut spans: Vec<Span> = Vec::new();
+        for base in self.0.iter().filter(|piece| piece.kind == Kind::Base) {
+            if let Some(span) = spans.last_mut()
+                && span.timeline() == base.timeline
+                && span.end().index >= base.end.index
+            {
+                span.bases.push(*base);
+                continue;
+            }
+            let mut end = base.end.index;
+            let place = self.0.partition_point(|piece| order(piece) <= order(base));
+            let logs = self.0.get(place..).unwrap_or_default().iter().filter(|log| {
+                let follows = log.kind == Kind::Log
+                    && log.timeline == base.timeline
+                    && log.first <= end.next()
+                    && log.end.index > end;
+                end = if follows { log.end.index } else { end };
+                follows
+            });
+            spans.push(Span { bases: vec![*base], logs: logs.copied().collect() });
+        }
+        spans
+    }
+
+    /// The files to read for a moment: a base, and the logs after it. `last` is a file that the archive is known to have had.
+    pub fn plan(
+        &self,
+        target: Target,
+        last: Option<Piece>,
+    ) -> Result<(Piece, Vec<Piece>), NotArchived> {
+        let spans = self.spans();
+        let Some(newest) = spans.last() else { return Err(NotArchived::Nothing) };
+        // The end of the newest span is the newest state only if no file comes after it.
+        let reached = newest.end();
+        let is_later =
+            |piece: &Piece| (piece.timeline, piece.end.index) > (newest.timeline(), reached.index);
+        let later =
+            self.0.last().copied().into_iter().chain(last).filter(is_later).max_by_key(order);
+        let complete =
+            later.map_or(Ok(()), |newest| Err(NotArchived::Incomplete { reached, newest }));
+        match target {
+            Target::Newest => complete.map(|()| newest.files_from(|_| true)),
+            Target::Revision(revision) => {
+                let bounds = |span: &Span| (span.begin().revision, span.end().revision);
+                let timeline = self.timeline_of(revision);
+                let is_in = |span: &&Span| {
+                    Some(span.timeline()) == timeline
+                        && (bounds(span).0..=bounds(span).1).contains(&revision)
+                };
+                let span = spans.iter().rfind(is_in).ok_or_else(|| NotArchived::Revision {
+                    revision,
+                    spans: spans.iter().map(bounds).collect(),
+                })?;
+                // A base of that very revision may have later changes, such as a compaction.
+                Ok(span.files_from(|base| base.revision < revision))
+            }
+            Target::Time(time) => {
+                if time > reached.time {
+                    complete?;
+                }
+                let span = spans.iter().rfind(|span| span.begin().time <= time);
+                let is_in = |span: &&Span| *span == newest || time <= span.end().time;
+                let span = span.filter(is_in).ok_or_else(|| NotArchived::Time {
+                    time,
+                    spans: spans.iter().map(|span| (span.begin().time, span.end().time)).collect(),
+                })?;
+                Ok(span.files_from(|base| base.time <= time))
+            }
+        }
+    }
+
+    /// The newest timeline whose files go from before `revision` to after it. If one of them is missing, an older timeline is no
+    /// substitute: there the revision has other data.
+    fn timeline_of(&self, revision: Revision) -> Option<u64> {
+        let mut timelines = self.0.chunk_by(|one, other| one.timeline == other.timeline);
+        let found = timelines.rfind(|pieces| {
+            pieces.iter().any(|piece| piece.end.revision <= revision)
+                && pieces.iter().any(|piece| piece.end.revision >= revision)
+        });
+        Some(found?.first()?.timeline)
+    }
+
+    /// The files that are not needed to restore any moment of the last `retention`. Logs from `current` on are kept, because
+    /// their base is being written.
+    pub fn expired(&self, now: Time, retention: Duration, current: Option<Index>) -> Vec<Piece> {
+        let mut kept = self.clone();
+        let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+        let is_old = |base: &&Piece| {
+            base.kind == Kind::Base && base.end.time.0 <= now.0.saturating_sub(retention)
+        };
+        if retention > 0
+            && let Some(oldest) = self.0.iter().rfind(is_old)
+        {
+            kept.0.retain(|piece| piece.kind == Kind::Log || order(piece) >= order(oldest));
+        }
+        let spans = kept.spans();
+        let needed: BTreeSet<_> =
+            spans.iter().flat_map(|span| span.bases.iter().chain(&span.logs)).map(order).collect();
+        let is_needed = |piece: &Piece| {
+            let is_current = current.is_some_and(|current| piece.end.index >= current);
+            needed.contains(&order(piece)) || (is_current && piece.kind == Kind::Log)
+        };
+        self.0.iter().filter(|piece| !is_needed(piece)).copied().collect()
+    }
+}
+
+impl FromIterator<Piece> for Catalogue {
+    fn from_iter<T: IntoIterator<Item = Piece>>(pieces: T) -> Self {
+        let mut pieces = Vec::from_iter(pieces);
+        pieces.sort_unstable_by_key(order);
+        Self(pieces)
+    }
+}
+
+/// A log comes before the base of its last entry.
+fn order(piece: &Piece) -> (u64, Index, Kind) {
+    (piece.timeline, piece.end.index, piece.kind)
+}

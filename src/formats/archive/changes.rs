@@ -1,0 +1,64 @@
+//! Lists the changes of keys in an archive, with their times.
+//!
+//! An entry has requests, and not their effects: a compare may fail, and a deletion names a range. So the entries are applied to
+//! the last base before the first wanted moment, as in a restore.
+
+use std::ops::{ControlFlow, RangeInclusive};
+
+use urd_base::ids::Revision;
+use urd_store::{Store, Version};
+use urd_wal::disk::Disk;
+
+use super::Source;
+use super::catalogue::{Moment, Span, Target};
+use super::restore::{RestoreError, Restored};
+use super::time::Time;
+
+/// The wanted moments: those in both ranges.
+#[derive(Clone, Debug)]
+pub struct Window {
+    pub revisions: RangeInclusive<Revision>,
+    pub times: RangeInclusive<Time>,
+}
+
+impl Window {
+    /// Whether entries of the span may have wanted changes.
+    pub fn overlaps(&self, span: &Span) -> bool {
+        let (begin, end) = (span.begin(), span.end());
+        begin.revision < end.revision.min(*self.revisions.end())
+            && begin.time <= *self.times.end()
+            && !self.begins_after(end)
+    }
+
+    /// Whether all changes up to this moment are unwanted.
+    pub fn begins_after(&self, moment: Moment) -> bool {
+        moment.revision < *self.revisions.start() || moment.time < *self.times.start()
+    }
+}
+
+/// Calls `each` for the changes of one span, in order, until it breaks. `scratch` is an empty directory with space for all data.
+pub async fn for_each_change<D: Disk, B>(
+    (archive, span): (&Source, &Span),
+    window: &Window,
+    scratch: D,
+    mut each: impl FnMut(Time, Version<'_>) -> ControlFlow<B>,
+) -> Result<Option<B>, RestoreError> {
+    let (base, logs) = span.files_from(|base| window.begins_after(base));
+    let mut restored = Restored::of_base(archive, &base, scratch).await?;
+    let (mut before, mut broken) = (restored.store.revision(), None);
+    let mut applied = |store: &Store, time: Time| {
+        let first = Revision(before.0 + 1).max(*window.revisions.start());
+        before = store.revision();
+        if window.times.contains(&time) {
+            broken = store.for_each_change(first, |change| each(time, change)).break_value();
+        }
+        broken.is_none() && time <= *window.times.end()
+    };
+    let target = Target::Revision(*window.revisions.end());
+    for log in &logs {
+        if !restored.apply_log((archive, log), target, &mut applied).await? {
+            break;
+        }
+    }
+    Ok(broken)
+}

@@ -1,0 +1,171 @@
+//! An archive's directory belongs to one member: `archive.lock` is locked while the member runs, `owner.json` names it.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::ownership;
+use urd_wal::disk::make_directory;
+
+use super::catalogue::Catalogue;
+use super::file::{Error, Owner};
+use super::{last, output};
+
+const LOCK: &str = "archive.lock";
+const OWNER: &str = "owner.json";
+const OWNER_NEW: &str = "owner.json.new";
+const OWNER_FORMAT: u32 = 1;
+
+/// Why a member cannot archive to a directory.
+#[derive(Debug, Error)]
+pub enum OpenError {
+    /// Another process uses it.
+    #[error("archive directory {} is in use by another member: give each member its own --archive-dir", _0.display())]
+    InUse(PathBuf),
+    /// Another member has written it.
+    #[error(
+        "archive directory {} belongs to member {} of cluster {}, and this is member {} of cluster {}: choose an empty \
+         --archive-dir for it",
+        directory.display(), theirs.member, theirs.cluster, own.member, own.cluster
+    )]
+    OtherOwner { directory: PathBuf, theirs: Owner, own: Owner },
+    /// The system's error, or an unreadable owner.
+    #[error("{_0}{}", ownership::explain(_1, _0))]
+    Unusable(#[source] Error, PathBuf),
+}
+
+/// The content of `owner.json`.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    format: u32,
+    cluster_id: u64,
+    member_id: u64,
+}
+
+/// A directory that this process archives to.
+#[derive(Debug)]
+pub struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) owner: Owner,
+    /// The complete files at the start.
+    pub(super) catalogue: Catalogue,
+    /// Holds the lock until it is dropped.
+    _lock: File,
+}
+
+impl Directory {
+    /// Creates the directory if necessary, locks it, and removes incomplete files of a crash.
+    pub fn open(path: &Path, owner: Owner) -> Result<Self, OpenError> {
+        let unusable = |action| {
+            move |source| OpenError::Unusable(Error::io(action, path)(source), path.to_owned())
+        };
+        make_directory(path).map_err(unusable("make the archive directory"))?;
+        // Checked before the lock, so that another member's directory is rejected at once.
+        check_owner(path, owner)?;
+        let lock = path.join(LOCK);
+        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(lock);
+        let lock = lock.map_err(unusable("open the lock file in"))?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+            Err(rustix::io::Errno::WOULDBLOCK) => return Err(OpenError::InUse(path.to_owned())),
+            locked => locked.map_err(|errno| unusable("lock")(errno.into()))?,
+        }
+        if !check_owner(path, owner)? {
+            write_owner(path, owner).map_err(unusable("write owner.json in"))?;
+        }
+        output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
+        last::remove(path).map_err(unusable("remove the file `last` from"))?;
+        let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
+        Ok(Self { path: path.to_owned(), owner, catalogue, _lock: lock })
+    }
+}
+
+/// Whether the directory belongs to `own`. False: it has no owner yet.
+fn check_owner(directory: &Path, own: Owner) -> Result<bool, OpenError> {
+    let unusable = |error| OpenError::Unusable(error, directory.to_owned());
+    match read_owner(directory).map_err(unusable)? {
+        Some(theirs) if theirs != own => {
+            Err(OpenError::OtherOwner { directory: directory.to_owned(), theirs, own })
+        }
+        found => Ok(found.is_some()),
+    }
+}
+
+/// The directory's owner, if it has one.
+fn read_owner(directory: &Path) -> Result<Option<Owner>, Error> {
+    let path = directory.join(OWNER);
+    let bytes = match fs::read(&path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(Error::io("read", &path)(source)),
+    };
+    let record: Record =
+        serde_json::from_slice(&bytes).map_err(|error| Error::damaged(&path, error))?;
+    if record.format > OWNER_FORMAT {
+        return Err(Error::Newer { file: path, found: record.format });
+    }
+    let (cluster, member) = (ClusterId(record.cluster_id), MemberId(record.member_id));
+    Ok(Some(Owner { cluster, member }))
+}
+
+fn write_owner(directory: &Path, owner: Owner) -> io::Result<()> {
+    let (cluster_id, member_id) = (owner.cluster.0, owner.member.0);
+    let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
+    let new = directory.join(OWNER_NEW);
+    let mut file = File::create(&new)?;
+    file.write_all(&serde_json::to_vec_pretty(&record)?)?;
+    file.sync_all()?;
+    fs::rename(&new, directory.join(OWNER))?;
+    File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owner(member: u64) -> Owner {
+        Owner { cluster: ClusterId(7), member: MemberId(member) }
+    }
+
+    #[test]
+    fn a_directory_is_one_members() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a/b");
+        let opened = Directory::open(&path, owner(1)).unwrap();
+        assert!(matches!(Directory::open(&path, owner(1)), Err(OpenError::InUse(_))));
+        drop(opened);
+        let error = Directory::open(&path, owner(2)).unwrap_err();
+        assert!(matches!(error, OpenError::OtherOwner { .. }));
+        assert!(error.to_string().contains("belongs to member 1 of cluster 7"), "{error}");
+        Directory::open(&path, owner(1)).unwrap();
+    }
+
+    #[test]
+    fn incomplete_files_are_removed_and_unknown_ones_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["log.new", "base.new", "notes.new", "notes"] {
+            fs::write(directory.path().join(name), "text").unwrap();
+        }
+        Directory::open(directory.path(), owner(1)).unwrap();
+        let exists = |name: &str| directory.path().join(name).exists();
+        assert!(!exists("log.new") && !exists("base.new"));
+        assert!(exists("notes.new") && exists("notes"));
+    }
+
+    #[test]
+    fn a_damaged_owner_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        for (content, expected) in [("", "damaged"), ("{\"format\":1}", "damaged")] {
+            fs::write(directory.path().join(OWNER), content).unwrap();
+            let error = Directory::open(directory.path(), owner(1)).unwrap_err().to_string();
+            assert!(error.contains(expected) && error.contains(OWNER), "{error}");
+        }
+        let newer = r#"{"format":2,"cluster_id":1,"member_id":1}"#;
+        fs::write(directory.path().join(OWNER), newer).unwrap();
+        let error = Directory::open(directory.path(), owner(1)).unwrap_err().to_string();
+        assert!(error.contains("archive format 2"), "{error}");
+    }
+}

@@ -1,0 +1,221 @@
+//! The bytes of an archive's files. Little-endian.
+//!
+//! ```text
+//! head     magic 8 ("urd-arch") | format 4 | kind 4 (1 log, 2 base) | cluster 8 | member 8 | timeline 8
+//!          | first entry 8 | crc 4
+//! base     head, then the chunks of the engine's stream, each after its length 4; it has its own checksums
+//! log      head, records, end
+//! record   length of the batch 4 | crc 4 | index 8 | term 8 | revision 8 | time 8 | batch
+//! end      magic 8 ("urd-aend") | records 8 | index 8 | term 8 | revision 8 | time 8 | crc 4
+//! ```
+//!
+//! A log has format 1, and a base format 2. A base of format 1 has the stream of a [tree](urd_store::tree).
+//!
+//! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part. Revision and time are those
+//! after the entry. Files are written under another name, made durable, and renamed (`output`).
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use thiserror::Error;
+use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
+use urd_base::limits::NUMBER_MAX;
+use urd_base::version::NEWER;
+
+use super::catalogue::{Kind, Moment, Piece};
+use super::time::Time;
+
+const MAGIC: [u8; 8] = *b"urd-arch";
+const END_MAGIC: [u8; 8] = *b"urd-aend";
+const FORMAT: u32 = 2;
+pub(super) const HEAD_BYTES: usize = 52;
+pub(super) const RECORD_HEAD_BYTES: usize = 40;
+pub(super) const END_BYTES: usize = 52;
+
+/// Why a file of an archive cannot be read or written.
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error("{action} {}: {source}", file.display())]
+    Io { action: &'static str, file: PathBuf, source: io::Error },
+    #[error("{}: damaged: {what}", file.display())]
+    Damaged { file: PathBuf, what: String },
+    #[error("{} is encrypted, and {}", file.display(), match is_given {
+        true => "the identity file has no key for it",
+        false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",
+    })]
+    NoKey { file: PathBuf, is_given: bool },
+    /// A newer version has written it.
+    #[error("{}: archive format {found}, this program reads format {FORMAT}: {NEWER}", file.display())]
+    Newer { file: PathBuf, found: u32 },
+}
+
+impl Error {
+    /// Turns an error of the system into one that names the file.
+    pub(super) fn io(action: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, file: file.to_owned(), source }
+    }
+
+    /// An error of a read. Decryption reports damage as such an error.
+    pub(super) fn reading(file: &Path, source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                Self::damaged(file, format!("it is cut short or changed ({source})"))
+            }
+            _ => Self::io("read", file)(source),
+        }
+    }
+
+    pub(super) fn into_source(self) -> io::Error {
+        match self {
+            Self::Io { source, .. } => source,
+            other => io::Error::other(other),
+        }
+    }
+
+    pub(super) fn damaged(file: &Path, what: impl ToString) -> Self {
+        Self::Damaged { file: file.to_owned(), what: what.to_string() }
+    }
+}
+
+/// The member that an archive belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    pub cluster: ClusterId,
+    pub member: MemberId,
+}
+
+/// The revision of entries that the member had applied before it restarted: not known.
+pub(super) const UNKNOWN: Revision = Revision(0);
+
+/// An applied entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// The index, and revision and time after the entry.
+    pub moment: Moment,
+    pub term: Term,
+    /// The requests: see [`store::command`](urd_store::command).
+    pub batch: Bytes,
+}
+
+fn put(to: &mut [u8], numbers: &[u64]) {
+    for (to, number) in to.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
+        *to = number.to_le_bytes();
+    }
+}
+
+fn number(bytes: &[u8], at: usize) -> u64 {
+    let bytes = bytes.get(at..).and_then(|rest| rest.first_chunk());
+    u64::from_le_bytes(*bytes.expect("invariant: offsets lie in the part"))
+}
+
+fn short_number(bytes: &[u8], at: usize) -> u32 {
+    let bytes = bytes.get(at..).and_then(|rest| rest.first_chunk());
+    u32::from_le_bytes(*bytes.expect("invariant: offsets lie in the part"))
+}
+
+fn kind_number(kind: Kind) -> u32 {
+    match kind {
+        Kind::Log => 1,
+        Kind::Base => 2,
+    }
+}
+
+pub(super) fn encode_head(
+    owner: Owner,
+    timeline: u64,
+    kind: Kind,
+    first: Index,
+) -> [u8; HEAD_BYTES] {
+    let mut head = [0; HEAD_BYTES];
+    head[..8].copy_from_slice(&MAGIC);
+    let format = if kind == Kind::Base { FORMAT } else { 1 };
+    head[8..12].copy_from_slice(&format.to_le_bytes());
+    head[12..16].copy_from_slice(&kind_number(kind).to_le_bytes());
+    put(&mut head[16..48], &[owner.cluster.0, owner.member.0, timeline, first.0]);
+    let crc = crc32fast::hash(&head[..48]);
+    head[48..].copy_from_slice(&crc.to_le_bytes());
+    head
+}
+
+/// Checks that a head matches the file's name, and returns the owner.
+pub(super) fn decode_head(
+    head: &[u8; HEAD_BYTES],
+    piece: &Piece,
+    file: &Path,
+) -> Result<Owner, Error> {
+    if head[..8] != MAGIC {
+        return Err(Error::damaged(file, "it does not begin as a file of an archive"));
+    }
+    let found = short_number(head, 8);
+    if found > FORMAT {
+        return Err(Error::Newer { file: file.to_owned(), found });
+    }
+    if short_number(head, 48) != crc32fast::hash(&head[..48]) {
+        return Err(Error::damaged(file, "the checksum of its head is wrong"));
+    }
+    let found = (short_number(head, 12), number(head, 32), Index(number(head, 40)));
+    if found != (kind_number(piece.kind), piece.timeline, piece.first) {
+        return Err(Error::damaged(file, "its head does not fit its name"));
+    }
+    Ok(Owner { cluster: ClusterId(number(head, 16)), member: MemberId(number(head, 24)) })
+}
+
+pub(super) fn encode_record(record: &Record) -> [u8; RECORD_HEAD_BYTES] {
+    let mut head = [0; RECORD_HEAD_BYTES];
+    let length = u32::try_from(record.batch.len()).expect("invariant: an entry is a few MiB long");
+    head[..4].copy_from_slice(&length.to_le_bytes());
+    put(&mut head[8..], &moment_numbers(record.moment, record.term));
+    let crc = record_crc(&head, &record.batch);
+    head[4..8].copy_from_slice(&crc.to_le_bytes());
+    head
+}
+
+fn record_crc(head: &[u8; RECORD_HEAD_BYTES], batch: &[u8]) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&head[..4]);
+    crc.update(&head[8..]);
+    crc.update(batch);
+    crc.finalize()
+}
+
+fn moment_numbers(moment: Moment, term: Term) -> [u64; 4] {
+    [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0]
+}
+
+/// `None` if a number is out of range.
+fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
+    let [index, term, revision, time] = [0, 8, 16, 24].map(|offset| number(bytes, at + offset));
+    let is_possible = index.max(term).max(revision) <= NUMBER_MAX;
+    let revision = Revision(revision.cast_signed());
+    is_possible.then_some((Moment { index: Index(index), revision, time: Time(time) }, Term(term)))
+}
+
+/// The length of the batch after the head of a record.
+pub(super) fn record_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
+    short_number(head, 0)
+}
+
+/// Decodes a record from its head and its batch. `None` if it is damaged.
+pub(super) fn decode_record(head: &[u8; RECORD_HEAD_BYTES], batch: Vec<u8>) -> Option<Record> {
+    let (moment, term) = read_moment(head, 8)?;
+    let is_whole = short_number(head, 4) == record_crc(head, &batch);
+    is_whole.then(|| Record { moment, term, batch: batch.into() })
+}
+
+/// The end of a log: the number of records, and the last one.
+pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYTES] {
+    let mut end = [0; END_BYTES];
+    end[..8].copy_from_slice(&END_MAGIC);
+    put(&mut end[8..16], &[records]);
+    put(&mut end[16..48], &moment_numbers(last, term));
+    let crc = crc32fast::hash(&end[..48]);
+    end[48..].copy_from_slice(&crc.to_le_bytes());
+    end
+}
+
+/// `None` if it is damaged.
+pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
+    let is_whole = end[..8] == END_MAGIC && short_number(end, 48) == crc32fast::hash(&end[..48]);
+    is_whole.then(|| Some((number(end, 8), read_moment(end, 16)?)))?
+}

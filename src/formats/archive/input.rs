@@ -1,0 +1,145 @@
+//! Reads an archive's files. They may be damaged, so everything is checked before it is used.
+
+use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::path::PathBuf;
+
+use urd_base::ids::{Index, Term};
+use urd_base::limits::MIB;
+
+use super::catalogue::{Moment, Piece};
+use super::file::{
+    END_BYTES, Error, HEAD_BYTES, Owner, RECORD_HEAD_BYTES, Record, decode_end, decode_head,
+    decode_record, record_bytes,
+};
+
+/// The content of a file or an object.
+pub(super) trait Input: Read + Seek {}
+
+impl<T: Read + Seek> Input for T {}
+
+/// Reads a complete file from its first byte on.
+pub(super) struct Reader {
+    path: PathBuf,
+    file: BufReader<Box<dyn Input>>,
+    /// Bytes that are not read yet.
+    left: u64,
+}
+
+impl Reader {
+    /// Also returns the owner.
+    pub(super) fn open(
+        (path, mut file): (PathBuf, Box<dyn Input>),
+        piece: &Piece,
+    ) -> Result<(Self, Owner), Error> {
+        let left = file.seek(SeekFrom::End(0)).and_then(|bytes| file.rewind().map(|()| bytes));
+        let left = left.map_err(|error| Error::reading(&path, error))?;
+        let mut source = Self { path, file: BufReader::with_capacity(MIB, file), left };
+        let mut head = [0; HEAD_BYTES];
+        source.read(&mut head)?;
+        let owner = decode_head(&head, piece, &source.path)?;
+        Ok((source, owner))
+    }
+
+    fn read(&mut self, to: &mut [u8]) -> Result<(), Error> {
+        if self.left < to.len() as u64 {
+            return Err(self.damaged("it is cut short"));
+        }
+        self.left -= to.len() as u64;
+        self.file.read_exact(to).map_err(|error| Error::reading(&self.path, error))
+    }
+
+    /// Reads `length` bytes. Allocates memory only if the file has them.
+    fn read_bytes(&mut self, length: u32) -> Result<Vec<u8>, Error> {
+        if self.left < u64::from(length) {
+            return Err(self.damaged("it is cut short"));
+        }
+        let mut bytes = vec![0; length as usize];
+        self.read(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// The next chunk of a base; `None` after the last one.
+    pub(super) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let mut length = [0; 4];
+        self.read(&mut length)?;
+        self.read_bytes(u32::from_le_bytes(length)).map(Some)
+    }
+
+    /// Checks that the chunks of a base end with the file, without reading them.
+    pub(super) fn skip_chunks(&mut self) -> Result<(), Error> {
+        loop {
+            let mut length = [0; 4];
+            self.read(&mut length)?;
+            let length = u32::from_le_bytes(length);
+            let left = self.left.checked_sub(length.into());
+            self.left = left.ok_or_else(|| self.damaged("it is cut short"))?;
+            if self.left == 0 {
+                return Ok(());
+            }
+            self.file.seek_relative(length.into()).map_err(Error::io("read", &self.path))?;
+        }
+    }
+
+    pub(super) fn damaged(&self, what: impl ToString) -> Error {
+        Error::damaged(&self.path, what)
+    }
+}
+
+/// Reads a log entry by entry.
+pub(super) struct LogReader {
+    pub(super) source: Reader,
+    next: Index,
+    records: u64,
+    /// The last entry.
+    pub(super) end: (Moment, Term),
+}
+
+impl LogReader {
+    /// Also returns the owner.
+    pub(super) fn open(
+        file: (PathBuf, Box<dyn Input>),
+        piece: &Piece,
+    ) -> Result<(Self, Owner), Error> {
+        let (mut source, owner) = Reader::open(file, piece)?;
+        if source.left < END_BYTES as u64 {
+            return Err(source.damaged("it is cut short"));
+        }
+        source.left -= END_BYTES as u64;
+        let mut end = [0; END_BYTES];
+        let place = SeekFrom::End(-(END_BYTES as i64));
+        source.file.seek(place).map_err(Error::io("read", &source.path))?;
+        source.file.read_exact(&mut end).map_err(Error::io("read", &source.path))?;
+        let begin = source.file.seek(SeekFrom::Start(HEAD_BYTES as u64));
+        begin.map_err(Error::io("read", &source.path))?;
+        let Some((records, end)) = decode_end(&end) else {
+            return Err(source.damaged("it does not end as a log of an archive"));
+        };
+        if end.0 != piece.end {
+            return Err(source.damaged("its end does not fit its name"));
+        }
+        Ok((Self { source, next: piece.first, records, end }, owner))
+    }
+
+    /// The next entry; `None` after the last one.
+    pub(super) fn next_record(&mut self) -> Result<Option<Record>, Error> {
+        if self.records == 0 {
+            return match (self.source.left, self.next.0) {
+                (0, next) if next == self.end.0.index.0 + 1 => Ok(None),
+                _ => Err(self.source.damaged("it has other entries than its end says")),
+            };
+        }
+        self.records -= 1;
+        let mut head = [0; RECORD_HEAD_BYTES];
+        self.source.read(&mut head)?;
+        let batch = self.source.read_bytes(record_bytes(&head))?;
+        let record = decode_record(&head, batch).filter(|record| record.moment.index == self.next);
+        let damaged =
+            || self.source.damaged(format!("entry {} is not what was written", self.next));
+        let record = record.ok_or_else(damaged)?;
+        self.next = self.next.next();
+        Ok(Some(record))
+    }
+}

@@ -1,0 +1,207 @@
+//! Restores a store from an archive: imports a base into a new directory, and applies the entries that follow it.
+
+use thiserror::Error;
+use urd_base::ids::Revision;
+use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
+use urd_store::storage::{Failure, Import};
+use urd_store::tree::Stamp;
+use urd_store::{Fault, Store};
+use urd_wal::disk::Disk;
+
+use super::catalogue::{Kind, Moment, NotArchived, Piece, Target};
+use super::file::{self, Owner, Record, UNKNOWN};
+use super::input::{LogReader, Reader};
+use super::time::Time;
+use super::{Source, output};
+
+/// Why nothing was restored.
+#[derive(Debug, Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    NotArchived(#[from] NotArchived),
+    /// A file of the archive cannot be read.
+    #[error(transparent)]
+    File(#[from] file::Error),
+    /// The base is damaged, or the new files cannot be written.
+    #[error(transparent)]
+    Storage(#[from] Failure),
+    #[error("the base is not one of a store: {0}")]
+    Store(#[from] Fault),
+    /// The state is incomplete.
+    #[error(
+        "at {0} the cluster was copying the data of an etcd, and did not have all of them: choose a later revision or time"
+    )]
+    Migrating(Time),
+}
+
+pub struct Restored<D: Disk> {
+    /// Already published.
+    pub store: Store,
+    /// The store's directory.
+    disk: D,
+    pub moment: Moment,
+    /// The member that wrote the archive.
+    pub owner: Owner,
+}
+
+/// The files to read for `target`: a base, and the logs after it.
+pub fn plan(archive: &Source, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
+    Ok(archive.catalogue().plan(target, archive.last)?)
+}
+
+/// Checks that no file is missing before the newest state, and that none in a directory is cut short. Does not verify their
+/// contents.
+pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
+    let pieces = archive.catalogue().pieces();
+    for piece in pieces.iter().filter(|_| archive.directory().is_some()) {
+        let checked = archive.read(piece).and_then(|file| match piece.kind {
+            Kind::Log => LogReader::open(file, piece).map(drop),
+            Kind::Base => Reader::open(file, piece).and_then(|(mut base, _)| base.skip_chunks()),
+        });
+        match checked {
+            // The member has removed an old file meanwhile.
+            Err(file::Error::Io { source, .. })
+                if source.kind() == std::io::ErrorKind::NotFound => {}
+            checked => checked?,
+        }
+    }
+    // Until a base is complete, the logs after it cannot be restored. It may have been completed since the listing.
+    match (plan(archive, Target::Newest), archive.directory()) {
+        (Err(_), _) if pieces.is_empty() => Ok(()),
+        (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
+        (Err(_), Some(directory)) => {
+            plan(&Source::open(directory, None)?, Target::Newest).map(drop)
+        }
+        (planned, _) => planned.map(drop),
+    }
+}
+
+/// Restores `target` into the empty directory `disk`. The caller writes the last checkpoint.
+pub async fn restore<D: Disk>(
+    archive: &Source,
+    target: Target,
+    disk: D,
+) -> Result<Restored<D>, RestoreError> {
+    let (base, logs) = plan(archive, target)?;
+    let mut restored = Restored::of_base(archive, &base, disk).await?;
+    for log in &logs {
+        if !restored.apply_log((archive, log), target, &mut |_, _| true).await? {
+            break;
+        }
+    }
+    restored.end_migration()?;
+    restored.store.publish();
+    Ok(restored)
+}
+
+impl<D: Disk> Restored<D> {
+    /// Imports a base into the empty directory `disk`.
+    pub(super) async fn of_base(
+        archive: &Source,
+        base: &Piece,
+        disk: D,
+    ) -> Result<Self, RestoreError> {
+        let (mut reader, owner) = Reader::open(archive.read(base)?, base)?;
+        let mut import = Import::new(disk.clone());
+        let named = |reader: &Reader, failure| match failure {
+            Failure::Refused(what) => RestoreError::File(reader.damaged(what)),
+            failure => failure.into(),
+        };
+        while let Some(chunk) = reader.next_chunk()? {
+            import = import.write(&chunk).await.map_err(|it| named(&reader, it))?;
+        }
+        let incoming = import.finish().await.map_err(|it| named(&reader, it))?;
+        let store = Store::open(incoming.install().await?)?;
+        if store.applied() != base.end.index {
+            return Err(reader.damaged("it has another state than its name says").into());
+        }
+        Ok(Self { store, disk, moment: base.end, owner })
+    }
+
+    /// Applies the entries of a log that come before the target, and calls `goes_on` with the time of each. False once the target
+    /// is reached, or `goes_on` returns false.
+    pub(super) async fn apply_log(
+        &mut self,
+        (archive, log): (&Source, &Piece),
+        target: Target,
+        goes_on: &mut impl FnMut(&Store, Time) -> bool,
+    ) -> Result<bool, RestoreError> {
+        let (mut reader, owner) = LogReader::open(archive.read(log)?, log)?;
+        if owner != self.owner {
+            return Err(reader.source.damaged("it belongs to another member than the base").into());
+        }
+        while let Some(record) = reader.next_record()? {
+            if record.moment.index <= self.store.applied() {
+                continue;
+            }
+            if matches!(target, Target::Time(time) if record.moment.time > time) {
+                return Ok(false);
+            }
+            let until = match target {
+                Target::Revision(revision) => revision,
+                Target::Newest | Target::Time(_) => Revision(i64::MAX),
+            };
+            let is_done = self.apply(&record, until).map_err(|what| reader.source.damaged(what))?;
+            if !goes_on(&self.store, record.moment.time) || is_done {
+                return Ok(false);
+            }
+            if self.store.engine().is_full() {
+                self.store.settle(&self.disk).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Applies an entry up to revision `until`. True if that is reached.
+    fn apply(&mut self, record: &Record, until: Revision) -> Result<bool, String> {
+        let Record { moment, term, batch } = record;
+        let index = moment.index;
+        if index != self.store.applied().next() || *term < self.store.term() {
+            return Err(format!("entry {index} of term {term} does not follow the one before"));
+        }
+        let batch =
+            Batch::decode(batch.clone()).map_err(|error| format!("entry {index}: {error}"))?;
+        let before = self.store.revision();
+        let is_done = self.store.apply_until(index, *term, &batch, until);
+        let revision = self.store.revision();
+        if !is_done && moment.revision != UNKNOWN && revision != moment.revision {
+            return Err(format!(
+                "entry {index} leads to revision {revision}, not {}",
+                moment.revision
+            ));
+        }
+        // The entry begins with a later revision and has changed nothing, so the state is of an earlier time.
+        let time = if is_done && revision == before { self.moment.time } else { moment.time };
+        self.moment = Moment { revision, time, ..*moment };
+        Ok(is_done)
+    }
+
+    /// Ends a migration that was under way at that moment, so that the store takes writes and its leases expire.
+    fn end_migration(&mut self) -> Result<(), RestoreError> {
+        let steps = match (self.store.mirror(), self.store.hold()) {
+            (Some(&Mirror { revision, .. }), _) => vec![
+                Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
+                Step::Settled(Settled {}),
+                Step::Finish(Finish { revision, holds_leases: false }),
+            ],
+            (None, Some(_)) => vec![Step::Release(Release { leases: Vec::new(), ends_hold: true })],
+            (None, None) => return Ok(()),
+        };
+        let mut builder = BatchBuilder::default();
+        for step in steps {
+            builder.append_command(&Command::Mirror(mirror::Request { step: Some(step) }));
+        }
+        let batch = Batch::decode(builder.finish()).expect("invariant: it was built here");
+        self.store.apply(self.store.applied().next(), self.store.term(), &batch);
+        if self.store.mirror().is_some() {
+            return Err(RestoreError::Migrating(self.moment.time));
+        }
+        Ok(())
+    }
+
+    /// The last applied entry.
+    pub fn stamp(&self) -> Stamp {
+        Stamp { index: self.store.applied(), term: self.store.term() }
+    }
+}

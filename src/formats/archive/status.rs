@@ -1,0 +1,48 @@
+//! An archiver's state, for the metrics.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use urd_base::ids::Index;
+
+use super::Time;
+use super::catalogue::Moment;
+
+#[derive(Debug, Default)]
+pub struct Status {
+    /// Whether this member has an archive.
+    pub is_on: AtomicBool,
+    /// Whether writing fails.
+    pub is_failing: AtomicBool,
+    /// Number of gaps.
+    pub gaps: AtomicU64,
+    /// The newest revision that can be restored.
+    pub revision: AtomicI64,
+    /// The time of the newest entry that can be restored, in milliseconds since 1970.
+    pub time: AtomicU64,
+    /// The newest entry that can be restored.
+    index: AtomicU64,
+    /// The newest time of which the state can be restored, in milliseconds since 1970. At first, the time of the start.
+    covered: AtomicU64,
+}
+
+impl Status {
+    pub(super) fn complete(&self, newest: Moment) {
+        self.revision.store(newest.revision.0, Relaxed);
+        self.time.store(newest.time.0, Relaxed);
+        self.index.store(newest.index.0, Relaxed);
+        self.covered.fetch_max(newest.time.0, Relaxed);
+    }
+
+    /// The member had applied the entries up to `applied` at `time`.
+    pub(super) fn compare(&self, applied: Index, time: Time) {
+        if applied.0 <= self.index.load(Relaxed) {
+            self.covered.fetch_max(time.0, Relaxed);
+        }
+    }
+
+    /// How much a restore would lose now.
+    pub fn age(&self) -> Duration {
+        Duration::from_millis(Time::now().0.saturating_sub(self.covered.load(Relaxed)))
+    }
+}

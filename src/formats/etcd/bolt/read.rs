@@ -1,0 +1,512 @@
+//! Reads a database, which may be damaged or not from etcd.
+//!
+//! Every number that a page holds is checked before it is used. Within a bucket, the keys must ascend from the first to the
+//! last, and each page below a branch must have one at least. So a page that is reached twice, or by itself, ends in an error
+//! and never in a loop.
+
+use std::cmp::Ordering;
+use std::fs::File;
+use std::path::Path;
+
+use bytes::Bytes;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
+use super::{
+    BUCKET_BYTES, ELEMENT_BYTES, Error, FLAG_BUCKET, KIND_BRANCH, KIND_LEAF, KIND_META, MAGIC,
+    META_BYTES, META_CHECKED_BYTES, PAGE_BYTES_MAX, PAGE_BYTES_MIN, PAGE_HEADER_BYTES, VERSION,
+    checksum,
+};
+use crate::etcd::map;
+
+/// Levels of a tree. A branch has two pages below it at least, so no database that fits on a disk has more.
+const DEPTH_MAX: usize = 64;
+
+/// A database that is mapped into memory.
+pub struct Database {
+    bytes: Bytes,
+    meta: Meta,
+    /// Keeps etcd from opening the file for writing.
+    _lock: Option<File>,
+}
+
+impl Database {
+    /// Maps the database at `path`. Bytes after its last page are allowed: a snapshot has its hash there.
+    pub fn open(path: &Path) -> Result<Self, Error> {
+        let file = File::open(path)?;
+        if !file.metadata()?.is_file() {
+            return Err(Error::NotEtcd("not a regular file".to_owned()));
+        }
+        // Other errors come from file systems without locks.
+        if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
+            return Err(Error::InUse);
+        }
+        let bytes = map(path).map_err(|error| error.source)?;
+        Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
+    }
+
+    /// Reads a database from memory.
+    pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, Error> {
+        let bytes = bytes.into();
+        let meta = Meta::newest(&bytes)?;
+        let (found, expected) = (bytes.len() as u64, meta.database_bytes());
+        if found < expected {
+            return Err(Error::CutShort { found, expected });
+        }
+        Ok(Self { bytes, meta, _lock: None })
+    }
+
+    /// All bytes of the file, with anything after the last page.
+    pub fn file_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Length of all pages together.
+    pub fn database_bytes(&self) -> u64 {
+        self.meta.database_bytes()
+    }
+
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, Error> {
+        let mut found = self.all().elements_from(name);
+        match found.next().transpose()? {
+            Some(element) if element.key == name => Bucket::of(self.pages(), &element).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// The key and value at a place from [`Entries::place`].
+    pub fn at(&self, place: u64) -> Option<(&[u8], &[u8])> {
+        let bytes = self.file_bytes().get(usize::try_from(place).ok()?..)?;
+        let position = u32_at(bytes, 4)? as usize;
+        let (key_bytes, value_bytes) = (u32_at(bytes, 8)? as usize, u32_at(bytes, 12)? as usize);
+        let both = slice(bytes, position, key_bytes.checked_add(value_bytes)?)?;
+        both.split_at_checked(key_bytes)
+    }
+
+    /// Sorted by name.
+    pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
+        self.all().elements().map(|element| {
+            let element = element?;
+            Ok((element.key, Bucket::of(self.pages(), &element)?))
+        })
+    }
+
+    /// Reads all keys of all buckets. Without this, damage may look like a missing bucket or key.
+    pub fn check(&self) -> Result<(), Error> {
+        self.buckets().try_for_each(|bucket| bucket?.1.entries().try_for_each(|it| it.map(drop)))
+    }
+
+    /// The bucket that contains all others.
+    fn all(&self) -> Bucket<'_> {
+        Bucket { pages: self.pages(), root: Root::Page(self.meta.root) }
+    }
+
+    fn pages(&self) -> Pages<'_> {
+        Pages { bytes: self.file_bytes(), meta: self.meta }
+    }
+}
+
+/// The fields of a meta page.
+#[derive(Clone, Copy, Debug)]
+struct Meta {
+    page_bytes: usize,
+    /// The root page of the bucket of all buckets.
+    root: u64,
+    /// Count of pages, used or free.
+    pages: u64,
+    transaction: u64,
+}
+
+impl Meta {
+    /// The newer of the two valid meta pages.
+    fn newest(file: &[u8]) -> Result<Self, Error> {
+        if file.is_empty() {
+            return Err(Error::NotEtcd("the file is empty".to_owned()));
+        }
+        let first = Self::at(file, 0);
+        // Page 1 begins where page 0 ends. If page 0 is damaged, page 1 is found by its own page size.
+        let second = match first {
+            Some(first) => Self::at(file, first.page_bytes),
+            None => std::iter::successors(Some(PAGE_BYTES_MIN), |size| Some(size * 2))
+                .take_while(|&size| size <= PAGE_BYTES_MAX)
+                .find_map(|size| Self::at(file, size).filter(|meta| meta.page_bytes == size)),
+        };
+        let newest = first.into_iter().chain(second).max_by_key(|meta| meta.transaction);
+        newest.ok_or_else(|| {
+            Error::NotEtcd("neither page 0 nor page 1 is a valid meta page of bbolt".to_owned())
+        })
+    }
+
+    /// The meta page at an offset, if it is valid.
+    fn at(file: &[u8], offset: usize) -> Option<Self> {
+        let page = file.get(offset..)?;
+        let content = page.get(PAGE_HEADER_BYTES..)?.get(..META_BYTES)?;
+        let page_bytes = usize::try_from(u32_at(content, 8)?).ok()?;
+        let is_sound = u16_at(page, 8)? == KIND_META
+            && u32_at(content, 0)? == MAGIC
+            && u32_at(content, 4)? == VERSION
+            && u64_at(content, META_CHECKED_BYTES)? == checksum(content.get(..META_CHECKED_BYTES)?)
+            && page_bytes.is_power_of_two()
+            && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
+        let (root, pages, transaction) =
+            (u64_at(content, 16)?, u64_at(content, 40)?, u64_at(content, 48)?);
+        is_sound.then_some(Self { page_bytes, root, pages, transaction })
+    }
+
+    fn database_bytes(&self) -> u64 {
+        self.pages.saturating_mul(self.page_bytes as u64)
+    }
+}
+
+/// All pages of a database.
+#[derive(Clone, Copy)]
+struct Pages<'a> {
+    bytes: &'a [u8],
+    meta: Meta,
+}
+
+impl<'a> Pages<'a> {
+    /// A branch or leaf page.
+    fn page(self, id: u64) -> Result<Page<'a>, Error> {
+        let pages = self.meta.pages;
+        if id < 2 || id >= pages {
+            return Err(damaged(id, format!("out of range: the database has {pages} pages")));
+        }
+        // In range: the file has all these bytes.
+        let header = self.span(id, 1).and_then(|page| Some((u64_at(page, 0)?, u32_at(page, 12)?)));
+        let Some((own_id, more)) = header else {
+            return Err(damaged(id, "after the end of the file".to_owned()));
+        };
+        if own_id != id {
+            return Err(damaged(id, format!("its header has the number {own_id}")));
+        }
+        let count = u64::from(more) + 1;
+        if count > pages - id {
+            return Err(damaged(id, format!("{count} pages long, of {pages} in the database")));
+        }
+        let bytes = self.span(id, count);
+        let bytes = bytes.ok_or_else(|| damaged(id, "after the end of the file".to_owned()))?;
+        Page::parse(id, bytes)
+    }
+
+    /// The offset of a page's element in the file. An inline bucket's page is within another page.
+    fn place(self, page: &Page<'a>, index: usize) -> u64 {
+        let begin = page.bytes.as_ptr().addr() - self.bytes.as_ptr().addr();
+        (begin + PAGE_HEADER_BYTES + index * ELEMENT_BYTES) as u64
+    }
+
+    /// The bytes of `count` pages from `id` on.
+    fn span(self, id: u64, count: u64) -> Option<&'a [u8]> {
+        let offset = usize::try_from(id).ok()?.checked_mul(self.meta.page_bytes)?;
+        let length = usize::try_from(count).ok()?.checked_mul(self.meta.page_bytes)?;
+        self.bytes.get(offset..)?.get(..length)
+    }
+}
+
+/// A branch or leaf page.
+#[derive(Clone, Copy)]
+struct Page<'a> {
+    /// Its number; that of an inline bucket is 0.
+    id: u64,
+    bytes: &'a [u8],
+    is_leaf: bool,
+    count: usize,
+}
+
+impl<'a> Page<'a> {
+    fn parse(id: u64, bytes: &'a [u8]) -> Result<Self, Error> {
+        let (Some(kind), Some(count)) = (u16_at(bytes, 8), u16_at(bytes, 10)) else {
+            return Err(damaged(id, "without a header".to_owned()));
+        };
+        if !matches!(kind, KIND_BRANCH | KIND_LEAF) {
+            return Err(damaged(id, format!("of kind {kind:#06x}, neither a branch nor a leaf")));
+        }
+        let count = usize::from(count);
+        if PAGE_HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
+            return Err(damaged(id, format!("{count} elements in {} bytes", bytes.len())));
+        }
+        Ok(Self { id, bytes, is_leaf: kind == KIND_LEAF, count })
+    }
+
+    /// The fields of an element, and the bytes from its first one on.
+    fn element(&self, index: usize) -> Result<([u32; 4], &'a [u8]), Error> {
+        let bytes = self.bytes.get(PAGE_HEADER_BYTES + index * ELEMENT_BYTES..).unwrap_or_default();
+        match (u32_at(bytes, 0), u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 12)) {
+            (Some(a), Some(b), Some(c), Some(d)) => Ok(([a, b, c, d], bytes)),
+            _ => Err(self.damaged(index, "out of range")),
+        }
+    }
+
+    fn key(&self, index: usize) -> Result<&'a [u8], Error> {
+        let ([first, second, third, _], bytes) = self.element(index)?;
+        let (position, length) = if self.is_leaf { (second, third) } else { (first, second) };
+        let key = slice(bytes, position as usize, length as usize);
+        key.ok_or_else(|| self.damaged(index, "its key is not within the page"))
+    }
+
+    /// The page below an element of a branch.
+    fn child(&self, index: usize) -> Result<u64, Error> {
+        let ([_, _, low, high], _) = self.element(index)?;
+        Ok(u64::from(low) | u64::from(high) << 32)
+    }
+
+    fn leaf(&self, index: usize) -> Result<Element<'a>, Error> {
+        let ([flags, position, key_bytes, value_bytes], bytes) = self.element(index)?;
+        let (position, key_bytes) = (position as usize, key_bytes as usize);
+        let key = slice(bytes, position, key_bytes);
+        let value = position
+            .checked_add(key_bytes)
+            .and_then(|position| slice(bytes, position, value_bytes as usize));
+        let (Some(key), Some(value)) = (key, value) else {
+            return Err(self.damaged(index, "its key and value are not within the page"));
+        };
+        Ok(Element { key, value, is_bucket: flags & FLAG_BUCKET != 0, page: self.id })
+    }
+
+    /// The first element whose key is not before `key`.
+    fn search(&self, key: &[u8]) -> Result<usize, Error> {
+        let (mut low, mut high) = (0, self.count);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            match self.key(middle)?.cmp(key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
+            }
+        }
+        Ok(low)
+    }
+
+    fn damaged(&self, index: usize, reason: &str) -> Error {
+        damaged(self.id, format!("element {index}: {reason}"))
+    }
+}
+
+/// An element of a leaf page.
+struct Element<'a> {
+    key: &'a [u8],
+    value: &'a [u8],
+    is_bucket: bool,
+    page: u64,
+}
+
+/// The root page of a bucket.
+#[derive(Clone, Copy)]
+enum Root<'a> {
+    Page(u64),
+    /// A small bucket's only page, which is part of its value.
+    Inline(&'a [u8]),
+}
+
+/// A bucket: keys with their values.
+#[derive(Clone, Copy)]
+pub struct Bucket<'a> {
+    pages: Pages<'a>,
+    root: Root<'a>,
+}
+
+impl<'a> Bucket<'a> {
+    fn of(pages: Pages<'a>, element: &Element<'a>) -> Result<Self, Error> {
+        let (true, Some(root)) = (element.is_bucket, u64_at(element.value, 0)) else {
+            return Err(damaged(element.page, "a value where a bucket is expected".to_owned()));
+        };
+        let root = match root {
+            0 => Root::Inline(element.value.get(BUCKET_BYTES..).unwrap_or_default()),
+            page => Root::Page(page),
+        };
+        Ok(Self { pages, root })
+    }
+
+    /// All keys with their values, in the order of keys. It ends after an error.
+    pub fn entries(&self) -> Entries<'a> {
+        Entries(self.elements())
+    }
+
+    /// The keys from `key` on, with their values.
+    pub fn entries_from(&self, key: &[u8]) -> Entries<'a> {
+        Entries(self.elements_from(key))
+    }
+
+    /// The value of a key, if it is there.
+    pub fn get(&self, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
+        match self.entries_from(key).next().transpose()? {
+            Some((found, value)) if found == key => Ok(Some(value)),
+            _ => Ok(None),
+        }
+    }
+
+    pub fn last(&self) -> Result<Option<Entry<'a>>, Error> {
+        let mut page = self.root_page()?;
+        for _ in 0..DEPTH_MAX {
+            let Some(last) = page.count.checked_sub(1) else { return Ok(None) };
+            if page.is_leaf {
+                let element = page.leaf(last)?;
+                return Ok(Some((element.key, element.value)));
+            }
+            page = self.pages.page(page.child(last)?)?;
+        }
+        Err(damaged(page.id, format!("below {DEPTH_MAX} others")))
+    }
+
+    fn root_page(&self) -> Result<Page<'a>, Error> {
+        match self.root {
+            Root::Page(id) => self.pages.page(id),
+            Root::Inline(bytes) => Page::parse(0, bytes),
+        }
+    }
+
+    fn elements(&self) -> Elements<'a> {
+        self.elements_from(&[])
+    }
+
+    fn elements_from(&self, key: &[u8]) -> Elements<'a> {
+        let mut elements =
+            Elements { pages: self.pages, path: Vec::new(), last: None, place: 0, failed: None };
+        elements.failed = elements.seek(self.root_page(), key).err();
+        elements
+    }
+}
+
+/// A key and its value.
+pub type Entry<'a> = (&'a [u8], &'a [u8]);
+
+/// The keys and values of a bucket.
+pub struct Entries<'a>(Elements<'a>);
+
+impl Entries<'_> {
+    /// The place of the entry returned last, for [`Database::at`].
+    pub fn place(&self) -> u64 {
+        self.0.place
+    }
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = Result<Entry<'a>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let element = match self.0.next()? {
+            Ok(element) => element,
+            Err(error) => return Some(Err(error)),
+        };
+        if element.is_bucket {
+            self.0.path.clear();
+            let reason = "a bucket where a value is expected".to_owned();
+            return Some(Err(damaged(element.page, reason)));
+        }
+        Some(Ok((element.key, element.value)))
+    }
+}
+
+/// The elements of a bucket's leaves.
+struct Elements<'a> {
+    pages: Pages<'a>,
+    /// The pages from the root to the current leaf, each with its next element.
+    path: Vec<(Page<'a>, usize)>,
+    /// The key returned last.
+    last: Option<&'a [u8]>,
+    /// The place of its element in the file.
+    place: u64,
+    /// An error that is still to be returned.
+    failed: Option<Error>,
+}
+
+impl<'a> Elements<'a> {
+    /// Goes to the first element whose key is not before `key`.
+    fn seek(&mut self, root: Result<Page<'a>, Error>, key: &[u8]) -> Result<(), Error> {
+        let mut page = root?;
+        loop {
+            let found = page.search(key)?;
+            if page.is_leaf {
+                self.path.push((page, found));
+                return Ok(());
+            }
+            // The key may be in the page that begins with it, or before the first one that begins later.
+            let is_first = found < page.count && page.key(found)? == key;
+            let child = if is_first { found } else { found.saturating_sub(1) };
+            self.path.push((page, child + 1));
+            page = self.below(&page, child)?;
+        }
+    }
+
+    /// The page below an element of a branch, which is the last of the path.
+    fn below(&self, branch: &Page<'a>, index: usize) -> Result<Page<'a>, Error> {
+        if index >= branch.count {
+            return Err(damaged(branch.id, "a branch without elements".to_owned()));
+        }
+        if self.path.len() >= DEPTH_MAX {
+            return Err(damaged(branch.id, format!("below {DEPTH_MAX} others")));
+        }
+        let page = self.pages.page(branch.child(index)?)?;
+        let bound = branch.key(index)?;
+        if page.count == 0 {
+            return Err(damaged(page.id, "without elements, below a branch".to_owned()));
+        }
+        if page.key(0)? < bound || self.last.is_some_and(|last| last >= bound) {
+            let reason = format!("keys on the wrong side of those in branch {}", branch.id);
+            return Err(damaged(page.id, reason));
+        }
+        Ok(page)
+    }
+
+    fn advance(&mut self) -> Result<Option<Element<'a>>, Error> {
+        if let Some(error) = self.failed.take() {
+            return Err(error);
+        }
+        while let Some((page, next)) = self.path.last_mut() {
+            let (page, index) = (*page, *next);
+            if index >= page.count {
+                self.path.pop();
+                continue;
+            }
+            *next += 1;
+            if !page.is_leaf {
+                let below = self.below(&page, index)?;
+                self.path.push((below, 0));
+                continue;
+            }
+            let element = page.leaf(index)?;
+            if self.last.is_some_and(|last| last >= element.key) {
+                return Err(page.damaged(index, "its key is not after the one before it"));
+            }
+            self.last = Some(element.key);
+            self.place = self.pages.place(&page, index);
+            return Ok(Some(element));
+        }
+        Ok(None)
+    }
+}
+
+impl<'a> Iterator for Elements<'a> {
+    type Item = Result<Element<'a>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = self.advance();
+        if next.is_err() {
+            self.path.clear();
+        }
+        next.transpose()
+    }
+}
+
+fn damaged(page: u64, reason: String) -> Error {
+    Error::Page { page, reason }
+}
+
+fn slice(bytes: &[u8], position: usize, length: usize) -> Option<&[u8]> {
+    bytes.get(position..)?.get(..length)
+}
+
+fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+#[cfg(test)]
+mod tests;

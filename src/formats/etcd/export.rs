@@ -1,0 +1,395 @@
+//! Exports a view of the store as an etcd snapshot: a database, followed by its SHA-256.
+//!
+//! Only one piece is in memory at a time. [`Plan`] computes the length of every leaf page, then [`Export`] makes the file
+//! from its first byte to its last.
+//!
+//! The file has everything that etcd's own snapshot has, except the cluster version: restored members agree on it again, and
+//! an etcd does not start with a version above its own. The bucket `urd` has the records of v2's keys, for which etcd's
+//! database has no place.
+
+use std::borrow::Cow;
+
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use serde_json::json;
+use urd_base::ids::Revision;
+use urd_proto::etcdserverpb::AlarmType;
+use urd_store::lease::Lease;
+use urd_store::{Block, ChangePlace, Measure, Table, View};
+
+use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
+use super::buckets::{self, ChangeKey};
+
+/// The version of the format. etcd 3.7 has the same one, but an etcd 3.6 does not start with a database of version 3.7.
+pub const STORAGE_VERSION: &str = "3.6.0";
+
+/// Length limit of a leaf, unless a single entry is longer.
+const LEAF_BYTES: u64 = 64 * 1024;
+/// Leaves are joined to pieces of up to this length, and longer ones are divided.
+/// Many gRPC clients accept messages of up to 4 MiB.
+const PIECE_BYTES_MAX: usize = 1024 * 1024;
+/// Length of the longest key in the bucket `key`.
+const CHANGE_KEY_BYTES: u64 = 18;
+
+/// The source of a bucket's entries.
+#[derive(Debug)]
+enum Source {
+    Changes,
+    Table(Table),
+    /// Sorted by key.
+    Listed(Vec<(Vec<u8>, Vec<u8>)>),
+}
+
+/// A bucket whose leaves are being measured.
+#[derive(Debug)]
+struct Measured {
+    name: &'static str,
+    source: Source,
+    leaves: Vec<Leaf>,
+}
+
+/// The whole snapshot of `view`, in memory.
+pub fn to_bytes(view: View) -> BytesMut {
+    let mut plan = Plan::new(view);
+    while !plan.step(1 << 16) {}
+    let mut export = plan.finish();
+    let (mut whole, mut piece) = (BytesMut::new(), BytesMut::new());
+    while export.next_bytes().is_some() {
+        export.write_next(&mut piece);
+        whole.extend_from_slice(&piece);
+        piece.clear();
+    }
+    whole
+}
+
+/// A snapshot whose length is not yet known.
+#[derive(Debug)]
+pub struct Plan {
+    view: View,
+    changes: Measure,
+    /// Sorted by name.
+    buckets: Vec<Measured>,
+    /// The next bucket to measure.
+    next_bucket: usize,
+    /// The key at which to continue there.
+    next_key: Vec<u8>,
+}
+
+impl Plan {
+    /// Begins a snapshot of `view`.
+    pub fn new(view: View) -> Self {
+        let bucket = |name, source| Measured { name, source, leaves: Vec::new() };
+        let buckets = vec![
+            bucket(buckets::ALARM, Source::Listed(alarms(&view))),
+            bucket(buckets::AUTH, Source::Listed(auth(&view))),
+            bucket(buckets::AUTH_ROLES, Source::Table(Table::Roles)),
+            bucket(buckets::AUTH_USERS, Source::Table(Table::Users)),
+            bucket(buckets::CLUSTER, Source::Listed(Vec::new())),
+            bucket(buckets::KEY, Source::Changes),
+            bucket(buckets::LEASE, Source::Table(Table::Leases)),
+            bucket(buckets::MEMBERS, Source::Listed(members(&view))),
+            bucket(buckets::MEMBERS_REMOVED, Source::Listed(removed_members(&view))),
+            bucket(buckets::META, Source::Listed(meta(&view))),
+            bucket(buckets::URD, Source::Table(Table::V2)),
+        ];
+        let changes = Measure::new(view.clone(), LEAF_BYTES);
+        Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
+    }
+
+    /// Omits v2's keys, for a database with a `.snap` file, which has them. An etcd with the v2 API changes them there, not in
+    /// the database.
+    pub fn without_v2(mut self) -> Self {
+        self.buckets.retain(|bucket| bucket.name != buckets::URD);
+        self
+    }
+
+    /// Measures about `records` records. True once the length is known.
+    pub fn step(&mut self, records: usize) -> bool {
+        let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return true };
+        let Measured { source, leaves, .. } = bucket;
+        let is_measured = match source {
+            Source::Changes => self.changes.step(records).is_some_and(|blocks| {
+                leaves.extend(blocks.iter().map(leaf_of_block));
+                true
+            }),
+            Source::Listed(entries) => {
+                entries.iter().for_each(|(key, value)| add(leaves, key, value.len()));
+                true
+            }
+            Source::Table(table) => {
+                let mut left = records;
+                let from = std::mem::take(&mut self.next_key);
+                self.view.clone().for_each_entry(*table, &from, |key, record| {
+                    if left == 0 {
+                        self.next_key = key.to_vec();
+                        return false;
+                    }
+                    left -= 1;
+                    add(leaves, key, value(*table, key, record).len());
+                    true
+                });
+                self.next_key.is_empty()
+            }
+        };
+        self.next_bucket += usize::from(is_measured);
+        self.next_bucket == self.buckets.len()
+    }
+
+    /// The snapshot, once [`Plan::step`] has returned true.
+    pub fn finish(self) -> Export {
+        assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
+        let (mut sources, mut buckets) = (Vec::new(), Vec::new());
+        for Measured { name, source, leaves } in self.buckets {
+            sources.push(source);
+            buckets.push(Bucket { name, leaves });
+        }
+        let layout = Layout::new(buckets);
+        Export {
+            view: self.view,
+            sources,
+            next_leaf: 0,
+            next_page: layout.first_leaf(),
+            ready: layout.head().freeze(),
+            remaining: layout.bytes(),
+            layout,
+            hash: Some(Context::new(&SHA256)),
+        }
+    }
+}
+
+fn leaf_of_block(block: &Block) -> Leaf {
+    Leaf {
+        first_key: change_key(block.first).into(),
+        entries: block.changes,
+        bytes: block.bytes + CHANGE_KEY_BYTES * block.changes as u64,
+    }
+}
+
+fn change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
+    let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
+    ChangeKey { main: main.0, sub: sub.into(), is_deletion }.encode(&mut key);
+    key
+}
+
+/// Decodes a key that [`change_key`] made.
+fn change_place(key: &[u8]) -> ChangePlace {
+    let key = ChangeKey::decode(key).expect("invariant: it was encoded here");
+    let sub = u32::try_from(key.sub).expect("invariant: it was encoded here");
+    ChangePlace { main: Revision(key.main), sub, is_deletion: key.is_deletion }
+}
+
+/// Adds an entry to the last leaf if it has room, or else to a new one.
+fn add(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
+    let bytes = (key.len() + value_bytes) as u64;
+    match leaves.last_mut() {
+        Some(last) if last.bytes + bytes <= LEAF_BYTES && last.entries + 1 < ENTRIES_MAX => {
+            last.entries += 1;
+            last.bytes += bytes;
+        }
+        _ => leaves.push(Leaf { first_key: key.into(), entries: 1, bytes }),
+    }
+}
+
+/// The value in etcd's bucket for a record of the store.
+fn value<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
+    if table != Table::Leases {
+        return Cow::Borrowed(record);
+    }
+    let Lease { ttl, remaining: remaining_ttl, .. } = Lease::read(record);
+    let id = buckets::number(key).unwrap_or_default().cast_signed();
+    Cow::Owned(buckets::Lease { id, ttl, remaining_ttl }.encode_to_vec())
+}
+
+/// A snapshot that is being written.
+pub struct Export {
+    view: View,
+    layout: Layout,
+    /// One for each bucket of the layout.
+    sources: Vec<Source>,
+    /// The next leaf's number among those of all buckets.
+    next_leaf: usize,
+    /// The page of that leaf.
+    next_page: u64,
+    /// Finished pages that are longer than a piece.
+    ready: Bytes,
+    /// Bytes of the database still to come.
+    remaining: u64,
+    /// Of everything so far. `None` once it is written.
+    hash: Option<Context>,
+}
+
+impl Export {
+    /// Length of the next piece. `None` at the end.
+    pub fn next_bytes(&self) -> Option<usize> {
+        if !self.ready.is_empty() {
+            return Some(self.ready.len().min(PIECE_BYTES_MAX));
+        }
+        if self.remaining == 0 {
+            return self.hash.is_some().then_some(SHA256_OUTPUT_LEN);
+        }
+        let mut bytes = 0;
+        let mut number = self.next_leaf;
+        while let Some((_, leaf)) = self.layout.leaf(number) {
+            let next = leaf.page_bytes() as usize;
+            if bytes + next > PIECE_BYTES_MAX {
+                return Some(if bytes == 0 { PIECE_BYTES_MAX } else { bytes });
+            }
+            bytes += next;
+            number += 1;
+        }
+        Some(bytes)
+    }
+
+    /// Bytes of the database after the next piece. As in etcd, the hash does not count.
+    pub fn remaining_after_next(&self) -> u64 {
+        self.remaining.saturating_sub(self.next_bytes().unwrap_or(0) as u64)
+    }
+
+    /// Appends the next piece to `out`.
+    pub fn write_next(&mut self, out: &mut BytesMut) {
+        let Some(bytes) = self.next_bytes() else { return };
+        if self.remaining == 0 {
+            if let Some(hash) = self.hash.take() {
+                out.put_slice(hash.finish().as_ref());
+            }
+            return;
+        }
+        let begin = out.len();
+        let view = self.view.clone();
+        let next_leaf = self.layout.leaf(self.next_leaf);
+        let is_long = next_leaf.is_some_and(|(_, leaf)| leaf.page_bytes() > PIECE_BYTES_MAX as u64);
+        if self.ready.is_empty() && is_long {
+            let mut leaf = BytesMut::new();
+            self.write_leaf(&view, &mut leaf);
+            self.ready = leaf.freeze();
+        }
+        if self.ready.is_empty() {
+            while out.len() - begin < bytes {
+                self.write_leaf(&view, out);
+            }
+        } else {
+            out.put_slice(&self.ready.split_to(bytes.min(self.ready.len())));
+        }
+        let written = out.get(begin..).unwrap_or_default();
+        assert_eq!(written.len(), bytes, "a piece has the length that was announced");
+        if let Some(hash) = &mut self.hash {
+            hash.update(written);
+        }
+        self.remaining -= bytes as u64;
+    }
+
+    fn write_leaf(&mut self, view: &View, out: &mut BytesMut) {
+        let next = self.layout.leaf(self.next_leaf);
+        let (bucket, leaf) = next.expect("invariant: the length counts no other leaves");
+        let source = self.sources.get(bucket).expect("invariant: each bucket has one");
+        let mut page = LeafPage::begin(out, self.next_page, leaf);
+        match source {
+            Source::Changes => write_changes(view, leaf, &mut page),
+            Source::Table(table) => write_entries(view, *table, leaf, &mut page),
+            Source::Listed(entries) => {
+                let first = entries.partition_point(|(key, _)| **key < *leaf.first_key);
+                for (key, value) in entries.iter().skip(first).take(leaf.entries) {
+                    page.push(key, |out| out.put_slice(value));
+                }
+            }
+        }
+        page.finish();
+        self.next_page += leaf.pages();
+        self.next_leaf += 1;
+    }
+}
+
+fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) {
+    let first = change_place(&leaf.first_key);
+    let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
+    view.for_each_change(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
+        key.clear();
+        ChangeKey { main: main.0, sub: sub.into(), is_deletion }.encode(&mut key);
+        page.push(&key, |out| value.encode(out));
+    });
+}
+
+fn write_entries(view: &View, table: Table, leaf: &Leaf, page: &mut LeafPage<'_>) {
+    let mut left = leaf.entries;
+    view.for_each_entry(table, &leaf.first_key, |key, record| {
+        page.push(key, |out| out.put_slice(&value(table, key, record)));
+        left -= 1;
+        left > 0
+    });
+}
+
+fn alarms(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut alarms: Vec<(Vec<u8>, Vec<u8>)> = view
+        .alarms(AlarmType::None)
+        .iter()
+        .map(|alarm| (alarm.encode_to_vec(), Vec::new()))
+        .collect();
+    alarms.sort();
+    alarms
+}
+
+fn auth(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let auth = view.auth();
+    vec![
+        (buckets::auth::ENABLED.to_vec(), vec![u8::from(auth.is_enabled())]),
+        (buckets::auth::REVISION.to_vec(), auth.revision().to_be_bytes().to_vec()),
+    ]
+}
+
+fn members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut members: Vec<(Vec<u8>, Vec<u8>)> = view
+        .members()
+        .iter()
+        .map(|member| {
+            let value = buckets::Member {
+                id: member.id,
+                peer_urls: member.peer_ur_ls.clone(),
+                is_learner: member.is_learner,
+                name: member.name.clone(),
+                client_urls: member.client_ur_ls.clone(),
+            };
+            let value = serde_json::to_vec(&value).expect("invariant: numbers and texts");
+            (buckets::member_key(member.id).into(), value)
+        })
+        .collect();
+    members.sort();
+    members
+}
+
+fn removed_members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let removed = view.removed_members();
+    let mut removed: Vec<(Vec<u8>, Vec<u8>)> =
+        removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect();
+    removed.sort();
+    removed
+}
+
+/// The bucket `meta`, whose keys are sorted by bytes: lower-case letters follow each other here.
+fn meta(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+    use buckets::meta;
+    let (voters, learners) = view.members().conf();
+    let ids =
+        |members: &[urd_base::ids::MemberId]| members.iter().map(|id| id.0).collect::<Vec<_>>();
+    let mut conf = json!({ "voters": ids(&voters), "auto_leave": false });
+    if !learners.is_empty() {
+        conf["learners"] = json!(ids(&learners));
+    }
+    let mut entries = vec![
+        (meta::CONF_STATE.to_vec(), conf.to_string().into_bytes()),
+        (meta::CONSISTENT_INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
+        (meta::STORAGE_VERSION.to_vec(), STORAGE_VERSION.into()),
+        (meta::TERM.to_vec(), view.term().0.to_be_bytes().to_vec()),
+    ];
+    if view.compacted() >= Revision(0) {
+        let place = ChangePlace { main: view.compacted(), sub: 0, is_deletion: false };
+        for mark in [meta::SCHEDULED_COMPACTION, meta::FINISHED_COMPACTION] {
+            entries.push((mark.to_vec(), change_key(place)));
+        }
+    }
+    entries.sort();
+    entries
+}
+
+#[cfg(test)]
+mod tests;

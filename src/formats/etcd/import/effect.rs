@@ -1,0 +1,172 @@
+//! The effect of each entry of etcd's log on a store.
+//!
+//! It depends only on the entries before it, so all members compute the same effect for the same entry.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use prost::bytes::Bytes;
+use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT as HISTORY;
+use urd_proto::etcdserverpb::{
+    Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+};
+use urd_store::auth::Caller;
+use urd_store::command::{BatchBuilder, Command, FromEtcd, MemberAdd};
+use urd_store::v2::Expiry;
+
+use super::members::Members;
+use super::request::{Hashing, Request};
+use crate::etcd::buckets;
+use crate::etcd::v2::request::Change;
+use crate::etcd::wal::message::{ConfChange, Entry};
+
+#[derive(Default)]
+pub(super) struct Effect {
+    pub(super) command: Option<Command>,
+    caller: Option<Caller>,
+    /// Changes of etcd's own nodes, which count in v2's index.
+    pub(super) v2_changes: u64,
+}
+
+impl Effect {
+    fn of(command: Command) -> Self {
+        Self { command: Some(command), ..Self::default() }
+    }
+
+    /// The effect as a batch of Urd's log, for the entry after `previous`.
+    pub(super) fn into_batch(mut self, previous: u64) -> Bytes {
+        if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
+            request.as_of = previous;
+        }
+        let mut batch = BatchBuilder::default();
+        batch.append_origin(FromEtcd { v2_changes: self.v2_changes.try_into().unwrap_or(0) });
+        self.caller.iter().for_each(|caller| batch.append_caller(caller));
+        self.command.iter().for_each(|command| batch.append_command(command));
+        batch.finish()
+    }
+}
+
+/// etcd rejects a learner beyond `--max-learners` when it applies the entry, and the log does not show that.
+#[derive(Clone, Debug)]
+pub(super) struct LearnerLimit {
+    /// The flag, which decides for entries that the database lacks.
+    pub(super) max: u64,
+    /// Present and removed members in the database: etcd has accepted them.
+    pub(super) accepted: BTreeSet<u64>,
+}
+
+/// Decodes the entries in their order.
+pub(super) struct Decoder {
+    /// As of the last decoded entry.
+    pub(super) members: Members,
+    /// For remaining TTLs in v2's events, in nanoseconds of Unix time.
+    pub(super) now: i64,
+    /// See [`Hashing`].
+    pub(super) salt: [u8; 8],
+    pub(super) is_before_3_5: bool,
+    /// Requests of v3 up to this entry are in the database, and have no effect.
+    pub(super) consistent_index: u64,
+    /// If false, no entry has an effect on v2's keys and index.
+    pub(super) has_v2: bool,
+    pub(super) learners: Option<LearnerLimit>,
+}
+
+impl Decoder {
+    pub(super) fn decode(&mut self, entry: &Entry) -> Result<Effect, String> {
+        let mut effect = match entry.kind {
+            Entry::CONF_CHANGE => self.change_members(entry)?,
+            // A new leader's first entry is empty.
+            _ if entry.data.is_empty() => Effect::default(),
+            _ => self.request(entry)?,
+        };
+        if !self.has_v2 {
+            effect.v2_changes = 0;
+            effect.command.take_if(|it| matches!(it, Command::V2(_) | Command::V2Expiry(_)));
+        }
+        Ok(effect)
+    }
+
+    fn request(&mut self, entry: &Entry) -> Result<Effect, String> {
+        let salt = [self.salt, entry.index.to_be_bytes()].concat();
+        let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
+        let hashing = (entry.index > self.consistent_index).then_some(&hashing);
+        let change = match Request::decode(entry.data.clone(), hashing)? {
+            Request::V3(command, caller) => return Ok(Effect { caller, ..Effect::of(command) }),
+            Request::Attributes(request) => {
+                let (member, changes) = (request.member, self.members.publish(request));
+                return Ok(self.published(member, changes));
+            }
+            Request::V2(request) => request.change(self.now, HISTORY),
+            Request::ClusterVersion => Change::ClusterVersion,
+            Request::None => Change::None,
+        };
+        Ok(match change {
+            Change::Store(request) => Effect::of(Command::V2(request)),
+            Change::Expire(cutoff) => Effect::of(Command::V2Expiry(Expiry {
+                cutoff,
+                nodes_max: u64::MAX,
+                history: HISTORY,
+            })),
+            Change::Attributes { member, json } => {
+                let changes = self.members.publish_json(member, &json);
+                self.published(member, changes)
+            }
+            Change::ClusterVersion => Effect { v2_changes: 1, ..Effect::default() },
+            Change::None => Effect::default(),
+        })
+    }
+
+    fn published(&self, member: u64, v2_changes: u64) -> Effect {
+        let command = self.members.members.get(&member).map(record).map(Command::MemberPublish);
+        Effect { command, caller: None, v2_changes }
+    }
+
+    fn change_members(&mut self, entry: &Entry) -> Result<Effect, String> {
+        let change = ConfChange::decode(&entry.data[..]);
+        let change = change.map_err(|_| "its change of the members is not readable")?;
+        let (id, was_known) = (change.member, self.members.members.contains_key(&change.member));
+        if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index) {
+            return Ok(Effect::default());
+        }
+        let v2_changes = self.members.change(&change).map_err(|error| error.to_string())?;
+        if v2_changes == 0 {
+            return Ok(Effect::default());
+        }
+        let command = match self.members.members.get(&id).cloned() {
+            None => Command::MemberRemove(MemberRemoveRequest { id }),
+            Some(member) if change.kind == ConfChange::UPDATE => {
+                Command::MemberUpdate(MemberUpdateRequest { id, peer_ur_ls: member.peer_urls })
+            }
+            Some(_) if was_known => Command::MemberPromote(MemberPromoteRequest { id }),
+            Some(buckets::Member { peer_urls, is_learner, .. }) => Command::MemberAdd(MemberAdd {
+                id,
+                peer_urls,
+                is_learner,
+                learners_max: u64::MAX,
+                auto_promotes: false,
+            }),
+        };
+        Ok(Effect { v2_changes, ..Effect::of(command) })
+    }
+
+    fn admits_learner(&self, id: u64, index: u64) -> bool {
+        let Some(LearnerLimit { max, accepted }) = &self.learners else { return true };
+        let learners = self.members.members.values().filter(|member| member.is_learner).count();
+        learners == 0
+            || accepted.contains(&id)
+            || index > self.consistent_index && (learners as u64) < *max
+    }
+}
+
+/// A member as a record of the store.
+pub(super) fn record(member: &buckets::Member) -> Member {
+    let buckets::Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
+    Member {
+        id,
+        name,
+        peer_ur_ls: peer_urls,
+        client_ur_ls: client_urls,
+        is_learner,
+        ..Member::default()
+    }
+}

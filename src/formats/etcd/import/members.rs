@@ -1,0 +1,158 @@
+//! The members of an etcd cluster, as the log changes them.
+//!
+//! They also show whether etcd counted a change in v2's index, because it keeps its members in v2's store, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use urd_store::v2::Node;
+
+use super::request::MemberAttributesSet;
+use crate::etcd::buckets::Member;
+use crate::etcd::wal::message::ConfChange;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    /// By id.
+    pub members: BTreeMap<u64, Member>,
+    /// Ids of removed members. No change names them again.
+    pub removed: BTreeSet<u64>,
+}
+
+/// The JSON in a change of the members.
+#[derive(Deserialize)]
+struct Context {
+    #[serde(flatten)]
+    member: Member,
+    #[serde(default, rename = "isPromote")]
+    is_promotion: bool,
+}
+
+impl Members {
+    /// Reads a member's record from v2's store. `path` is its path in the directory of etcd's own nodes.
+    pub fn read(&mut self, path: &str, node: &Node) -> Result<(), serde_json::Error> {
+        let id = |digits| u64::from_str_radix(digits, 16).ok();
+        if let Some(id) = path.strip_prefix("/removed_members/").and_then(id) {
+            self.removed.insert(id);
+        }
+        let record = path.strip_prefix("/members/").and_then(|path| path.split_once('/'));
+        let Some((Some(id), record)) = record.map(|(member, record)| (id(member), record)) else {
+            return Ok(());
+        };
+        let read: Member = serde_json::from_slice(node.value.as_deref().unwrap_or_default())?;
+        let member = self.members.entry(id).or_default();
+        member.id = id;
+        if record == "attributes" {
+            (member.name, member.client_urls) = (read.name, read.client_urls);
+        } else {
+            (member.peer_urls, member.is_learner) = (read.peer_urls, read.is_learner);
+        }
+        Ok(())
+    }
+
+    /// Adds a member from the database, unless it is known.
+    pub(crate) fn add_known(&mut self, member: Member) {
+        self.members.entry(member.id).or_insert(member);
+    }
+
+    /// Sets a member's name and client URLs. Returns how many changes etcd counts.
+    pub fn publish(&mut self, request: MemberAttributesSet) -> u64 {
+        let Some(member) = self.members.get_mut(&request.member) else { return 0 };
+        let attributes = request.attributes.unwrap_or_default();
+        (member.name, member.client_urls) = (attributes.name, attributes.client_urls);
+        1
+    }
+
+    /// The same for a v2 request.
+    pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> u64 {
+        let Some(member) = self.members.get_mut(&id) else { return 0 };
+        let read: Member = serde_json::from_slice(json).unwrap_or_default();
+        (member.name, member.client_urls) = (read.name, read.client_urls);
+        1
+    }
+
+    /// Changes the members, unless etcd rejects the change. Returns how many changes etcd counts.
+    pub fn change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
+        let id = change.member;
+        let is_known = self.members.contains_key(&id);
+        if self.removed.contains(&id) {
+            return Ok(0);
+        }
+        if change.kind == ConfChange::REMOVE {
+            if !is_known {
+                return Ok(0);
+            }
+            self.members.remove(&id);
+            self.removed.insert(id);
+            // etcd removes the member's nodes, and adds one for the removed member.
+            return Ok(2);
+        }
+        let Context { member, is_promotion } = serde_json::from_slice(&change.context)?;
+        let mut others = self.members.values().filter(|other| other.id != id);
+        let is_taken = others.any(|it| it.peer_urls.iter().any(|it| member.peer_urls.contains(it)));
+        let known = self.members.get_mut(&id);
+        match (change.kind, known) {
+            (ConfChange::ADD, Some(known)) if is_promotion && known.is_learner => {
+                known.is_learner = false;
+            }
+            (ConfChange::UPDATE, Some(known)) if !is_taken => known.peer_urls = member.peer_urls,
+            (ConfChange::ADD | ConfChange::ADD_LEARNER, None) if !is_taken && !is_promotion => {
+                self.members.insert(id, Member { id, ..member });
+            }
+            _ => return Ok(0),
+        }
+        Ok(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn context(id: u64, url: &str, more: &str) -> String {
+        format!(r#"{{"id":{id},"peerURLs":["{url}"],"name":"m{id}"{more}}}"#)
+    }
+
+    #[test]
+    fn changes_are_counted_as_etcd_does() {
+        let mut members = Members::default();
+        let mut change = |kind, member, context: &str| {
+            members
+                .change(&ConfChange { kind, member, context: context.to_owned().into() })
+                .unwrap()
+        };
+        assert_eq!(change(ConfChange::ADD, 1, &context(1, "a", "")), 1);
+        assert_eq!(change(ConfChange::ADD, 1, &context(1, "a", "")), 0, "it is there");
+        assert_eq!(change(ConfChange::ADD, 2, &context(2, "a", "")), 0, "its URL is another one's");
+        assert_eq!(change(ConfChange::ADD_LEARNER, 2, &context(2, "b", r#","isLearner":true"#)), 1);
+        assert_eq!(change(ConfChange::ADD, 2, &context(2, "b", r#","isPromote":true"#)), 1);
+        assert_eq!(change(ConfChange::UPDATE, 2, &context(2, "a", "")), 0);
+        assert_eq!(change(ConfChange::UPDATE, 2, &context(2, "c", "")), 1);
+        assert_eq!(change(ConfChange::REMOVE, 3, ""), 0);
+        assert_eq!(change(ConfChange::REMOVE, 1, ""), 2);
+        assert_eq!(change(ConfChange::ADD, 1, &context(1, "a", "")), 0, "it was removed");
+        let second = &members.members[&2];
+        assert_eq!(
+            (members.members.len(), &second.peer_urls[0], second.is_learner),
+            (1, &"c".into(), false)
+        );
+        assert_eq!(members.publish_json(2, br#"{"name":"n","clientURLs":["d"]}"#), 1);
+        assert_eq!(members.members[&2].name, "n");
+        assert_eq!(members.publish_json(1, b"{}"), 0);
+    }
+
+    #[test]
+    fn members_are_read_from_v2s_store() {
+        let mut members = Members::default();
+        let node = |json: &'static str| Node { value: Some(json.into()), ..Node::default() };
+        members.read("/members/a/attributes", &node(r#"{"name":"n"}"#)).unwrap();
+        members.read("/members/a/raftAttributes", &node(r#"{"peerURLs":["u"]}"#)).unwrap();
+        members.read("/removed_members/b", &node("")).unwrap();
+        members.read("/version", &node("3.4.0")).unwrap();
+        members.read("/members/a", &node("")).unwrap();
+        let member =
+            Member { id: 10, name: "n".into(), peer_urls: vec!["u".into()], ..Member::default() };
+        assert_eq!(members.members.get(&10), Some(&member));
+        assert_eq!(members.removed, BTreeSet::from([11]));
+    }
+}

@@ -1,0 +1,246 @@
+//! Applies a member's `.snap` file and log to a store that has the content of its database.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost::bytes::Bytes;
+use urd_base::ids::{Index, MemberId, Term};
+use urd_base::limits::RECEIVED_NUMBER_MAX;
+use urd_store::Store;
+use urd_store::command::{Batch, Command};
+use urd_store::v2::{Counts, Node};
+
+use super::effect::{Decoder, Effect, LearnerLimit, record};
+use super::error::Error;
+use super::members::Members;
+use crate::etcd::buckets::Member;
+use crate::etcd::snap::Snapshot;
+use crate::etcd::v2::{Contents, Malformed, Space};
+use crate::etcd::wal::Log;
+use crate::etcd::wal::message::{Entry, HardState, Position};
+
+const MISSING: &str = "it is committed, and missing";
+
+/// The result of an import, besides the data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// By id, as of the last entry.
+    pub members: BTreeMap<u64, Member>,
+    /// Number of entries after the database's that were applied to v3's data.
+    pub entries: u64,
+    /// The last entry of the log.
+    pub last: Position,
+}
+
+/// The files of a member, except for its database.
+#[derive(Debug)]
+pub struct Replay<'a> {
+    pub log: &'a Log,
+    /// The newest `.snap` file that the log follows.
+    pub snapshot: Option<Snapshot>,
+    /// The last entry before those that apply to v2.
+    pub begin: u64,
+    /// The last entry in the database.
+    pub consistent_index: u64,
+    /// The members in the database, if neither the `.snap` file nor the log has the earlier ones.
+    pub known_members: Vec<Member>,
+    /// Whether the member is known to have run etcd 3.4 or earlier, which treats empty passwords differently.
+    pub is_before_3_5: bool,
+}
+
+/// What [`Replay::resume`] needs besides the files.
+#[derive(Clone, Debug)]
+pub(super) struct Resumption {
+    /// Whether v2's keys and index come from the `.snap` file and the log. Otherwise the store keeps its own.
+    pub(super) has_v2: bool,
+    pub(super) learners: LearnerLimit,
+    /// The removed members in the database, under the same condition as [`Replay::known_members`].
+    pub(super) known_removed: BTreeSet<u64>,
+}
+
+/// The part of a member's raft state that is not in its store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Continuation {
+    pub state: HardState,
+    /// The entries after the store's last one, each as a batch of Urd's log.
+    pub tail: Vec<(Position, Bytes)>,
+}
+
+impl<'a> Replay<'a> {
+    /// Updates a store that has the database's content: loads v2's keys, and applies the whole log. `now`, in nanoseconds of Unix
+    /// time, is for remaining TTLs in v2's events.
+    pub fn apply(self, store: &mut Store, now: i64) -> Result<Report, Error> {
+        let entries = self.entries()?;
+        let before = Position { index: self.begin, term: self.log.state.term };
+        let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
+        let mut import = self.load(store, now, None)?;
+        entries.into_iter().try_for_each(|entry| import.apply(entry))?;
+        import.store.publish();
+        Ok(Report { members: import.decoder.members.members, entries: import.entries, last })
+    }
+
+    /// Like [`Replay::apply`], but applies only the entries that are known to be committed, and translates the others. The store
+    /// gets etcd's members and the position of its last entry.
+    pub(super) fn resume(
+        self,
+        store: &mut Store,
+        now: i64,
+        resumption: Resumption,
+    ) -> Result<Continuation, Error> {
+        let entries = self.entries()?;
+        let (state, _) = self.end()?;
+        // The empty entries of the last elections stay in the log. A member that was stopped before them needs no snapshot then.
+        let applied =
+            entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
+        let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
+        let index = committed.last().map_or(self.begin, |entry| entry.index);
+        let term = self.log.term(index).or((index == 0).then_some(0));
+        let term = term.ok_or_else(|| Error::Entry { index, reason: MISSING.to_owned() })?;
+        let mut import = self.load(store, now, Some(resumption))?;
+        committed.iter().try_for_each(|entry| import.apply(entry))?;
+
+        let Members { members, removed } = &import.decoder.members;
+        let removed = removed.iter().filter(|id| !members.contains_key(id));
+        let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
+        let members: Vec<_> = members.values().map(record).collect();
+        import.store.continue_cluster(&members, &removed, (Index(index), Term(term)));
+
+        let tail = tail.iter().map(|entry| {
+            let batch = import.decode(entry)?.into_batch(entry.index - 1);
+            Ok((Position { index: entry.index, term: entry.term }, batch))
+        });
+        Ok(Continuation { state, tail: tail.collect::<Result<_, Error>>()? })
+    }
+
+    /// The hard state with which the member would start, and the position of its last entry.
+    pub(super) fn end(&self) -> Result<(HardState, Position), Error> {
+        let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
+        let invalid = |index, reason: &str| Error::Entry { index, reason: reason.to_owned() };
+        let term = self.log.term(commit).or((commit == 0).then_some(0));
+        let term = term.ok_or_else(|| invalid(commit, MISSING))?;
+        let mut last = Position { index: commit, term };
+        for entry in self.entries()?.into_iter().filter(|entry| entry.index > commit) {
+            if entry.term < last.term {
+                return Err(invalid(entry.index, "its term is lower than that of the one before"));
+            }
+            last = Position { index: entry.index, term: entry.term };
+        }
+        // A crash may have cut off the hard state after the entries of a new term. The member has not voted in that term then.
+        let HardState { term, vote, .. } = self.log.state;
+        let (term, vote) = if term < last.term { (last.term, 0) } else { (term, vote) };
+        if term.max(last.index) > RECEIVED_NUMBER_MAX {
+            return Err(invalid(last.index, "index or term out of range"));
+        }
+        Ok((HardState { term, vote, commit }, last))
+    }
+
+    fn entries(&self) -> Result<Vec<&'a Entry>, Error> {
+        let entries = self.log.entries_after(self.begin)?;
+        let last = entries.last().map_or(self.begin, |entry| entry.index);
+        let committed = self.log.state.commit.max(self.consistent_index);
+        if last < committed {
+            return Err(Error::LogEnds { last, committed });
+        }
+        Ok(entries)
+    }
+
+    /// Loads the members and v2's keys as of the entry `begin`.
+    fn load(
+        self,
+        store: &mut Store,
+        now: i64,
+        resumption: Option<Resumption>,
+    ) -> Result<Import<'_>, Error> {
+        let Self { log, snapshot, consistent_index, known_members, is_before_3_5, .. } = self;
+        let (has_v2, learners, removed) = match resumption {
+            Some(it) => (it.has_v2, Some(it.learners), it.known_removed),
+            None => (true, None, BTreeSet::new()),
+        };
+        let members = Members { removed, ..Members::default() };
+        let salt = log.owner.cluster.to_be_bytes();
+        let decoder =
+            Decoder { members, now, salt, is_before_3_5, consistent_index, has_v2, learners };
+        let mut import = Import { store, decoder, entries: 0 };
+        match snapshot {
+            Some(snapshot) => import.v2(&snapshot.data).map_err(Error::V2)?,
+            None if has_v2 => drop(import.store.begin_v2(0, Counts::default())),
+            None => {}
+        }
+        for member in known_members {
+            import.decoder.members.add_known(member);
+        }
+        Ok(import)
+    }
+}
+
+struct Import<'a> {
+    store: &'a mut Store,
+    decoder: Decoder,
+    entries: u64,
+}
+
+impl Import<'_> {
+    /// Loads v2's store.
+    fn v2(&mut self, json: &[u8]) -> Result<(), Malformed> {
+        let Contents { index, events, counts, root } = Contents::read(json)?;
+        if self.decoder.has_v2 {
+            let before = index.saturating_sub(events.len() as u64);
+            if !self.store.begin_v2(before, counts) {
+                return Err(Malformed::new(format!("its index is {index}")));
+            }
+            for event in events {
+                let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
+                self.store.add_v2_event(event, refresh);
+            }
+        }
+        root.read("/", &mut |node| self.node(node))
+    }
+
+    fn node(&mut self, node: Node) -> Result<(), Malformed> {
+        match Space::of(&node.key) {
+            Some(Space::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
+            Some(Space::Store(path)) => {
+                let key = path.as_str().to_owned();
+                if self.store.put_v2_node(&Node { key, ..node }) {
+                    return Ok(());
+                }
+                Err(Malformed::new(format!(
+                    "node {path} has impossible indexes, or a path that is too long"
+                )))
+            }
+            Some(Space::Cluster(path)) => {
+                self.decoder.members.read(&path, &node).map_err(Malformed::new)
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn decode(&mut self, entry: &Entry) -> Result<Effect, Error> {
+        self.decoder.decode(entry).map_err(|reason| Error::Entry { index: entry.index, reason })
+    }
+
+    /// Applies an entry. The store rejects the requests that etcd has rejected. It gets its members at the end.
+    fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
+        let effect = self.decode(entry)?;
+        match &effect.command {
+            Some(Command::V2(request)) => drop(self.store.change_v2(request)),
+            Some(Command::V2Expiry(expiry)) => self.store.expire_v2(expiry),
+            None
+            | Some(
+                Command::MemberAdd(_)
+                | Command::MemberRemove(_)
+                | Command::MemberPromote(_)
+                | Command::MemberUpdate(_)
+                | Command::MemberPublish(_),
+            ) => (0..effect.v2_changes).for_each(|_| self.store.add_v2_event(None, false)),
+            Some(_) => {
+                let applied = self.store.applied();
+                let batch = Batch::decode(effect.into_batch(applied.0)).map_err(|error| {
+                    Error::Entry { index: entry.index, reason: error.to_string() }
+                })?;
+                self.store.apply(applied.next(), self.store.term(), &batch);
+                self.entries += 1;
+            }
+        }
+        Ok(())
+    }
+}

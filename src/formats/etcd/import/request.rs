@@ -1,0 +1,261 @@
+//! Decodes requests of etcd's v3 API in the log into commands of Urd's store.
+//!
+//! The store rejects what etcd rejects: permissions count as of the entry, not as of the request.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD as BASE64};
+use bytes::Bytes;
+use prost::Message;
+use sha1::{Digest, Sha1};
+use urd_proto::etcdserverpb::{
+    AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpointRequest,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+};
+use urd_store::auth::{Caller, Request as Auth};
+use urd_store::command::{Command, LeaseCheckpoints};
+
+use crate::etcd::v2::request::Request as V2Request;
+
+/// The shortest TTL that etcd grants with its default election timeout, in seconds. Shorter ones in the log are raised.
+const TTL_MIN: i64 = 2;
+/// The cost of a bcrypt hash that etcd makes by default.
+const BCRYPT_COST: u32 = 10;
+/// Go's decoder ignores the unused bits of the last character.
+const GO_BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+/// etcd's `RequestHeader`.
+#[derive(Clone, PartialEq, Message)]
+struct Header {
+    #[prost(string, tag = "2")]
+    user: String,
+    #[prost(uint64, tag = "3")]
+    auth_revision: u64,
+}
+
+/// etcd's `InternalRaftRequest`, of which one field is set. Fields that change nothing are omitted.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+struct Internal {
+    #[prost(message, optional, tag = "100")]
+    header: Option<Header>,
+    #[prost(message, optional, tag = "2")]
+    v2: Option<V2Request>,
+    #[prost(message, optional, tag = "4")]
+    put: Option<PutRequest>,
+    #[prost(message, optional, tag = "5")]
+    delete_range: Option<DeleteRangeRequest>,
+    /// A `TxnRequest`, which may nest more deeply than prost decodes.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    txn: Option<Bytes>,
+    #[prost(message, optional, tag = "7")]
+    compaction: Option<CompactionRequest>,
+    #[prost(message, optional, tag = "8")]
+    lease_grant: Option<LeaseGrantRequest>,
+    #[prost(message, optional, tag = "9")]
+    lease_revoke: Option<LeaseRevokeRequest>,
+    #[prost(message, optional, tag = "10")]
+    alarm: Option<AlarmRequest>,
+    #[prost(message, optional, tag = "11")]
+    lease_checkpoint: Option<LeaseCheckpointRequest>,
+    #[prost(message, optional, tag = "1000")]
+    auth_enable: Option<AuthEnableRequest>,
+    #[prost(message, optional, tag = "1011")]
+    auth_disable: Option<AuthDisableRequest>,
+    #[prost(message, optional, tag = "1100")]
+    user_add: Option<AuthUserAddRequest>,
+    #[prost(message, optional, tag = "1101")]
+    user_delete: Option<AuthUserDeleteRequest>,
+    #[prost(message, optional, tag = "1103")]
+    user_change_password: Option<AuthUserChangePasswordRequest>,
+    #[prost(message, optional, tag = "1104")]
+    user_grant_role: Option<AuthUserGrantRoleRequest>,
+    #[prost(message, optional, tag = "1105")]
+    user_revoke_role: Option<AuthUserRevokeRoleRequest>,
+    #[prost(message, optional, tag = "1200")]
+    role_add: Option<AuthRoleAddRequest>,
+    #[prost(message, optional, tag = "1201")]
+    role_delete: Option<AuthRoleDeleteRequest>,
+    #[prost(message, optional, tag = "1203")]
+    role_grant_permission: Option<AuthRoleGrantPermissionRequest>,
+    #[prost(message, optional, tag = "1204")]
+    role_revoke_permission: Option<AuthRoleRevokePermissionRequest>,
+    #[prost(message, optional, tag = "1300")]
+    cluster_version_set: Option<ClusterVersionSet>,
+    #[prost(message, optional, tag = "1301")]
+    member_attributes_set: Option<MemberAttributesSet>,
+}
+
+/// Raises the cluster version, which is not imported.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct ClusterVersionSet {}
+
+/// Publishes a member's name and client URLs.
+#[derive(Clone, PartialEq, Message)]
+pub struct MemberAttributesSet {
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    #[prost(message, optional, tag = "2")]
+    pub attributes: Option<Attributes>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Attributes {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, repeated, tag = "2")]
+    pub client_urls: Vec<String>,
+}
+
+/// The content of an entry.
+pub enum Request {
+    /// A request of the v3 API, with its caller if it has one.
+    V3(Command, Option<Caller>),
+    V2(V2Request),
+    Attributes(MemberAttributesSet),
+    ClusterVersion,
+    /// The entry changes nothing.
+    None,
+}
+
+impl Request {
+    /// Decodes an entry. Without `hashing`, requests of the v3 API are skipped.
+    pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
+        if let Some(request) = V2Request::decode_entry(data.clone()) {
+            return Ok(Self::V2(request));
+        }
+        let request = Internal::decode(data).map_err(|error| error.to_string())?;
+        if let Some(request) = request.v2 {
+            return Ok(Self::V2(request));
+        }
+        if let Some(request) = request.member_attributes_set {
+            return Ok(Self::Attributes(request));
+        }
+        if request.cluster_version_set.is_some() {
+            return Ok(Self::ClusterVersion);
+        }
+        let Some(hashing) = hashing else { return Ok(Self::None) };
+        let header = request.header.clone().unwrap_or_default();
+        Ok(match request.command(hashing)? {
+            None => Self::None,
+            // etcd checks the caller of an alarm before it proposes the request, and not again.
+            Some(command @ Command::Alarm(_)) => Self::V3(command, None),
+            Some(command) => {
+                let Header { user, auth_revision: revision } = header;
+                let caller = Caller { user: Arc::from(user), revision };
+                Self::V3(command, Some(caller).filter(|caller| !caller.user.is_empty()))
+            }
+        })
+    }
+}
+
+/// The data of an entry with a request about keys, leases or alarms. `None` for other requests.
+pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
+    let header = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
+    // etcd 3.4 needs a header in every request.
+    let header = Some(caller.map(header).unwrap_or_default());
+    let mut request = Internal { header, ..Internal::default() };
+    match command.clone() {
+        Command::Put(put) => request.put = Some(put),
+        Command::DeleteRange(delete) => request.delete_range = Some(delete),
+        Command::Txn(txn) => request.txn = Some(txn.encode_to_vec().into()),
+        Command::Compaction(compaction) => request.compaction = Some(compaction),
+        Command::LeaseGrant(grant) => request.lease_grant = Some(grant),
+        Command::LeaseRevoke(revoke) => request.lease_revoke = Some(revoke),
+        Command::Alarm(alarm) => request.alarm = Some(alarm),
+        _ => return None,
+    }
+    Some(request.encode_to_vec())
+}
+
+impl Internal {
+    fn command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
+        let txn = self.txn.as_ref().map(urd_proto::txn::decode).transpose();
+        let data = self
+            .put
+            .map(Command::Put)
+            .or(self.delete_range.map(Command::DeleteRange))
+            .or(txn.map_err(|error| error.to_string())?.map(Command::Txn))
+            .or(self.compaction.map(Command::Compaction));
+        let lease = self.lease_grant.map(|request| {
+            let ttl = request.ttl.max(TTL_MIN);
+            Command::LeaseGrant(LeaseGrantRequest { ttl, ..request })
+        });
+        let lease = lease.or(self.lease_revoke.map(Command::LeaseRevoke));
+        let lease = lease.or(self.lease_checkpoint.map(|request| {
+            // The caller sets `as_of`.
+            let checkpoints = request.checkpoints;
+            Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
+        }));
+        let user = match (self.user_add, self.user_change_password) {
+            (Some(mut request), _) => {
+                let no_password = request.options.is_some_and(|options| options.no_password);
+                let (hashed, password) = (&mut request.hashed_password, &mut request.password);
+                if !no_password {
+                    hashing.hash(hashed, password, &request.name)?;
+                }
+                Some(Auth::UserAdd(request))
+            }
+            (None, Some(mut request)) => {
+                let (hashed, password) = (&mut request.hashed_password, &mut request.password);
+                hashing.hash(hashed, password, &request.name)?;
+                Some(Auth::UserChangePassword(request))
+            }
+            (None, None) => None,
+        };
+        let auth = user
+            .or(self.auth_enable.map(Auth::Enable))
+            .or(self.auth_disable.map(Auth::Disable))
+            .or(self.user_delete.map(Auth::UserDelete))
+            .or(self.user_grant_role.map(Auth::UserGrantRole))
+            .or(self.user_revoke_role.map(Auth::UserRevokeRole))
+            .or(self.role_add.map(Auth::RoleAdd))
+            .or(self.role_delete.map(Auth::RoleDelete))
+            .or(self.role_grant_permission.map(Auth::RoleGrantPermission))
+            .or(self.role_revoke_permission.map(Auth::RoleRevokePermission));
+        Ok(data.or(lease).or(self.alarm.map(Command::Alarm)).or(auth.map(Command::Auth)))
+    }
+}
+
+/// How the passwords of an entry become hashes.
+pub struct Hashing<'a> {
+    /// Unique to the entry, so that all members made from the same log have the same hashes.
+    pub salt: &'a [u8],
+    /// Whether the member ran etcd 3.4 or earlier.
+    pub is_before_3_5: bool,
+}
+
+impl Hashing<'_> {
+    /// Replaces a request's password by the hash that etcd has stored.
+    ///
+    /// Up to 3.4, etcd has passwords in its log and hashes each one, also an empty one. Later releases have hashes there, and
+    /// an empty hash locks the user out.
+    fn hash(&self, hashed: &mut String, password: &mut String, user: &str) -> Result<(), String> {
+        let password = std::mem::take(password);
+        let is_hashed_now = match (password.is_empty(), hashed.is_empty()) {
+            (false, true) => true,
+            (true, false) => false,
+            (true, true) | (false, false) => self.is_before_3_5,
+        };
+        if !is_hashed_now {
+            // The store would reject a hash that only Go can decode, and keep the former password.
+            if let Ok(hash) = GO_BASE64.decode(hashed.replace(['\r', '\n'], "")) {
+                *hashed = BASE64.encode(hash);
+            }
+            return Ok(());
+        }
+        // The salt must not reveal anything about the password.
+        let digest = Sha1::new().chain_update(self.salt).chain_update(user).finalize();
+        let mut salt = [0; 16];
+        salt.copy_from_slice(&digest[..16]);
+        let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);
+        let hash = hash.map_err(|error| format!("the password of user {user:?}: {error}"))?;
+        *hashed = BASE64.encode(hash.to_string());
+        Ok(())
+    }
+}

@@ -1,0 +1,254 @@
+//! The files of a stopped etcd member.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use urd_base::ids::MemberId;
+use urd_store::Store;
+
+use super::effect::LearnerLimit;
+use super::error::Error;
+use super::replay::{Continuation, Replay, Report, Resumption};
+use crate::etcd::Unreadable;
+use crate::etcd::bolt::read::{Bucket, Database};
+use crate::etcd::buckets::{self, Member, cluster, meta};
+use crate::etcd::snap::{self, Snapshot};
+use crate::etcd::wal::message::{HardState, Position};
+use crate::etcd::wal::{self, Log};
+
+/// The first version of etcd without the v2 API. Its log need not reach back to a `.snap` file.
+const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
+
+/// A member's files, opened and checked against each other.
+pub struct Source {
+    pub database: Database,
+    /// Where the database is.
+    pub path: PathBuf,
+    pub log: Log,
+    snapshot: Option<Snapshot>,
+    /// The last entry in the database.
+    consistent_index: u64,
+    /// The last entry before those that apply to v2.
+    begin: u64,
+}
+
+impl Source {
+    /// Opens the data directory `from` of a stopped member, or the folder `member` in it. `wal_dir`: the log's directory, if it
+    /// is elsewhere.
+    pub fn open(from: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+        let member = member_folder(from)?;
+        let folder = member.join("snap");
+        let path = folder.join("db");
+        // The database comes first, because its lock shows whether etcd is running.
+        let database = open(&path)?;
+        let log_folder = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+        let log = match Log::open(&log_folder) {
+            Err(wal::Error::Missing(path)) => return Err(Error::NoLog(path)),
+            Err(wal::Error::Io(Unreadable { path, source }))
+                if source.kind() == io::ErrorKind::NotFound =>
+            {
+                return Err(Error::NoLog(path));
+            }
+            opened => opened?,
+        };
+        let consistent_index = number(&path, &database, meta::CONSISTENT_INDEX)?;
+        let mut source = Self { database, path, log, snapshot: None, consistent_index, begin: 0 };
+        source.find_begin(&folder)?;
+        Ok(source)
+    }
+
+    /// Finds the `.snap` file that the log follows.
+    fn find_begin(&mut self, folder: &Path) -> Result<(), Error> {
+        // etcd records a snapshot before the hard state that has its commit index.
+        let committed = self.log.state.commit.max(self.consistent_index);
+        let places = self.log.snapshots.iter().filter(|place| place.index <= committed);
+        let places: Vec<_> = places.copied().collect();
+        let (snapshot, mut damaged) = snap::newest(folder, &places)?;
+        self.snapshot = snapshot;
+        if let Some(snapshot) = &self.snapshot {
+            self.begin = snapshot.position.index;
+            return self.find_database(folder);
+        }
+        // Without a .snap file the log must begin at 1, or have nothing for v2.
+        match self.log.entries_after(0) {
+            Ok(_) => {}
+            Err(wal::Error::Entry { .. }) if self.is_without_v2()? => {
+                self.begin = self.consistent_index;
+            }
+            Err(wal::Error::Entry { found: first, .. }) => {
+                return Err(Error::NoSnapshot { first, damaged: damaged.pop() });
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Uses the database of a snapshot from the leader, if the member has stopped before it replaced its own database.
+    fn find_database(&mut self, folder: &Path) -> Result<(), Error> {
+        let (found, expected) = (self.consistent_index, self.begin);
+        if found >= expected {
+            return Ok(());
+        }
+        let path = folder.join(format!("{expected:016x}.snap.db"));
+        if !path.exists() {
+            // A database without an index belongs to a cluster that has only had v2 keys.
+            let path = self.path.clone();
+            return if found == 0 { Ok(()) } else { Err(Error::Lags { path, found, expected }) };
+        }
+        self.database = open(&path)?;
+        self.consistent_index =
+            number(&path, &self.database, meta::CONSISTENT_INDEX)?.max(expected);
+        self.path = path;
+        Ok(())
+    }
+
+    /// Completes a store that has the database's content; see [`Replay::apply`].
+    pub fn complete(&self, store: &mut Store, now: i64) -> Result<Report, Error> {
+        self.check_members(|_| false)?;
+        self.replay()?.apply(store, now)
+    }
+
+    /// Completes a store that has the database's content, for a member that continues etcd's cluster: with the committed entries,
+    /// the members and the position in the log. `learners_max` is the flag `--max-learners`.
+    pub fn resume(
+        &self,
+        store: &mut Store,
+        now: i64,
+        learners_max: u64,
+    ) -> Result<Continuation, Error> {
+        let removed = self.ids(buckets::MEMBERS_REMOVED)?;
+        let accepted = &self.ids(buckets::MEMBERS)? | &removed;
+        // A restored snapshot of Urd has v2's keys in the database, and no cluster version until an etcd has run.
+        let is_of_urd = self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
+        let resumption = Resumption {
+            // Later versions make up v2's store for each .snap file, so its index differs between members.
+            has_v2: !self.is_without_v2()? && !is_of_urd,
+            learners: LearnerLimit { max: learners_max, accepted },
+            known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
+        };
+        let continuation = self.replay()?.resume(store, now, resumption)?;
+        // A member that is joining may not be in its database yet.
+        let is_in_log = |id| store.members().get(id).is_some() || store.is_removed(id);
+        self.check_members(|id| !self.is_log_cut() && is_in_log(MemberId(id)))?;
+        Ok(continuation)
+    }
+
+    /// Refuses a database and a log that have no member in common. `is_in_log` may name others than the log's owner.
+    fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
+        // A restore by etcd 3.4 leaves the former members in the database, until the new ones have run.
+        if self.consistent_index <= self.begin && !self.is_log_cut() {
+            return Ok(());
+        }
+        let ids = &self.ids(buckets::MEMBERS)? | &self.ids(buckets::MEMBERS_REMOVED)?;
+        let owner = self.log.owner.member;
+        if ids.is_empty() || owner == 0 || ids.contains(&owner) || ids.into_iter().any(is_in_log) {
+            return Ok(());
+        }
+        Err(Error::OtherCluster { path: self.path.clone(), owner })
+    }
+
+    /// The hard state with which the member would start, and the position of its last entry.
+    pub fn end(&self) -> Result<(HardState, Position), Error> {
+        self.replay()?.end()
+    }
+
+    fn replay(&self) -> Result<Replay<'_>, Error> {
+        Ok(Replay {
+            log: &self.log,
+            snapshot: self.snapshot.clone(),
+            begin: self.begin,
+            consistent_index: self.consistent_index,
+            known_members: if self.is_log_cut() { self.known_members()? } else { Vec::new() },
+            is_before_3_5: self.is_before_3_5()?,
+        })
+    }
+
+    /// Whether only the database has the earlier members, and neither a `.snap` file nor the log.
+    fn is_log_cut(&self) -> bool {
+        self.begin > 0 && self.snapshot.is_none()
+    }
+
+    fn bucket(&self, name: &str) -> Result<Option<Bucket<'_>>, Error> {
+        self.database.bucket(name.as_bytes()).map_err(|source| Error::database(&self.path, source))
+    }
+
+    /// The keys of a bucket of members.
+    fn ids(&self, name: &str) -> Result<BTreeSet<u64>, Error> {
+        let mut ids = BTreeSet::new();
+        let Some(bucket) = self.bucket(name)? else { return Ok(ids) };
+        for entry in bucket.entries() {
+            let (key, _) = entry.map_err(|source| Error::database(&self.path, source))?;
+            ids.extend(buckets::member_id(key));
+        }
+        Ok(ids)
+    }
+
+    fn is_without_v2(&self) -> Result<bool, Error> {
+        Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
+    }
+
+    /// False if the database has no cluster version yet. During an upgrade, only the term shows that a member has 3.5.
+    fn is_before_3_5(&self) -> Result<bool, Error> {
+        let has_term = value(&self.path, &self.database, buckets::META, meta::TERM)?.is_some();
+        Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
+    }
+
+    /// Major and minor number. Zeros if there is no version.
+    fn cluster_version(&self) -> Result<(u64, u64), Error> {
+        let version = value(&self.path, &self.database, buckets::CLUSTER, cluster::VERSION)?;
+        let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
+        let mut numbers = version.split('.').map_while(|number| number.parse::<u64>().ok());
+        Ok((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)))
+    }
+
+    /// The members in the database.
+    fn known_members(&self) -> Result<Vec<Member>, Error> {
+        let failed = |source| Error::Database { path: self.path.clone(), source };
+        let Some(bucket) = self.bucket(buckets::MEMBERS)? else { return Ok(Vec::new()) };
+        let members = bucket.entries().map(|entry| {
+            let (key, value) = entry.map_err(failed)?;
+            let member = serde_json::from_slice(value);
+            member.map_err(|error| failed(buckets::refused(buckets::MEMBERS, key, error)))
+        });
+        members.collect()
+    }
+}
+
+/// The folder `member` of a data directory.
+fn member_folder(from: &Path) -> Result<PathBuf, Error> {
+    for folder in [from.join("member"), from.to_owned()] {
+        match folder.join("snap/db").try_exists() {
+            Ok(true) => return Ok(folder),
+            Ok(false) => {}
+            Err(source) => return Err(Unreadable { path: folder, source }.into()),
+        }
+    }
+    Err(Error::NoMember(from.to_owned()))
+}
+
+fn open(path: &Path) -> Result<Database, Error> {
+    Database::open(path).map_err(|source| Error::Database { path: path.to_owned(), source })
+}
+
+fn value<'a>(
+    path: &Path,
+    database: &'a Database,
+    bucket: &str,
+    key: &[u8],
+) -> Result<Option<&'a [u8]>, Error> {
+    let failed = |source| Error::Database { path: path.to_owned(), source };
+    match database.bucket(bucket.as_bytes()).map_err(failed)? {
+        Some(bucket) => bucket.get(key).map_err(failed),
+        None => Ok(None),
+    }
+}
+
+/// A number in the bucket `meta`; 0 if it is not there.
+fn number(path: &Path, database: &Database, key: &[u8]) -> Result<u64, Error> {
+    let Some(found) = value(path, database, buckets::META, key)? else { return Ok(0) };
+    buckets::number(found).ok_or_else(|| {
+        let source = buckets::refused(buckets::META, key, "not a number");
+        Error::Database { path: path.to_owned(), source }
+    })
+}

@@ -1,0 +1,264 @@
+//! Applies logs of etcd to a store.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use urd_base::ids::{Index, LeaseId, MemberId, Revision, Term};
+use urd_proto::etcdserverpb::{
+    AlarmRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, CompactionRequest,
+    LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, PutRequest,
+};
+use urd_store::Store;
+use urd_store::command::Batch;
+use urd_store::v2::Path;
+
+use super::effect::LearnerLimit;
+use super::replay::Resumption;
+use super::{Continuation, Error, Replay, Report};
+use crate::etcd::v2::request::Request as V2Request;
+use crate::etcd::wal::Log;
+use crate::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position};
+use crate::etcd::wal::write::{Writer, file_name};
+
+const OWNER: Owner = Owner { member: 1, cluster: 9 };
+// Tags of an `InternalRaftRequest`.
+const PUT: u32 = 4;
+const COMPACTION: u32 = 7;
+const LEASE_GRANT: u32 = 8;
+const LEASE_CHECKPOINT: u32 = 11;
+const USER_ADD: u32 = 1100;
+const USER_CHANGE_PASSWORD: u32 = 1103;
+
+fn request(tag: u32, message: &impl Message) -> Vec<u8> {
+    let mut request = Vec::new();
+    prost::encoding::message::encode(tag, message, &mut request);
+    request
+}
+
+fn put(key: &'static str) -> Vec<u8> {
+    request(PUT, &PutRequest { key: key.into(), ..PutRequest::default() })
+}
+
+/// A log that first adds so many members, and then has these requests.
+fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> Log {
+    let mut writer = Writer::new(OWNER);
+    for id in 1..=members {
+        let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}"]}}"#);
+        let change = ConfChange { kind: ConfChange::ADD, member: id, context: context.into() };
+        let (data, kind) = (change.encode_to_vec().into(), Entry::CONF_CHANGE);
+        writer.entry(&Entry { index: id, term: 1, kind, data });
+    }
+    for (data, index) in requests.iter().zip(members + 1..) {
+        let data = data.clone().into();
+        writer.entry(&Entry { index, term: 2, kind: Entry::REQUEST, data });
+    }
+    writer.state(HardState { term: 2, vote: 1, commit });
+    Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
+}
+
+fn apply(log: &Log, consistent_index: u64) -> Result<(Store, Report), Error> {
+    apply_as(log, consistent_index, false)
+}
+
+fn apply_as(
+    log: &Log,
+    consistent_index: u64,
+    is_before_3_5: bool,
+) -> Result<(Store, Report), Error> {
+    let (snapshot, begin, known_members) = (None, 0, Vec::new());
+    let mut store = Store::new();
+    let replay = Replay { log, snapshot, begin, consistent_index, known_members, is_before_3_5 };
+    let report = replay.apply(&mut store, 0)?;
+    assert_eq!(store.check(), []);
+    Ok((store, report))
+}
+
+#[test]
+fn each_entry_is_applied_to_the_data_before_it() {
+    let path = "/1/a".to_owned();
+    let v2 = V2Request { method: "PUT".to_owned(), path, ..V2Request::default() };
+    // A new leader's entry is empty.
+    let log = log(1, &[Vec::new(), v2.encode_to_vec(), put("a"), put("b")], 5);
+    let (store, report) = apply(&log, 4).unwrap();
+    assert_eq!((report.entries, report.last), (1, Position { index: 5, term: 2 }));
+    let view = store.view();
+    assert_eq!((view.revision(), view.live_keys()), (Revision(2), 1));
+    // Adding the member has used the index before.
+    let node = view.v2_get(&Path::new("/a"), false, 0).unwrap().node;
+    assert_eq!((node.created_index, view.v2_index()), (2, 2));
+}
+
+#[test]
+fn a_killed_member_may_not_have_written_its_commit_index() {
+    let requests = [put("a"), put("b"), put("c")];
+    let (store, report) = apply(&log(3, &requests, 4), 0).unwrap();
+    assert_eq!((store.view().live_keys(), report.last), (3, Position { index: 6, term: 2 }));
+    assert!(report.members.contains_key(&3));
+    // A log that ends before the commit index is damaged.
+    let error = apply(&log(1, &requests, 5), 0).unwrap_err();
+    assert!(matches!(error, Error::LogEnds { last: 4, committed: 5 }) && error.is_damage());
+}
+
+fn resume(log: &Log, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
+    let (snapshot, known_members, is_before_3_5) = (None, Vec::new(), false);
+    let replay = Replay { log, snapshot, begin: 0, consistent_index, known_members, is_before_3_5 };
+    let learners = LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() };
+    let resumption = Resumption { has_v2: true, learners, known_removed: BTreeSet::new() };
+    let mut store = Store::new();
+    let continuation = replay.resume(&mut store, 0, resumption).unwrap();
+    (store, continuation)
+}
+
+/// A log with these entries from index 1 on: term, kind and data.
+fn log_of(entries: &[(u64, u64, Vec<u8>)], state: HardState) -> Log {
+    let mut writer = Writer::new(OWNER);
+    for ((term, kind, data), index) in entries.iter().cloned().zip(1..) {
+        writer.entry(&Entry { index, term, kind, data: data.into() });
+    }
+    writer.state(state);
+    Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
+}
+
+fn change(kind: u64, id: u64, more: &str) -> (u64, u64, Vec<u8>) {
+    let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}{kind}"]{more}}}"#).into();
+    (2, Entry::CONF_CHANGE, ConfChange { kind, member: id, context }.encode_to_vec())
+}
+
+/// Members may know different commit indexes when their data are taken over.
+#[test]
+fn translated_entries_have_the_same_result_as_committed_ones() {
+    let v2 = |path: &str, value: &'static str| {
+        let (method, path, value) = ("PUT".to_owned(), path.to_owned(), value.into());
+        V2Request { method, path, value, ..V2Request::default() }.encode_to_vec()
+    };
+    let normal = |data| (2, Entry::REQUEST, data);
+    let entries = [
+        change(ConfChange::ADD, 1, ""),
+        normal(Vec::new()),
+        normal(v2("/0/members/1/attributes", r#"{"name":"one"}"#)),
+        normal(v2("/0/version", "3.4.0")),
+        change(ConfChange::ADD_LEARNER, 2, r#","isLearner":true"#),
+        change(ConfChange::ADD_LEARNER, 3, r#","isLearner":true"#),
+        change(ConfChange::ADD, 2, r#","isPromote":true"#),
+        change(ConfChange::UPDATE, 2, ""),
+        change(ConfChange::ADD, 4, ""),
+        change(ConfChange::REMOVE, 4, ""),
+        normal(put("a")),
+        normal(request(10, &AlarmRequest { action: 1, member_id: 1, alarm: 1 })),
+        normal(put("refused")),
+        normal(v2("/1/despite-the-alarm", "1")),
+        (3, Entry::REQUEST, Vec::new()),
+    ];
+    let results = (1..=entries.len() as u64).map(|commit| {
+        let log = log_of(&entries, HardState { term: 2, vote: 1, commit });
+        let (mut store, Continuation { state, tail }) = resume(&log, 0, &[]);
+        assert_eq!(state, HardState { term: 3, vote: 0, commit }, "the last entry has a new term");
+        assert!(store.applied().0 <= commit && store.applied().0 + tail.len() as u64 == 15);
+        for (at, batch) in tail {
+            store.apply(Index(at.index), Term(at.term), &Batch::decode(batch).unwrap());
+        }
+        let view = store.publish();
+        assert_eq!(store.check(), []);
+        let node = view.v2_get(&Path::new("/despite-the-alarm"), false, 0).unwrap().node;
+        (view.members().clone(), view.removed_members(), view.revision(), node.created_index)
+    });
+    let results: Vec<_> = results.collect();
+    assert!(results.iter().all(|result| *result == results[0]), "{results:#?}");
+    let (members, removed, revision, v2_index) = &results[0];
+    assert_eq!(members.conf(), (vec![MemberId(1), MemberId(2)], Vec::new()));
+    assert_eq!((&removed[..], *revision, *v2_index), (&[MemberId(4)][..], Revision(2), 10));
+}
+
+#[test]
+fn the_database_shows_which_learners_etcd_has_accepted() {
+    let learner = |id| change(ConfChange::ADD_LEARNER, id, r#","isLearner":true"#);
+    let entries = [change(ConfChange::ADD, 1, ""), learner(2), learner(3), learner(4)];
+    let log = log_of(&entries, HardState { term: 2, vote: 1, commit: 1 });
+    let (store, continuation) = resume(&log, 4, &[1, 2, 4]);
+    assert_eq!(store.members().conf().1, [MemberId(2), MemberId(4)]);
+    assert_eq!((continuation.state.commit, continuation.tail.len()), (4, 0));
+}
+
+#[test]
+fn replaced_entries_after_a_snapshot_are_not_in_the_log() {
+    for is_overwritten in [false, true] {
+        let mut writer = Writer::new(OWNER);
+        let entry = |index, term| Entry { index, term, ..Entry::default() };
+        (1..=4).for_each(|index| writer.entry(&entry(index, 1)));
+        match is_overwritten {
+            true => writer.entry(&entry(2, 2)),
+            false => writer.snapshot(Position { index: 2, term: 2 }, &[1]),
+        }
+        let log = Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
+        assert_eq!((log.entries_after(2).unwrap().len(), log.term(2)), (0, Some(2)));
+    }
+}
+
+#[test]
+fn leases_keep_the_remaining_ttl_of_a_checkpoint() {
+    let grant = request(LEASE_GRANT, &LeaseGrantRequest { id: 7, ttl: 1 });
+    let checkpoints = vec![LeaseCheckpoint { id: 8, remaining_ttl: 5 }];
+    let requests = [
+        grant,
+        request(LEASE_GRANT, &LeaseGrantRequest { id: 8, ttl: 60 }),
+        request(LEASE_CHECKPOINT, &LeaseCheckpointRequest { checkpoints }),
+        put("a"),
+        request(COMPACTION, &CompactionRequest { revision: 2, physical: false }),
+    ];
+    let (store, _) = apply(&log(1, &requests, 6), 0).unwrap();
+    let view = store.view();
+    let lease = |id| view.lease(LeaseId(id)).map(|lease| (lease.ttl, lease.seconds_left()));
+    // etcd grants 2 s at least.
+    assert_eq!([lease(7), lease(8)], [Some((2, 2)), Some((60, 5))]);
+    assert_eq!(view.compacted(), Revision(2));
+}
+
+/// Up to version 3.4, etcd's log has the password itself.
+#[test]
+fn a_password_has_the_same_hash_on_all_members() {
+    let user = AuthUserAddRequest {
+        name: "ann".to_owned(),
+        password: "secret".to_owned(),
+        ..AuthUserAddRequest::default()
+    };
+    let log = log(1, &[request(USER_ADD, &user)], 2);
+    let hashes = [0, 1].map(|_| {
+        let (store, _) = apply(&log, 0).unwrap();
+        store.auth().user("ann").unwrap().password_hash().clone()
+    });
+    assert_eq!(hashes[0], hashes[1]);
+    assert!(bcrypt::verify("secret", str::from_utf8(&hashes[0]).unwrap()).unwrap());
+}
+
+#[test]
+fn a_changed_password_has_the_hash_that_etcd_has_stored() {
+    let stored = |password: &str, hashed: &str, is_before_3_5| {
+        // "old" in base64.
+        let (name, hashed_password) = ("ann".to_owned(), "b2xk".to_owned());
+        let user = AuthUserAddRequest { name: name.clone(), hashed_password, ..Default::default() };
+        let (password, hashed_password) = (password.to_owned(), hashed.to_owned());
+        let change = AuthUserChangePasswordRequest { name, password, hashed_password };
+        let log = log(1, &[request(USER_ADD, &user), request(USER_CHANGE_PASSWORD, &change)], 3);
+        let (store, _) = apply_as(&log, 0, is_before_3_5).unwrap();
+        String::from_utf8(store.auth().user("ann").unwrap().password_hash().to_vec()).unwrap()
+    };
+    for (password, hashed, is_before_3_5, expected) in [
+        // The user is locked out.
+        ("", "", false, ""),
+        ("", "bmV3", false, "new"),
+        ("", "bmV3", true, "new"),
+        ("ignored", "bmV3", false, "new"),
+        ("", "bm\r\nV3\n", false, "new"),
+        ("", "IR==", false, "!"),
+        ("", "not base64", false, "old"),
+    ] {
+        assert_eq!(stored(password, hashed, is_before_3_5), expected, "{password:?} {hashed:?}");
+    }
+    assert!(bcrypt::verify("", &stored("", "", true)).unwrap());
+}
+
+#[test]
+fn unreadable_entries_are_reported() {
+    let error = apply(&log(1, &[put("a"), b"\x22\x05".to_vec()], 3), 0).unwrap_err();
+    assert!(error.to_string().starts_with("entry 3 of the log: "), "{error}");
+}

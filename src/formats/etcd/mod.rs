@@ -1,0 +1,120 @@
+//! etcd's file formats.
+//!
+//! - [`bolt`]: the pages of a bbolt database. etcd 3 keeps its data in one (`member/snap/db`), and a snapshot is a copy of it.
+//! - [`buckets`]: the database's buckets, with the keys and values in them.
+//! - [`export`]: Urd's own data as a snapshot file.
+//! - [`import`]: a stopped member's data: its database, [log](wal), [`.snap`](snap) file and [v2 keys](v2).
+//! - [`new_member`]: writes a data directory for etcd.
+//! - [`snapshot`]: a snapshot file, which is a database with its SHA-256 at the end.
+//! - [`tail`]: translates uncommitted entries of Urd's log for etcd's.
+//! - [`restore`]: builds a store from a database.
+//!
+//! The formats are those of etcd 3.4 to 3.7.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use thiserror::Error;
+use urd_store::Fault;
+use urd_wal::disk::ReadDisk;
+use urd_wal::disk::read_only::ReadOnlyDisk;
+
+pub mod bolt;
+pub mod buckets;
+pub mod export;
+pub mod import;
+pub mod new_member;
+pub mod restore;
+pub mod snap;
+pub mod snapshot;
+pub mod tail;
+pub mod v2;
+pub mod wal;
+
+/// Why a file of etcd cannot be read. The caller adds the path.
+#[derive(Debug, Error)]
+pub enum Error {
+    /// The operating system refuses to open or read the file.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// An etcd has the file locked, and writes to it.
+    #[error(
+        "a running etcd uses this file: take a snapshot with `etcdctl snapshot save`, or stop that etcd"
+    )]
+    InUse,
+    /// The file is of another kind, or lacks its beginning.
+    #[error("not a database of etcd: {0}")]
+    NotEtcd(String),
+    /// The file ends too early.
+    #[error("cut short: {found} bytes, but its database has {expected}")]
+    CutShort { found: u64, expected: u64 },
+    /// A page that no bbolt writes.
+    #[error("damaged: page {page}: {reason}")]
+    Page { page: u64, reason: String },
+    /// A record that no etcd writes.
+    #[error("damaged: bucket {bucket}, key {key}: {reason}")]
+    Record { bucket: &'static str, key: String, reason: String },
+    /// The store's own check fails, which is a bug.
+    #[error(transparent)]
+    Store(#[from] Fault),
+    /// The file has changed since it was opened.
+    #[error("the file has changed while it was read")]
+    Changed,
+    /// The result cannot be written.
+    #[error("write the checkpoint: {0}")]
+    Write(io::Error),
+    /// The new revision would be out of range.
+    #[error("the revision would be beyond {0}, the highest that a restored store may have")]
+    BumpTooFar(u64),
+    /// The file has no SHA-256 at its end.
+    #[error(
+        "no hash at the end of the file: cut short, or no snapshot. \
+         A database that was copied from a stopped member's data directory never has one: read it with --skip-hash-check"
+    )]
+    NoHash,
+    /// The file's bytes have another SHA-256 than the one at its end.
+    #[error("damaged: its SHA-256 is {found}, the one at its end {expected}")]
+    WrongHash { found: String, expected: String },
+}
+
+/// The system refuses to list a directory or to read a file.
+#[derive(Debug, Error)]
+#[error("cannot read {}: {source}", path.display())]
+pub struct Unreadable {
+    pub path: PathBuf,
+    pub source: io::Error,
+}
+
+/// The files in a directory whose names `is_wanted`, sorted.
+fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, Unreadable> {
+    let list = || -> io::Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(&is_wanted) {
+                files.push(entry.path());
+            }
+        }
+        files.sort_unstable();
+        Ok(files)
+    };
+    list().map_err(|source| Unreadable { path: directory.to_owned(), source })
+}
+
+/// Maps a file into memory.
+fn map(path: &Path) -> Result<Bytes, Unreadable> {
+    let open = || {
+        let name = path.file_name().and_then(|name| name.to_str());
+        let name = name.ok_or_else(|| io::Error::other("the file's name is not UTF-8"))?;
+        let disk = ReadOnlyDisk::new(path.parent().unwrap_or(Path::new("")));
+        disk.map(name, 0..fs::metadata(path)?.len())
+    };
+    open().map(Bytes::from_owner).map_err(|source| Unreadable { path: path.to_owned(), source })
+}
+
+/// Bytes as hexadecimal digits, for error texts.
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

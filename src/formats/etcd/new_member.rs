@@ -1,0 +1,200 @@
+//! Writes the data directory of a new etcd member with a store's content.
+//!
+//! The files are those of an etcd that has just made a snapshot: the database, v2's keys in a `.snap` file, and a log that
+//! begins after both. Raft's index and term are the store's own.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use bytes::BytesMut;
+use thiserror::Error;
+use urd_base::ids::MemberId;
+use urd_store::View;
+use urd_store::v2::Node;
+
+use super::export::Plan;
+use super::snap::{self, Snapshot};
+use super::v2::{self, request::member_path};
+use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
+use super::wal::write::{Writer, file_name};
+
+/// Records measured at a time.
+const RECORDS_PER_STEP: usize = 65_536;
+/// Length of the hash at the end of a snapshot. A member's database has none.
+const HASH_BYTES: u64 = 32;
+
+/// Reasons why no data directory was made.
+#[derive(Debug, Error)]
+pub enum Error {
+    /// The directory is not empty.
+    #[error("{} is not an empty directory: choose one that does not exist yet, or is empty", .0.display())]
+    Taken(PathBuf),
+    /// The system's own error, as when the disk is full.
+    #[error("cannot write {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+}
+
+/// The part of raft's state that is not in a store.
+#[derive(Clone, Debug)]
+pub struct RaftState {
+    pub owner: Owner,
+    pub term: u64,
+    /// 0: none.
+    pub vote: u64,
+    /// The entries after the store's last one.
+    pub tail: Vec<Entry>,
+}
+
+/// Writes `directory` completely or not at all. The members of `view` are those of the new cluster, none of them a learner;
+/// `owner` is this member. `has_v2`: includes v2's keys, which an etcd 3.6 rejects.
+pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Result<(), Error> {
+    let raft = RaftState { owner, term: view.term().0, vote: 0, tail: Vec::new() };
+    write_with(view, &raft, has_v2, directory)
+}
+
+/// Like [`write()`], for a member that continues its cluster. `view` may have learners and removed members.
+pub fn write_with(
+    view: &View,
+    raft: &RaftState,
+    has_v2: bool,
+    directory: &Path,
+) -> Result<(), Error> {
+    // Removes a trailing slash.
+    let directory = directory.components().as_path();
+    if !is_free(directory) {
+        return Err(Error::Taken(directory.to_owned()));
+    }
+    let mut building = directory.as_os_str().to_owned();
+    building.push(".incomplete");
+    let building = PathBuf::from(building);
+    let failed = |source| Error::Io { path: directory.to_owned(), source };
+    // An earlier attempt may have been interrupted.
+    match fs::remove_dir_all(&building) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+        _ => {}
+    }
+    let written = files(view, raft, has_v2, &building)
+        .and_then(|()| fs::rename(&building, directory))
+        .and_then(|()| sync(parent(directory)));
+    if written.is_err() {
+        fs::remove_dir_all(&building).ok();
+    }
+    written.map_err(failed)
+}
+
+/// Whether the directory is missing or empty. Renaming another directory to its name replaces an empty one.
+fn is_free(directory: &Path) -> bool {
+    let is_empty = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
+    fs::symlink_metadata(directory).map_or(true, |found| found.is_dir() && is_empty())
+}
+
+fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::Result<()> {
+    let (snap, wal) = (directory.join("member/snap"), directory.join("member/wal"));
+    for folder in [&snap, &wal] {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
+    database(view, &snap.join("db"))?;
+
+    let position = Position { index: view.applied().0, term: view.term().0 };
+    let (voters, learners) = view.members().conf();
+    let ids = |members: Vec<MemberId>| members.iter().map(|id| id.0).collect();
+    let conf_state = ConfState { voters: ids(voters), learners: ids(learners), auto_leave: false };
+    let store = v2::write::store(view, &cluster(view)?, has_v2);
+    let mut log = Writer::new(raft.owner);
+    log.snapshot(Position::default(), &[]);
+    log.snapshot_of(position, &conf_state);
+    let snapshot = Snapshot { position, data: store.into() }.encode_with(conf_state);
+    create(&snap.join(snap::file_name(position)), &snapshot)?;
+    raft.tail.iter().for_each(|entry| log.entry(entry));
+    log.state(HardState { term: raft.term, vote: raft.vote, commit: position.index });
+    create(&wal.join(file_name(0, 0)), &log.finish())?;
+    let member = directory.join("member");
+    [&snap, &wal, &member, directory].into_iter().try_for_each(sync)
+}
+
+fn database(view: &View, path: &Path) -> io::Result<()> {
+    let mut plan = Plan::new(view.clone()).without_v2();
+    while !plan.step(RECORDS_PER_STEP) {}
+    let mut export = plan.finish();
+    let mut file = create_private(path)?;
+    let mut piece = BytesMut::new();
+    let mut bytes = 0;
+    while export.next_bytes().is_some() {
+        export.write_next(&mut piece);
+        file.write_all(&piece)?;
+        bytes += piece.len() as u64;
+        piece.clear();
+    }
+    file.set_len(bytes.saturating_sub(HASH_BYTES))?;
+    file.sync_all()
+}
+
+/// The members' nodes in v2's store, from which an etcd 3.4 reads them.
+fn cluster(view: &View) -> io::Result<Vec<Node>> {
+    let directory = |path: &str| {
+        let key = path.trim_end_matches('/').to_owned();
+        Node { key, dir: true, created_index: 1, modified_index: 1, ..Node::default() }
+    };
+    let mut nodes = vec![directory(&format!("{}/members", v2::CLUSTER))];
+    for member in view.members().iter() {
+        nodes.push(directory(&member_path(member.id, "")));
+        let (name, client_urls) = (member.name.clone(), member.client_ur_ls.clone());
+
+        let attributes = serde_json::json!({ "name": name, "clientURLs": client_urls });
+        let mut raft = serde_json::json!({ "peerURLs": member.peer_ur_ls });
+        if member.is_learner {
+            raft["isLearner"] = true.into();
+        }
+        for (record, value) in [("attributes", attributes), ("raftAttributes", raft)] {
+            nodes.push(Node {
+                key: member_path(member.id, record),
+                value: Some(serde_json::to_vec(&value)?.into()),
+                dir: false,
+                ..directory("")
+            });
+        }
+    }
+    let (removed, path) = (view.removed_members(), format!("{}/removed_members", v2::CLUSTER));
+    nodes.extend(removed.first().map(|_| directory(&path)));
+    nodes
+        .extend(removed.iter().map(|id| Node { dir: false, ..directory(&format!("{path}/{id}")) }));
+    Ok(nodes)
+}
+
+fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = create_private(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_store::Store;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_may_be_there_if_it_is_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = directory.path().join("etcd");
+        fs::create_dir(&place).unwrap();
+        let (store, owner) = (Store::new(), Owner { member: 1, cluster: 1 });
+        write(&store.view(), owner, false, &place).unwrap();
+        assert!(place.join("member/snap/db").exists());
+        assert!(matches!(write(&store.view(), owner, false, &place), Err(Error::Taken(_))));
+    }
+}

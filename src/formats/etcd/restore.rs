@@ -1,0 +1,191 @@
+//! Builds a store from a member's database.
+//!
+//! Revisions, versions, leases, users, roles and alarms are kept. Members are not: the caller sets those of the new cluster.
+//! The store's log continues after the last raft entry in the database.
+//!
+//! Two kinds of records have no place in a store. A restore with `--bump-revision` leaves a change without a key, which only
+//! counts as a revision. A key may name a lease that is gone; then it has none.
+
+use std::io;
+
+use prost::Message;
+use urd_base::ids::{Index, Revision, Term};
+use urd_base::limits::RECEIVED_NUMBER_MAX;
+use urd_engine::Engine;
+use urd_proto::authpb::{Role, User};
+use urd_proto::etcdserverpb::AlarmMember;
+use urd_store::load::{Change, Contents, Position, Refused};
+use urd_store::{Record, Store, Value};
+
+use super::Error;
+use super::bolt::read::Database;
+use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
+
+/// The lowest index of a restored store: members of a new cluster without data begin at 1.
+const INDEX_MIN: u64 = 2;
+
+/// Builds the store in a database; see [`Contents::build`].
+///
+/// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that
+/// clients never see a revision again that they know from before the restore.
+pub fn build(
+    database: &Database,
+    bump: u64,
+    mut relieve: impl FnMut(&mut Engine) -> io::Result<()>,
+) -> Result<Store, Error> {
+    let position = position(database, bump)?;
+    let bucket = database.bucket(buckets::KEY.as_bytes())?;
+    let changes = || {
+        let entries = bucket.into_iter().flat_map(|bucket| bucket.entries());
+        entries.filter_map(|entry| entry.and_then(|(key, value)| change(key, value)).transpose())
+    };
+    let relieve = |engine: &mut Engine| relieve(engine).map_err(Error::Write);
+    Ok(contents(database)?.build(&position, changes, Engine::new(), relieve)?)
+}
+
+/// Builds the same store in memory.
+pub fn read(database: &Database, bump: u64) -> Result<Store, Error> {
+    build(database, bump, |_| Ok(()))
+}
+
+impl From<Refused<Error>> for Error {
+    fn from(refused: Refused<Error>) -> Self {
+        match refused {
+            Refused::Other(error) => error,
+            Refused::Store(fault) => Self::Store(fault),
+            Refused::Change { revision: (main, sub), reason } => {
+                let mut key = Vec::new();
+                ChangeKey { main, sub, is_deletion: false }.encode(&mut key);
+                buckets::refused(buckets::KEY, &key, reason)
+            }
+        }
+    }
+}
+
+/// Everything except the changes of keys.
+fn contents(database: &Database) -> Result<Contents, Error> {
+    let mut contents = Contents::default();
+    each(database, buckets::LEASE, |_, value| {
+        let Lease { id, ttl, remaining_ttl } = decode(value)?;
+        contents.lease(id, ttl, remaining_ttl);
+        Ok(())
+    })?;
+    each(database, buckets::ALARM, |key, _| {
+        contents.alarm(&decode::<AlarmMember>(key)?);
+        Ok(())
+    })?;
+    let (is_enabled, revision) = auth(database)?;
+    contents.auth(is_enabled, revision);
+    each(database, buckets::AUTH_USERS, |_, value| contents.user(decode::<User>(value)?))?;
+    each(database, buckets::AUTH_ROLES, |_, value| contents.role(decode::<Role>(value)?))?;
+    each(database, buckets::URD, |key, value| contents.v2(key, value))?;
+    Ok(contents)
+}
+
+/// Whether authentication is enabled, and the auth revision, or 0 without one.
+pub fn auth(database: &Database) -> Result<(bool, u64), Error> {
+    let Some(bucket) = database.bucket(buckets::AUTH.as_bytes())? else { return Ok((false, 0)) };
+    let revision = bucket.get(auth::REVISION)?.and_then(buckets::number);
+    Ok((bucket.get(auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))
+}
+
+/// The messages in a bucket, which may be missing.
+pub fn messages<M: Message + Default>(
+    database: &Database,
+    name: &'static str,
+) -> Result<Vec<M>, Error> {
+    let mut messages = Vec::new();
+    each(database, name, |_, value| {
+        messages.push(decode(value)?);
+        Ok(())
+    })?;
+    Ok(messages)
+}
+
+/// Calls `add` for the records of a bucket, which may be missing.
+fn each(
+    database: &Database,
+    name: &'static str,
+    mut add: impl FnMut(&[u8], &[u8]) -> Result<(), &'static str>,
+) -> Result<(), Error> {
+    let Some(bucket) = database.bucket(name.as_bytes())? else { return Ok(()) };
+    for entry in bucket.entries() {
+        let (key, value) = entry?;
+        add(key, value).map_err(|reason| refused(name, key, reason))?;
+    }
+    Ok(())
+}
+
+fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
+    M::decode(message).map_err(|_| "not the message of this bucket")
+}
+
+/// A record of the bucket `key`; `None` for one without a key.
+pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Error> {
+    let refused = |reason| refused(buckets::KEY, key, reason);
+    let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
+    let record = KeyValue::decode(value).ok_or_else(|| refused("not a KeyValue message"))?;
+    if record.key.is_empty() {
+        return Ok(None);
+    }
+    if !at.is_deletion && record.mod_revision != at.main {
+        return Err(refused("its value is of another revision"));
+    }
+    let KeyValue { create_revision, version, lease, value, .. } = record;
+    let create_revision = Revision(create_revision);
+    let value = Value::plain(value);
+    let put = (!at.is_deletion).then_some(Record { create_revision, version, lease, value });
+    Ok(Some(Change { revision: (at.main, at.sub), key: record.key, put }))
+}
+
+/// The position of the database as etcd reads it at its start, with `bump` added to the newest revision.
+pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
+    let meta_bucket = database.bucket(buckets::META.as_bytes())?;
+    let get = |key: &[u8]| match &meta_bucket {
+        Some(bucket) => bucket.get(key),
+        None => Ok(None),
+    };
+    let number = |key: &[u8]| match get(key)? {
+        Some(value) => buckets::number(value)
+            .filter(|number| *number <= RECEIVED_NUMBER_MAX)
+            .ok_or_else(|| refused(buckets::META, key, "not a number in range"))
+            .map(Some),
+        None => Ok(None),
+    };
+    let compaction = |key: &[u8]| match get(key)? {
+        Some(value) => ChangeKey::decode(value)
+            .filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX)
+            .ok_or_else(|| refused(buckets::META, key, "not a revision in range"))
+            .map(|at| Some(Revision(at.main))),
+        None => Ok(None),
+    };
+    let finished_compaction = compaction(meta::FINISHED_COMPACTION)?;
+    let compacted = compaction(meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
+    // The newest changes may be deletions that a compaction has removed.
+    let revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
+    let (index, term) = (number(meta::CONSISTENT_INDEX)?, number(meta::TERM)?);
+    let (revision, compacted) = match bump {
+        0 => (revision, compacted),
+        _ => {
+            let bumped = revision.0.checked_add_unsigned(bump);
+            let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+            let bumped = Revision(bumped.ok_or(Error::BumpTooFar(RECEIVED_NUMBER_MAX))?);
+            (bumped, Some(bumped))
+        }
+    };
+    Ok(Position {
+        index: Index(index.unwrap_or(0).max(INDEX_MIN)),
+        term: Term(term.unwrap_or(0).max(1)),
+        revision,
+        compacted,
+    })
+}
+
+/// The revision of the last change.
+fn newest(database: &Database) -> Result<Revision, Error> {
+    let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };
+    let Some((key, _)) = bucket.last()? else { return Ok(Revision(0)) };
+    let at = ChangeKey::decode(key).filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+    let at = at.ok_or_else(|| refused(buckets::KEY, key, "not a revision in range"))?;
+    Ok(Revision(at.main))
+}

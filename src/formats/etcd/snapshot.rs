@@ -1,0 +1,96 @@
+//! A snapshot file: a database, and the SHA-256 of its bytes after them.
+//!
+//! A database's length is a multiple of 512, so the remainder tells whether there is a hash. A database that was copied from
+//! a data directory has none.
+
+use std::collections::HashSet;
+
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use crc32c::crc32c_append;
+use serde::Serialize;
+
+use super::bolt::read::Database;
+use super::buckets::{self, ChangeKey, KeyValue, meta, refused};
+use super::{Error, hex};
+
+/// Every database's length is a multiple of this.
+const SECTOR_BYTES: usize = 512;
+
+/// Splits a snapshot into the database and the hash at its end, if there is one.
+pub fn split(file: &[u8]) -> (&[u8], Option<&[u8; SHA256_OUTPUT_LEN]>) {
+    match file.split_last_chunk() {
+        Some((database, hash)) if database.len().is_multiple_of(SECTOR_BYTES) => {
+            (database, Some(hash))
+        }
+        _ => (file, None),
+    }
+}
+
+pub fn has_hash(database: &Database) -> bool {
+    split(database.file_bytes()).1.is_some()
+}
+
+/// Checks the hash at the end of a snapshot. Reads the whole file.
+pub fn verify(database: &Database) -> Result<(), Error> {
+    let (bytes, expected) = split(database.file_bytes());
+    let expected = expected.ok_or(Error::NoHash)?;
+    let mut context = Context::new(&SHA256);
+    context.update(bytes);
+    let found = context.finish();
+    if found.as_ref() != expected {
+        return Err(Error::WrongHash { found: hex(found.as_ref()), expected: hex(expected) });
+    }
+    Ok(())
+}
+
+/// A database's status, as `etcdutl snapshot status` prints it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// CRC-32C of all buckets' names, keys and values.
+    pub hash: u32,
+    /// The newest revision.
+    pub revision: i64,
+    /// Count of live keys.
+    pub total_key: u64,
+    /// Bytes of all pages.
+    pub total_size: u64,
+    /// The version of the format; empty before etcd 3.6.
+    pub version: String,
+}
+
+impl Status {
+    /// Reads the whole database.
+    pub fn of(database: &Database) -> Result<Self, Error> {
+        let mut status = Self { total_size: database.database_bytes(), ..Self::default() };
+        let mut live = HashSet::new();
+        for bucket in database.buckets() {
+            let (name, bucket) = bucket?;
+            status.hash = crc32c_append(status.hash, name);
+            let is_changes = name == buckets::KEY.as_bytes();
+            for entry in bucket.entries() {
+                let (key, value) = entry?;
+                status.hash = crc32c_append(crc32c_append(status.hash, key), value);
+                if is_changes {
+                    let refused = |reason| refused(buckets::KEY, key, reason);
+                    let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
+                    let record = KeyValue::decode(value);
+                    let record = record.ok_or_else(|| refused("not a KeyValue message"))?;
+                    status.revision = at.main;
+                    if at.is_deletion {
+                        live.remove(record.key);
+                    } else {
+                        live.insert(record.key);
+                    }
+                }
+            }
+        }
+        status.total_key = live.len() as u64;
+        if let Some(bucket) = database.bucket(buckets::META.as_bytes())?
+            && let Some(version) = bucket.get(meta::STORAGE_VERSION)?
+        {
+            status.version = String::from_utf8_lossy(version).into_owned();
+        }
+        Ok(status)
+    }
+}

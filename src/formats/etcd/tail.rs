@@ -1,0 +1,103 @@
+//! Translates uncommitted entries of Urd's log into entries of etcd's, with the same indexes and terms.
+//!
+//! An entry of etcd has one request, and one of Urd may have many. So an entry is translated only if at most one of its
+//! requests changes data. Names of members and remaining TTLs of leases are left out: etcd publishes the names again, and a
+//! lease without a checkpoint gets its whole TTL.
+
+use std::borrow::Cow;
+
+use urd_base::ids::{Index, Term};
+use urd_proto::etcdserverpb::LeaseRevokeRequest;
+use urd_store::Store;
+use urd_store::auth::{Caller, Request as Auth};
+use urd_store::command::{Batch, Command};
+use urd_store::lease::LeaseChange;
+
+use super::import::request;
+use super::wal::message::{Entry, Position};
+
+/// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect. `None` if there is no such
+/// entry, or if it would change users, members or v2's keys.
+///
+/// # Panics
+/// If the entry does not follow the store's last one.
+pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option<Entry> {
+    let (Position { index, term }, revision) = (position, store.revision());
+    let outcomes = store.apply(Index(index), Term(term), batch);
+    let has_changed_keys = store.revision() != revision;
+    let accepted = batch.commands().iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
+    let accepted = accepted.map(|(command, _)| match command.decompressed() {
+        Some(plain) => Cow::Owned(plain),
+        None => Cow::Borrowed(command),
+    });
+    let writes = accepted.filter(|command| match &**command {
+        Command::DeleteRange(_) | Command::Txn(_) => has_changed_keys,
+        Command::LeaseExpiry(_)
+        | Command::LeaseCheckpoints(_)
+        | Command::MemberPublish(_)
+        | Command::ClusterVersion(_)
+        | Command::Downgrade(_)
+        | Command::Auth(Auth::Authenticate(_)) => false,
+        _ => true,
+    });
+    let expiries = store.lease_changes().iter().filter_map(|change| match change {
+        LeaseChange::Revoked { id, expired: true } => {
+            Some(Cow::Owned(Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 })))
+        }
+        _ => None,
+    });
+    let writes: Vec<Cow<'_, Command>> = writes.chain(expiries).collect();
+    if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
+        return None;
+    }
+    // The store has checked the permissions of the real caller.
+    let auth = store.auth();
+    let root = auth.is_enabled().then(|| Caller { user: "root".into(), revision: auth.revision() });
+    let data = match &writes[..] {
+        [] => Vec::new(),
+        [write] => request::encode(write, root.as_ref())?,
+        _ => return None,
+    };
+    Some(Entry { kind: Entry::REQUEST, term, index, data: data.into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+    use urd_store::command::{BatchBuilder, LeaseExpiry};
+
+    use super::*;
+    use crate::etcd::import::request::{Hashing, Request};
+
+    #[test]
+    fn an_entry_is_translated_if_one_request_at_most_changes_data() {
+        let mut store = Store::new();
+        // The outer `None`: not translated. The inner one: an empty entry.
+        let mut translated = |commands: &[&Command]| {
+            let mut batch = BatchBuilder::default();
+            commands.iter().for_each(|command| batch.append_command(command));
+            let position = Position { index: store.applied().0 + 1, term: 3 };
+            let entry = translate(&mut store, position, &Batch::decode(batch.finish()).unwrap())?;
+            assert_eq!((entry.index, entry.term), (position.index, 3));
+            let hashing = Hashing { salt: &[], is_before_3_5: false };
+            Some(match Request::decode(entry.data, Some(&hashing)).unwrap() {
+                Request::V3(command, _) => Some(command),
+                _ => None,
+            })
+        };
+        let value = (0..200).map(|line| format!("this is line {line}\n"));
+        let value = value.collect::<String>().into();
+        let request = PutRequest { key: "a".into(), value, ..PutRequest::default() };
+        let (put, leased) = (request.clone(), PutRequest { lease: 7, ..request });
+        let (put, leased) = (Command::Put(put), Command::Put(leased));
+        assert_eq!(translated(&[]), Some(None));
+        assert_eq!(translated(&[&put.compressed().unwrap()]), Some(Some(put.clone())));
+        assert_eq!(translated(&[&leased, &put]), Some(Some(put.clone())), "there is no lease");
+        assert_eq!(translated(&[&put, &put]), None);
+        let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 });
+        assert_eq!(translated(&[&grant]), Some(Some(grant.clone())));
+        let expiry = Command::LeaseExpiry(LeaseExpiry { as_of: 99, leases: vec![7, 8] });
+        let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+        assert_eq!(translated(&[&expiry]), Some(Some(revoke)));
+    }
+}

@@ -1,0 +1,126 @@
+//! The newest events of a store, for watchers that continue at an index.
+
+use serde::{Deserialize, Serialize};
+use urd_base::rfc3339::Time;
+use urd_store::v2::{Event, EventAction, Node};
+
+use super::{CLUSTER, IsRefresh, Space, etcd_path, expiration, node};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Hub {
+    event_history: History,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct History {
+    queue: Queue,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Queue {
+    events: Vec<Option<Stored>>,
+    size: usize,
+    front: usize,
+}
+
+/// An event in JSON.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Stored {
+    action: String,
+    node: StoredNode,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    prev_node: Option<StoredNode>,
+    #[serde(default)]
+    refresh: bool,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+struct StoredNode {
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    dir: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expiration: Option<String>,
+    ttl: i64,
+    modified_index: u64,
+    created_index: u64,
+}
+
+impl Hub {
+    /// The events up to the one with index `last`, if there is no gap.
+    pub(super) fn events(self, last: u64) -> Vec<Option<(Event, IsRefresh)>> {
+        let Queue { mut events, size, front } = self.event_history.queue;
+        if front >= events.len() || size > events.len() {
+            return Vec::new();
+        }
+        events.rotate_left(front);
+        events.truncate(size);
+        let first = (last + 1).saturating_sub(size as u64);
+        let events = events.into_iter().zip(first..).map(|(event, index)| {
+            let event = event.filter(|event| event.node.modified_index == index)?;
+            Some(event.read())
+        });
+        // Without a reliable order, clients get the error that the events are gone.
+        events.collect::<Option<_>>().unwrap_or_default()
+    }
+}
+
+impl Stored {
+    /// Encodes an event of Urd's store. Events that clients do not see are at the directory of etcd's own nodes.
+    pub(super) fn new(event: &Event, refresh: IsRefresh) -> Self {
+        Self {
+            action: event.action.name().to_owned(),
+            node: StoredNode::new(&event.node),
+            prev_node: event.prev_node.as_ref().map(StoredNode::new),
+            refresh,
+        }
+    }
+
+    /// `None`: clients do not see the event.
+    fn read(self) -> Option<(Event, IsRefresh)> {
+        let Self { action, node, prev_node, refresh } = self;
+        let actions = [
+            EventAction::Set,
+            EventAction::Create,
+            EventAction::Update,
+            EventAction::CompareAndSwap,
+            EventAction::Delete,
+            EventAction::CompareAndDelete,
+            EventAction::Expire,
+        ];
+        let action = actions.into_iter().find(|known| known.name() == action)?;
+        let (index, node) = (node.modified_index, node.read()?);
+        let prev_node = prev_node.and_then(StoredNode::read);
+        Some((Event { action, node, prev_node, index }, refresh))
+    }
+}
+
+impl StoredNode {
+    fn new(node: &Node) -> Self {
+        let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
+        Self {
+            key: if node.key == "/" { CLUSTER.to_owned() } else { etcd_path(&node.key) },
+            value,
+            dir: node.dir,
+            expiration: node.expiration.map(|time| Time(time).to_string()),
+            ttl: node.ttl,
+            modified_index: node.modified_index,
+            created_index: node.created_index,
+        }
+    }
+
+    fn read(self) -> Option<Node> {
+        let Space::Store(path) = Space::of(&self.key)? else { return None };
+        let expiration = self.expiration.and_then(|text| expiration(&text).ok()?);
+        let indexes = [self.created_index, self.modified_index];
+        let node = node(path.as_str().to_owned(), self.value, expiration, indexes);
+        // A removed file has no value either, but is not a directory.
+        Some(Node { dir: self.dir, ttl: self.ttl, ..node })
+    }
+}

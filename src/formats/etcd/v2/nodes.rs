@@ -1,0 +1,51 @@
+//! The nodes of a store.
+//!
+//! The JSON nests twice as deep as the directories; `serde_json` reads 128 levels.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use urd_store::v2::Node;
+
+use super::{Malformed, expiration, node};
+
+/// A node with its contents. Paths and values stay in the JSON, so that a large store needs little memory.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Stored<'a> {
+    #[serde(borrow)]
+    path: Cow<'a, str>,
+    created_index: u64,
+    modified_index: u64,
+    #[serde(borrow)]
+    expire_time: Cow<'a, str>,
+    #[serde(borrow)]
+    value: Cow<'a, str>,
+    /// `None` for a file.
+    children: Option<BTreeMap<String, Stored<'a>>>,
+}
+
+impl Stored<'_> {
+    /// Calls `show` for all nodes in the directory `path`, which is this one, a directory after its contents. Keys are those
+    /// of etcd. Stops at the first error of `show`.
+    pub fn read(
+        self,
+        path: &str,
+        show: &mut dyn FnMut(Node) -> Result<(), Malformed>,
+    ) -> Result<(), Malformed> {
+        if self.path != path {
+            let found = self.path;
+            return Err(Malformed::new(format!("node {found:?} is in the place of {path:?}")));
+        }
+        let value = self.children.is_none().then(|| self.value.into_owned());
+        for (name, child) in self.children.into_iter().flatten() {
+            child.read(&format!("{}/{name}", path.trim_end_matches('/')), show)?;
+        }
+        if path == "/" {
+            return Ok(());
+        }
+        let indexes = [self.created_index, self.modified_index];
+        show(node(path.to_owned(), value, expiration(&self.expire_time)?, indexes))
+    }
+}

@@ -1,0 +1,130 @@
+//! Requests of the v2 API in etcd's log.
+//!
+//! An entry holds either such a message (etcd 2, and v2 requests of etcd 3.0 to 3.5), or an `InternalRaftRequest`, which may
+//! contain one.
+
+use prost::Message;
+use urd_store::v2::{Action, Request as Urds};
+
+use super::{CLUSTER, Space};
+
+/// etcd's `etcdserverpb.Request`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Request {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// `PUT`, `POST`, `DELETE`, `SYNC` (nodes expire), or `QGET` (a read).
+    #[prost(string, tag = "2")]
+    pub method: String,
+    #[prost(string, tag = "3")]
+    pub path: String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub value: bytes::Bytes,
+    #[prost(bool, tag = "5")]
+    pub dir: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub prev_value: bytes::Bytes,
+    #[prost(uint64, tag = "7")]
+    pub prev_index: u64,
+    #[prost(bool, optional, tag = "8")]
+    pub prev_exist: Option<bool>,
+    /// Nanoseconds of Unix time; 0: never.
+    #[prost(int64, tag = "9")]
+    pub expiration: i64,
+    // The next two fields distinguish a request from an `InternalRaftRequest` with the same first bytes.
+    #[prost(bool, tag = "10")]
+    pub wait: bool,
+    #[prost(uint64, tag = "11")]
+    pub since: u64,
+    #[prost(bool, tag = "12")]
+    pub recursive: bool,
+    /// The leader's time in a `SYNC`, in nanoseconds of Unix time.
+    #[prost(int64, tag = "15")]
+    pub time: i64,
+    #[prost(bool, optional, tag = "17")]
+    pub refresh: Option<bool>,
+}
+
+/// The effect of a request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    /// A request of a client, or about users and roles.
+    Store(Urds),
+    /// Removes nodes that have expired at this time, in nanoseconds of Unix time.
+    Expire(i64),
+    /// Publishes a member's name and client URLs, as JSON.
+    Attributes { member: u64, json: bytes::Bytes },
+    /// Raises the cluster version.
+    ClusterVersion,
+    /// A read or an invalid request. It changes nothing.
+    None,
+}
+
+impl Request {
+    /// Decodes an entry. `None`: it holds another kind of request.
+    pub(crate) fn decode_entry(data: bytes::Bytes) -> Option<Self> {
+        let methods = ["PUT", "POST", "DELETE", "SYNC", "QGET"];
+        let request = Self::decode(data).ok()?;
+        methods.contains(&request.method.as_str()).then_some(request)
+    }
+
+    /// `now`: the time for remaining TTLs in events. `history`: how many events to keep.
+    pub fn change(self, now: i64, history: u64) -> Change {
+        if self.method == "SYNC" {
+            return Change::Expire(self.time);
+        }
+        let (path, auth) = match Space::of(&self.path) {
+            Some(Space::Cluster(path)) => return self.cluster(&path),
+            Some(Space::Store(path)) => match path.as_str().strip_prefix('/') {
+                Some(_) => (path.as_str().to_owned(), false),
+                // Auth paths have a prefix before the slash.
+                None => (path.as_str().trim_start_matches(|it| it != '/').to_owned(), true),
+            },
+            None => return Change::None,
+        };
+        let Some(action) = self.action() else { return Change::None };
+        Change::Store(Urds {
+            is_guest: false,
+            action: action.into(),
+            path,
+            value: self.value,
+            dir: self.dir,
+            recursive: self.recursive,
+            refresh: self.refresh.unwrap_or_default(),
+            prev_value: self.prev_value,
+            prev_index: self.prev_index,
+            expiration: Some(self.expiration).filter(|time| *time != 0),
+            now,
+            history,
+            auth,
+        })
+    }
+
+    fn action(&self) -> Option<Action> {
+        let compares = self.prev_index > 0 || !self.prev_value.is_empty();
+        Some(match (self.method.as_str(), self.prev_exist) {
+            ("POST", _) => Action::CreateInOrder,
+            ("DELETE", _) if compares => Action::CompareAndDelete,
+            ("DELETE", _) => Action::Delete,
+            ("PUT", Some(false)) => Action::Create,
+            ("PUT", _) if compares => Action::CompareAndSwap,
+            ("PUT", Some(true)) => Action::Update,
+            ("PUT", None) => Action::Set,
+            _ => return None,
+        })
+    }
+
+    fn cluster(self, path: &str) -> Change {
+        let member = path.strip_prefix("/members/").and_then(|it| it.strip_suffix("/attributes"));
+        match member.and_then(|id| u64::from_str_radix(id, 16).ok()) {
+            Some(member) => Change::Attributes { member, json: self.value },
+            None if path == "/version" => Change::ClusterVersion,
+            None => Change::None,
+        }
+    }
+}
+
+/// The path of a member's record in etcd's store: `attributes` or `raftAttributes`.
+pub fn member_path(id: u64, record: &str) -> String {
+    format!("{CLUSTER}/members/{id:x}/{record}")
+}

@@ -1,0 +1,158 @@
+//! Writes a v2 store for etcd.
+
+use std::io::Write as _;
+
+use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT as CAPACITY;
+use urd_base::rfc3339::Time;
+use urd_store::View;
+use urd_store::v2::{Counts, Ends, Node};
+
+use super::events::Stored;
+use super::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
+
+/// The store's JSON. `cluster`: the nodes below [`CLUSTER`] with whole paths, each directory before its contents.
+/// `has_keys`: includes clients' nodes, users and roles. Invalid UTF-8 in values is replaced, as in etcd's own files.
+pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
+    let mut nodes = Nodes { json: br#"{"Root":"#.to_vec(), open: Vec::new() };
+    let directory = |key: &str| Node { key: key.to_owned(), dir: true, ..Node::default() };
+    nodes.one("/", &directory("/"));
+    nodes.add(&directory(CLUSTER));
+    cluster.iter().for_each(|node| nodes.add(node));
+    nodes.add(&directory(CLIENTS));
+    let mut has_users = false;
+    view.v2_for_each_node(|node| {
+        if !has_keys {
+            return;
+        }
+        let node = Node { key: etcd_path(&node.key), ..node };
+        if !has_users && !node.key.starts_with("/1/") {
+            has_users = true;
+            nodes.add(&directory(AUTH));
+        }
+        nodes.add(&node);
+    });
+    let mut json = nodes.finish();
+    json.extend_from_slice(br#","WatcherHub":{"EventHistory":"#);
+    events(view, &mut json);
+    let (index, stats) = (view.v2_index(), stats(&view.v2_statistics()));
+    write(
+        &mut json,
+        format_args!(r#"}},"CurrentIndex":{index},"Stats":{stats},"CurrentVersion":2}}"#),
+    );
+    json
+}
+
+fn write(json: &mut Vec<u8>, arguments: std::fmt::Arguments<'_>) {
+    json.write_fmt(arguments).expect("invariant: a Vec grows as needed");
+}
+
+fn string(json: &mut Vec<u8>, text: &str) {
+    serde_json::to_writer(json, text).expect("invariant: a Vec grows as needed");
+}
+
+/// Writes nodes one after the other.
+struct Nodes {
+    json: Vec<u8>,
+    /// Directories whose contents are incomplete, from the root down.
+    open: Vec<String>,
+}
+
+impl Nodes {
+    /// Writes a node into its directory.
+    fn add(&mut self, node: &Node) {
+        let (directory, name) = node.key.rsplit_once('/').unwrap_or_default();
+        while let Some(open) = self.open.last()
+            && open.trim_end_matches('/') != directory
+        {
+            self.close();
+        }
+        if self.json.last() != Some(&b'{') {
+            self.json.push(b',');
+        }
+        string(&mut self.json, name);
+        self.json.push(b':');
+        self.one(&node.key, node);
+    }
+
+    fn one(&mut self, path: &str, node: &Node) {
+        let json = &mut self.json;
+        json.extend_from_slice(br#"{"Path":"#);
+        string(json, path);
+        let (created, modified) = (node.created_index, node.modified_index);
+        let expires = node.expiration.map_or(NEVER.to_owned(), |time| Time(time).to_string());
+        write(
+            json,
+            format_args!(
+                r#","CreatedIndex":{created},"ModifiedIndex":{modified},"ExpireTime":"{expires}","Value":"#
+            ),
+        );
+        string(json, &String::from_utf8_lossy(node.value.as_deref().unwrap_or_default()));
+        if node.dir {
+            json.extend_from_slice(br#","Children":{"#);
+            self.open.push(path.to_owned());
+        } else {
+            json.extend_from_slice(br#","Children":null}"#);
+        }
+    }
+
+    fn close(&mut self) {
+        if self.open.pop().is_some() {
+            self.json.extend_from_slice(b"}}");
+        }
+    }
+
+    fn finish(mut self) -> Vec<u8> {
+        while !self.open.is_empty() {
+            self.close();
+        }
+        self.json
+    }
+}
+
+/// The newest events, in a queue as long as etcd's. If there are none, watchers that continue at an earlier index get the
+/// error that their events are gone, because the first known index is the next one.
+fn events(view: &View, json: &mut Vec<u8>) {
+    let index = view.v2_index();
+    let from = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());
+    let mut first = index + 1;
+    json.extend_from_slice(br#"{"Queue":{"Events":["#);
+    let mut size = 0;
+    let shown = view.v2_for_each_event(from, usize::MAX, |seen| {
+        first = first.min(seen.index());
+        let event = Stored::new(&seen.event(), seen.is_refresh());
+        serde_json::to_writer(&mut *json, &event).expect("invariant: a Vec grows as needed");
+        json.push(b',');
+        size += 1;
+        true
+    });
+    assert!(shown.is_ok(), "invariant: the events from the first one on are kept");
+    for _ in size..CAPACITY {
+        json.extend_from_slice(b"null,");
+    }
+    json.pop();
+    let back = size % CAPACITY;
+    write(
+        json,
+        format_args!(
+            r#"],"Size":{size},"Front":0,"Back":{back},"Capacity":{CAPACITY}}},"StartIndex":{first},"LastIndex":{index}}}"#
+        ),
+    );
+}
+
+fn stats(counts: &Counts) -> serde_json::Value {
+    let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
+    let mut stats = serde_json::Map::new();
+    for (name, Ends { success, fail }) in [
+        ("sets", sets),
+        ("create", creates),
+        ("update", updates),
+        ("compareAndSwap", swaps),
+        ("delete", deletes),
+        ("compareAndDelete", compared_deletes),
+    ] {
+        stats.insert(format!("{name}Success"), (*success).into());
+        stats.insert(format!("{name}Fail"), (*fail).into());
+    }
+    stats.insert("expireCount".to_owned(), (*expired).into());
+    stats.into()
+}

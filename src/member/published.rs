@@ -1,0 +1,24 @@
+//! The newest state that a member has applied, as its readers see it.
+
+use std::sync::Arc;
+
+use urd_base::ids::{Index, MemberId, Term};
+use urd_store::{Statistics, View};
+
+/// Published after each applied batch. Readers on all shards use the newest one.
+#[derive(Debug)]
+pub struct Published {
+    /// The keys, and all else that requests have written.
+    pub view: View,
+    /// Raft's current term.
+    pub term: Term,
+    /// `None` while no leader is known.
+    pub leader: Option<MemberId>,
+    pub committed: Index,
+    /// Sizes of the store.
+    pub sizes: Statistics,
+    /// The disk has no room for the log or the next checkpoint, so this member rejects writes.
+    pub is_disk_full: bool,
+    /// Members whose disks are slow: this one, and on the leader others.
+    pub slow_disks: Arc<[MemberId]>,
+}

@@ -1,0 +1,45 @@
+//! Executors, and what their tasks wait for: timers, sockets, channels between shards, blocking work and files.
+//!
+//! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread executor on epoll where a ring
+//! cannot be had. A process chooses once ([`choose`]). The types here are enums over both, and only this module and the log's
+//! disk name glommio.
+//!
+//! # What the server relies on
+//!
+//! glommio's API promises none of this. It was checked against glommio 0.9.0, the epoll side is built to match, and the tests
+//! show it for both.
+//!
+//! - A new task runs at once, until it waits. A task that yields runs after all runnable tasks. So a shard yields before it sends
+//!   its batch, and the log shard before each pass: both then include what these tasks add. The log shard also yields before it
+//!   writes to the log itself, so that the messages to the other members leave first.
+//! - A timer of a microsecond expires after the executor has looked for new packets, and takes microseconds. So background work
+//!   continues from such a timer. A task that only yields keeps glommio from packets and timers until its preemption timer
+//!   expires (100 ms).
+//! - An executor has one thread for [`spawn_blocking`]. Checkpoints run there, and everything else has a [`Pool`].
+//!
+//! glommio's executor may also fall asleep with a runnable task: see `server/executor`.
+
+mod allocator;
+pub mod channel;
+mod choice;
+mod disk;
+mod executor;
+mod polled;
+mod rings;
+mod socket;
+mod task;
+pub mod tcp;
+#[cfg(test)]
+mod tests;
+mod threads;
+mod timer;
+pub mod unix;
+
+pub use self::allocator::keep_free_memory;
+pub use self::choice::{Choice, Io, NoRing, choice, choose};
+pub use self::disk::{Disk, DiskThreads, open_disk};
+pub use self::executor::Executor;
+pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
+pub use self::task::{Task, spawn_blocking, spawn_local};
+pub use self::threads::{Pool, make_background, place, unpinned};
+pub use self::timer::{Timer, sleep};

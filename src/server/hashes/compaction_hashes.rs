@@ -1,0 +1,88 @@
+//! Hashes of the last compacted revisions, as the data were before the compaction. As in etcd, a member still answers
+//! `HashKV` for these revisions, so that members can be compared there much later.
+//!
+//! Hashing takes longer the larger the data are. So a background thread, which gives way to the shards, hashes the view
+//! that was published with the compaction. The hashes are in memory only. A compaction is not hashed if `KEPT` others are
+//! already waiting, or if there are more than `BYTES_MAX` of data: reading them would cost more than the compaction itself.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use urd_base::ids::Revision;
+use urd_runtime as runtime;
+use urd_store::{HashKv, HashScan, View};
+
+/// As many as etcd keeps.
+const KEPT: usize = 10;
+/// They are hashed in about a second.
+const BYTES_MAX: u64 = 512 << 20;
+/// Bytes that are hashed at a time.
+const STEP_BYTES: usize = 1 << 20;
+
+/// The hashes that are kept, and the thread that computes new ones.
+#[derive(Debug, Default)]
+pub struct CompactionHashes {
+    /// The last compaction that was seen.
+    compacted: AtomicI64,
+    thread: OnceLock<SyncSender<HashScan>>,
+    hashes: Arc<Mutex<Vec<HashKv>>>,
+}
+
+impl CompactionHashes {
+    /// Checks whether `view`, which is being published and has `bytes` of data, has a new compaction. If so, a thread on one of
+    /// `cpus` hashes it.
+    pub fn follow(&self, view: &View, bytes: u64, cpus: &[usize]) {
+        let Revision(compacted) = view.compacted();
+        // In a request, revision 0 means the newest one, so no hash is kept for it.
+        if self.compacted.swap(compacted, Ordering::Relaxed) == compacted || compacted == 0 {
+            return;
+        }
+        if bytes > BYTES_MAX {
+            return;
+        }
+        let Some(scan) = HashScan::before_compaction(view.clone()) else { return };
+        let sent = self.thread.get_or_init(|| self.start(cpus)).try_send(scan);
+        if let Err(TrySendError::Full(_)) = sent {
+            tracing::debug!(compacted, "compactions come faster than they are hashed");
+        }
+    }
+
+    fn start(&self, cpus: &[usize]) -> SyncSender<HashScan> {
+        let (sender, receiver) = sync_channel(KEPT);
+        let (hashes, cpus) = (Arc::clone(&self.hashes), cpus.to_vec());
+        let thread = std::thread::Builder::new().name("compaction-hash".to_owned());
+        if let Err(error) = thread.spawn(move || run(&receiver, &hashes, &cpus)) {
+            tracing::warn!(%error, "cannot start the thread that hashes compactions");
+        }
+        sender
+    }
+
+    /// The hash of a revision, if it is one of the last that were compacted.
+    pub fn get(&self, revision: i64) -> Option<HashKv> {
+        lock(&self.hashes).iter().find(|hash| hash.revision == revision).copied()
+    }
+}
+
+fn run(scans: &Receiver<HashScan>, hashes: &Mutex<Vec<HashKv>>, cpus: &[usize]) {
+    if let Err(error) = runtime::make_background(cpus) {
+        tracing::debug!(%error, "the thread that hashes compactions is one like any other");
+    }
+    for mut scan in scans {
+        let hash = loop {
+            if let Some(hash) = scan.step(STEP_BYTES) {
+                break hash;
+            }
+        };
+        drop(scan);
+        let mut hashes = lock(hashes);
+        hashes.push(hash);
+        let surplus = hashes.len().saturating_sub(KEPT);
+        hashes.drain(..surplus);
+    }
+}
+
+fn lock(hashes: &Mutex<Vec<HashKv>>) -> MutexGuard<'_, Vec<HashKv>> {
+    // Nothing that panics runs under the lock.
+    hashes.lock().unwrap_or_else(PoisonError::into_inner)
+}

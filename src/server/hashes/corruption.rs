@@ -1,0 +1,139 @@
+//! The leader's comparison of the members' data. A member whose hash of the keys' history differs from a majority's replaces its
+//! data. Without such a majority, or if the member's release cannot do that, the leader raises the alarm CORRUPT for it. From
+//! then on the cluster refuses writes.
+//!
+//! As in etcd there are two checks: of the newest revision (`--corrupt-check-time`), and of the last compacted revision
+//! (`--compact-hash-check-time`), whose hashes can be compared even if a member lags. A member that does not have the revision
+//! yet, or does not respond, is checked again the next time.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use urd_base::ids::MemberId;
+use urd_member::peer_request;
+use urd_proto::etcdserverpb::alarm_request::AlarmAction;
+use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use urd_runtime as runtime;
+use urd_store::View;
+use urd_store::command::Kind;
+
+use super::hasher::Hasher;
+use crate::api::node::{Log, State, linearizable};
+use crate::peer::Transport;
+use crate::server::repair::divergence;
+use crate::server::shard::Shard;
+use crate::server::system::stop::Stop;
+use crate::server::tasks::response_log::log_response;
+
+/// The intervals of both checks; zero for never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checks {
+    /// `--corrupt-check-time`.
+    pub newest: Duration,
+    /// `--compact-hash-check-time`.
+    pub compacted: Duration,
+}
+
+/// Which revision is compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Which {
+    Newest,
+    Compacted,
+}
+
+/// Starts the checks.
+pub fn start(
+    (shard, stop): (&Rc<Shard>, &Stop),
+    transport: &Rc<Transport>,
+    hasher: &Rc<Hasher>,
+    checks: Checks,
+) {
+    for (which, interval) in [(Which::Newest, checks.newest), (Which::Compacted, checks.compacted)]
+    {
+        if !interval.is_zero() {
+            let (shard, transport) = (Rc::clone(shard), Rc::clone(transport));
+            runtime::spawn_local(run(
+                (shard, stop.clone()),
+                transport,
+                Rc::clone(hasher),
+                which,
+                interval,
+            ))
+            .detach();
+        }
+    }
+}
+
+async fn run(
+    (shard, stop): (Rc<Shard>, Stop),
+    transport: Rc<Transport>,
+    hasher: Rc<Hasher>,
+    which: Which,
+    interval: Duration,
+) {
+    let mut compared = 0;
+    loop {
+        runtime::sleep(interval).await;
+        if shard.published().leader != Some(shard.shared().identity.member)
+            || linearizable(&shard).await.is_err()
+        {
+            continue;
+        }
+        let view = shard.published().view.clone();
+        let revision = match which {
+            Which::Newest => view.revision().0,
+            Which::Compacted => view.compacted().0,
+        };
+        // A revision does not change. Before the first compaction there is nothing to compare.
+        if revision <= compared {
+            continue;
+        }
+        if compare((&shard, &stop), &transport, &hasher, &view, revision).await {
+            compared = revision;
+        }
+    }
+}
+
+/// Compares all members. Returns whether all of them have responded.
+async fn compare(
+    (shard, stop): (&Rc<Shard>, &Stop),
+    transport: &Transport,
+    hasher: &Hasher,
+    view: &View,
+    revision: i64,
+) -> bool {
+    let Some(poll) = divergence::poll(shard, transport, hasher, (view, revision)).await else {
+        return false;
+    };
+    let (own, right) = (shard.shared().identity.member, poll.majority.unwrap_or(poll.hashes[0].1));
+    let timeout = shard.shared().limits.request_timeout();
+    for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != right) {
+        let request =
+            || transport.request(member, peer_request::Kind::Differs as u8, Bytes::new(), timeout);
+        if member == own {
+            divergence::replace_own(stop);
+        } else if poll.majority.is_some() && request().await.is_ok() {
+            tracing::error!(%member, revision, "a member has other data than most, and replaces them");
+        } else {
+            tracing::error!(
+                %member,
+                revision,
+                "a member holds other data than this one, which leads: raising the alarm CORRUPT"
+            );
+            raise(shard, member);
+        }
+    }
+    poll.hashes.len() == view.members().len()
+}
+
+fn raise(shard: &Rc<Shard>, member: MemberId) {
+    let request = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: member.0,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    let reply = log_response("raise the alarm CORRUPT");
+    shard.propose(Kind::Alarm, &request.encode_to_vec().into(), reply);
+}

@@ -1,0 +1,196 @@
+//! The feature gate `InitialCorruptCheck`: a member compares its data with those of the other members before it serves clients.
+//!
+//! etcd compares before raft starts, so members that start together compare nothing. Here the check runs beside raft, and waits
+//! for a majority. It compares the data that the start has found. If the other members have compacted that revision or lack it,
+//! it compares again once this member has caught up. If a majority has the same other data, the member replaces its own.
+//! Otherwise it ends unless more members have its data than other data.
+
+use std::cmp::Ordering;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use urd_base::ids::MemberId;
+use urd_runtime::{self as runtime, sleep};
+use urd_store::View;
+
+use super::hasher::{Hasher, hash_of};
+use crate::api::node::{State, linearizable};
+use crate::peer::Transport;
+use crate::server::error::RunError;
+use crate::server::repair::divergence;
+use crate::server::repair::restart::{self, Cause};
+use crate::server::shard::Shard;
+use crate::server::tasks::member_reports;
+use crate::server::tasks::publish::is_published;
+
+/// Comparisons until a result without a majority counts. Members that lag or are still starting may take part in a later one.
+const ATTEMPTS: u32 = 3;
+/// Interval at which the check looks for a majority or a leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The result of one comparison. Members that could not be compared are in neither part.
+struct Tally {
+    revision: i64,
+    /// Members with the same data, including this one.
+    same: usize,
+    different: Vec<MemberId>,
+}
+
+/// Completes once this member may serve clients. `opened` has its data from before raft started.
+///
+/// # Errors
+/// Its data differ.
+pub async fn run(
+    shard: &Rc<Shard>,
+    transport: &Rc<Transport>,
+    hasher: &Hasher,
+    opened: View,
+) -> Result<(), RunError> {
+    // Revision 1 has no keys to compare.
+    let mut opened = Some(opened).filter(|view| view.revision().0 > 1);
+    let mut attempt = 1;
+    let Tally { revision, same, different } = loop {
+        let view = match &opened {
+            Some(view) => {
+                await_majority(shard, transport, view).await;
+                view.clone()
+            }
+            None => current_view(shard).await,
+        };
+        let members = view.members().iter().count();
+        // While members copy an etcd, their data change within one revision.
+        if members == 1 || view.mirror().is_some() {
+            return Ok(());
+        }
+        let tally = compare(shard, transport, hasher, &view).await;
+        let compared = tally.same + tally.different.len();
+        let has_majority =
+            tally.same.max(tally.different.len()) > view.members().conf().0.len() / 2;
+        let is_tied = tally.same == tally.different.len();
+        if (has_majority && !is_tied) || compared == members {
+            if tally.different.len() > tally.same
+                && divergence::is_outvoted(shard, transport, hasher, &view).await
+            {
+                restart::now(Cause::Differs, divergence::REASON);
+            }
+            break tally;
+        }
+        if tally.different.is_empty() && opened.take().is_some() {
+            attempt = 1;
+            continue;
+        }
+        if attempt == ATTEMPTS {
+            break tally;
+        }
+        attempt += 1;
+        sleep(shard.shared().limits.election_timeout).await;
+    };
+    let members = different.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
+    if different.len() >= same {
+        return Err(RunError::OtherData { own: shard.shared().identity.member, members, revision });
+    }
+    if !different.is_empty() {
+        tracing::error!(members, revision, "other members have other data than most: replace them");
+    } else if same == 1 {
+        tracing::warn!(
+            revision,
+            "initial corruption check skipped: no other member could be compared"
+        );
+    } else {
+        tracing::info!(revision, same, "initial corruption check passed");
+    }
+    Ok(())
+}
+
+/// Waits until most voters in `view` are connected, or there is a leader.
+async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
+    let (own, voters) = (shard.shared().identity.member, view.members().conf().0);
+    let is_connected = |id: &&MemberId| **id == own || transport.connected_since(**id).is_some();
+    while 2 * voters.iter().filter(is_connected).count() <= voters.len() && shard.is_leaderless() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until this member has caught up with a leader, and returns its data.
+async fn current_view(shard: &Rc<Shard>) -> View {
+    loop {
+        let has_joined = {
+            let published = shard.published();
+            published.leader.is_some() && is_published(&published, &shard.shared().advertised)
+        };
+        if has_joined && linearizable(shard).await.is_ok() {
+            return shard.published().view.clone();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn compare(
+    shard: &Rc<Shard>,
+    transport: &Rc<Transport>,
+    hasher: &Hasher,
+    view: &View,
+) -> Tally {
+    let (begun, applied, revision) = (Instant::now(), view.applied().0, view.revision().0);
+    let mut tally = Tally { revision, same: 1, different: Vec::new() };
+    let Ok(own) = hasher.hash(view.clone(), revision).await else { return tally };
+    // The other members need about as long for their hashes.
+    let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
+    let members = view.members().iter().map(|member| MemberId(member.id));
+    let others = members.filter(|member| transport.connected_since(*member).is_some());
+    let ask = |member| {
+        let transport = Rc::clone(transport);
+        let response = runtime::spawn_local(async move {
+            let other = member_reports::request(&transport, member).await.unwrap_or_default();
+            let is_same = match contradict((applied, revision), (other.applied, other.revision)) {
+                true => Some(false),
+                false => {
+                    hash_of(&transport, member, own, timeout).await.map(|hash| hash == own.hash)
+                }
+            };
+            (is_same, other.revision)
+        });
+        (member, response)
+    };
+    let mut lagging = Vec::new();
+    for (member, response) in others.map(ask).collect::<Vec<_>>() {
+        match response.await {
+            (Some(true), _) => tally.same += 1,
+            (Some(false), _) => tally.different.push(member),
+            (None, reached) => {
+                lagging.extend((2..revision).contains(&reached).then_some((member, reached)))
+            }
+        }
+    }
+    // If this member is ahead of all others, it may have a larger backup of other data. An earlier revision shows that.
+    for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
+        if let Ok(own) = hasher.hash(view.clone(), reached).await
+            && hash_of(transport, member, own, timeout).await.is_some_and(|hash| hash != own.hash)
+        {
+            tally.different.push(member);
+        }
+    }
+    tally
+}
+
+/// Whether two pairs of applied index and revision cannot come from the same data and log. Hashes miss this if one member was
+/// restored from an older backup than the other. Older releases report revision 0.
+fn contradict(own: (u64, i64), other: (u64, i64)) -> bool {
+    let revisions = own.1.cmp(&other.1);
+    other.1 != 0 && revisions != Ordering::Equal && revisions != own.0.cmp(&other.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_higher_revision_needs_a_later_entry() {
+        for other in [(10, 5), (9, 5), (9, 4), (11, 5), (11, 9), (10, 0)] {
+            assert!(!contradict((10, 5), other), "{other:?}");
+        }
+        for other in [(10, 4), (10, 6), (9, 6), (11, 4)] {
+            assert!(contradict((10, 5), other), "{other:?}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! A shard with its connections.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_lite::future::or;
+use urd_base::limits;
+use urd_member::Request;
+use urd_runtime::{self as runtime, TcpStream};
+
+use crate::metrics::NetworkChange;
+use crate::net::{self, ListenerOptions};
+use crate::server::mesh::ToShard;
+use crate::server::shard::Shard;
+
+/// Interval at which a shard adds the counters of its connections to the member's.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The part of the connections' counters that the member's already include.
+#[derive(Clone, Copy, Default)]
+struct Counted {
+    open: i64,
+    received: u64,
+    sent: u64,
+}
+
+/// See the module's page.
+pub struct Frontend {
+    shard: Rc<Shard>,
+    connections: Rc<net::Connections>,
+    /// Open connections. New ones go to the shard with the fewest.
+    open: Arc<AtomicUsize>,
+    counted: Cell<Counted>,
+}
+
+impl Frontend {
+    pub fn start(shard: Rc<Shard>, options: net::Options, open: Arc<AtomicUsize>) -> Rc<Self> {
+        shard.start();
+        let connections = net::Connections::new(options);
+        shard.count_calls(&connections.statistics().methods);
+        connections.note_slow_calls(Rc::clone(shard.slow_calls()));
+        let frontend = Rc::new(Self { shard, connections, open, counted: Cell::default() });
+        let counting = Rc::clone(&frontend);
+        runtime::spawn_local(async move {
+            loop {
+                runtime::sleep(COUNT_INTERVAL).await;
+                counting.count();
+            }
+        })
+        .detach();
+        frontend
+    }
+
+    /// Handles a message of the log shard.
+    pub fn receive(self: &Rc<Self>, message: ToShard) {
+        match message {
+            ToShard::Connection(accepted, listener) => {
+                let frontend = Rc::clone(self);
+                runtime::spawn_local(async move {
+                    frontend.serve(accepted.bind_to_executor(), listener).await;
+                    frontend.open.fetch_sub(1, Relaxed);
+                })
+                .detach();
+            }
+            ToShard::Drain => {
+                let frontend = Rc::clone(self);
+                runtime::spawn_local(async move {
+                    let late = async {
+                        runtime::sleep(limits::SHUTDOWN_TIMEOUT).await;
+                        tracing::warn!("closing connections whose calls did not end in time");
+                    };
+                    frontend.shard.drain();
+                    frontend.connections.drain();
+                    or(frontend.connections.drained(), late).await;
+                    frontend.shard.request(Request::Drained);
+                })
+                .detach();
+            }
+            // The executor handles it.
+            ToShard::End => {}
+            ToShard::Response(response) => self.shard.receive(response),
+            ToShard::Tokens { tokens, has_ended } => self.shard.learn_tokens(&tokens, has_ended),
+            ToShard::Published => self.shard.follow_published(),
+        }
+    }
+
+    /// Serves a connection until it ends.
+    pub async fn serve(&self, stream: TcpStream, listener: ListenerOptions) {
+        let (shard, connections) = (Rc::clone(&self.shard), Rc::clone(&self.connections));
+        net::serve(stream, listener, shard, connections).await;
+    }
+
+    /// Limits concurrent TLS handshakes together with those of clients.
+    pub async fn handshake<T>(&self, handshake: impl Future<Output = T>) -> T {
+        net::paced(&self.connections, handshake).await
+    }
+
+    /// Serves a connection after its TLS handshake, until it ends.
+    pub async fn serve_encrypted(&self, stream: net::Stream, listener: ListenerOptions) {
+        let (shard, connections) = (Rc::clone(&self.shard), Rc::clone(&self.connections));
+        net::serve_encrypted(stream, listener, shard, connections).await;
+    }
+
+    fn count(&self) {
+        self.shard.count();
+        let statistics = self.connections.statistics();
+        let now = Counted {
+            open: i64::try_from(statistics.open.get()).unwrap_or(i64::MAX),
+            received: statistics.message_received_bytes.get(),
+            sent: statistics.message_sent_bytes.get(),
+        };
+        let before = self.counted.replace(now);
+        self.shard.shared().metrics.network(&NetworkChange {
+            connections: now.open - before.open,
+            bytes_received: now.received - before.received,
+            bytes_sent: now.sent - before.sent,
+        });
+    }
+}

@@ -1,0 +1,115 @@
+//! Opens the ports and unix sockets that the flags name.
+
+use std::net::SocketAddr;
+
+use urd_base::limits;
+use urd_runtime::tcp::Sharing;
+
+use super::certificates::Certificates;
+use crate::api::Scope;
+use crate::config::{Config, ListenAddress, ListenUrl};
+use crate::net::{BindError, Bound, ListenerOptions};
+use crate::server::error::RunError;
+use crate::server::system::stop::Stop;
+
+/// An open port or socket, and how to serve its connections.
+pub type Listening = (Bound, ListenerOptions);
+
+pub struct Listeners {
+    pub clients: Vec<Listening>,
+    pub metrics: Vec<Listening>,
+    pub peers: Vec<Listening>,
+}
+
+impl Listeners {
+    /// Opens all URLs but those of `metrics`, which are open already.
+    pub fn open(
+        config: &Config,
+        metrics: Vec<Listening>,
+        certificates: &Certificates,
+        stop: &Stop,
+    ) -> Result<Self, RunError> {
+        let open = |urls: &[ListenUrl], scope| open(urls, scope, config, certificates, stop);
+        // If HTTP has URLs of --listen-client-http-urls, the others serve only gRPC, as in etcd.
+        let scope = match config.listen_client_http_urls[..] {
+            [] => Scope::Clients,
+            _ => Scope::Grpc,
+        };
+        let mut clients = open(&config.listen_client_urls, scope)?;
+        clients.extend(open(&config.listen_client_http_urls, Scope::Http)?);
+        Ok(Self { clients, metrics, peers: for_peers(config, certificates, stop)? })
+    }
+}
+
+/// Opens the URLs of `--listen-metrics-urls` only.
+pub fn for_metrics(
+    config: &Config,
+    certificates: &Certificates,
+    stop: &Stop,
+) -> Result<Vec<Listening>, RunError> {
+    open(&config.listen_metrics_urls, Scope::Metrics, config, certificates, stop)
+}
+
+/// Opens the URLs of `--listen-peer-urls` only.
+pub fn for_peers(
+    config: &Config,
+    certificates: &Certificates,
+    stop: &Stop,
+) -> Result<Vec<Listening>, RunError> {
+    open(&config.listen_peer_urls, Scope::Peers, config, certificates, stop)
+}
+
+fn open(
+    urls: &[ListenUrl],
+    scope: Scope,
+    config: &Config,
+    certificates: &Certificates,
+    stop: &Stop,
+) -> Result<Vec<Listening>, RunError> {
+    let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
+    let open = |url: &ListenUrl| {
+        let bound = bind(url.address(), config, stop)?
+            .map_err(|source| RunError::Listen { purpose: scope.flag(), source })?;
+        let identity = match scope {
+            Scope::Peers => Some(&certificates.peer),
+            _ => certificates.client.as_ref(),
+        };
+        let identity = identity.filter(|_| url.is_encrypted()).cloned();
+        Ok((bound, ListenerOptions { scope, identity, is_tls_optional: has_twin(url) }))
+    };
+    // One socket serves an address with and without TLS.
+    urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open).collect()
+}
+
+/// Binds an address. If it is in use, waits for a while: the kernel closes the listener of a killed process only after it has
+/// removed the io_uring of that process.
+fn bind(
+    address: &ListenAddress,
+    config: &Config,
+    stop: &Stop,
+) -> Result<Result<Bound, BindError>, RunError> {
+    let bind = || match address {
+        ListenAddress::Tcp(tcp) => Bound::bind_shared(*tcp, sharing(*tcp, config)),
+        ListenAddress::Unix(path) => Bound::bind_unix(path),
+    };
+    let bound = stop.retry(limits::BIND_TIMEOUT, || match bind() {
+        Err(error) if error.is_in_use() => None,
+        bound => Some(bound),
+    })?;
+    Ok(bound.unwrap_or_else(bind))
+}
+
+/// `0.0.0.0` includes IPv6, unless another URL has an IPv6 address with the same port.
+fn sharing(address: SocketAddr, config: &Config) -> Sharing {
+    let urls = [
+        &config.listen_client_urls,
+        &config.listen_client_http_urls,
+        &config.listen_metrics_urls,
+        &config.listen_peer_urls,
+    ];
+    let other_family = urls.into_iter().flatten().any(|url| {
+        matches!(url.address(), ListenAddress::Tcp(other)
+            if other.port() == address.port() && other.is_ipv4() != address.is_ipv4())
+    });
+    Sharing { address: config.network.reuses_ports, other_family }
+}

@@ -1,0 +1,170 @@
+//! Serves the peer addresses. Members connect to them, and scripts send HTTP requests, as to etcd.
+//!
+//! Without TLS the first four bytes show the protocol: a member's first frame begins with its length in little-endian order,
+//! which is far below 2^24, so the fourth byte is zero. In an HTTP request that byte belongs to the method or is the space
+//! after it. With TLS, members ask for the protocol [`PROTOCOL`] by ALPN.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_lite::future::or;
+use urd_base::limits;
+use urd_client::tls::Identity;
+use urd_runtime::{self as runtime, Task, TcpStream};
+
+use super::accept::accept;
+use super::frontend::Frontend;
+use super::listen::Listening;
+use crate::net::{self, ListenerOptions};
+use crate::peer::{self, PROTOCOL, Stream, Transport};
+
+/// First bytes that show the protocol.
+const PROTOCOL_BYTES: usize = 4;
+/// Pause before looking again if fewer bytes have arrived. Clients hardly ever send fewer in their first packet.
+const PAUSE: Duration = Duration::from_millis(10);
+
+struct PeerPort {
+    options: ListenerOptions,
+    transport: Rc<Transport>,
+    /// Without it, HTTP is not served.
+    frontend: Option<Rc<Frontend>>,
+    handshakes: Cell<usize>,
+}
+
+/// Accepts connections on peer addresses until the tasks are cancelled.
+pub fn accept_all(
+    listeners: Vec<Listening>,
+    transport: &Rc<Transport>,
+    frontend: Option<&Rc<Frontend>>,
+) -> Vec<Task<()>> {
+    let accepting = listeners.into_iter().map(|(bound, options)| {
+        let (transport, frontend) = (Rc::clone(transport), frontend.cloned());
+        let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
+        runtime::spawn_local(accept(bound.listen(), move |accepted| {
+            let port = Rc::clone(&port);
+            let stream = accepted.bind_to_executor();
+            runtime::spawn_local(async move { port.serve(stream).await }).detach();
+        }))
+    });
+    accepting.collect()
+}
+
+/// Ends the tasks that accept peers, and waits until the thread for blocking work is idle: it needs the executor until then.
+pub async fn finish(accepting: Vec<Task<()>>) {
+    for task in accepting {
+        task.cancel().await;
+    }
+    runtime::spawn_blocking(|| ()).await;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    Http,
+    /// That of members.
+    Frames,
+    Tls,
+}
+
+impl PeerPort {
+    async fn serve(&self, stream: TcpStream) {
+        // `None` if the client has sent too little in time, or has disconnected.
+        let Some(protocol) = in_time(recognize(&stream)).await.flatten() else { return };
+        match (protocol, &self.options.identity) {
+            (Protocol::Tls, Some(identity)) => self.serve_encrypted(stream, identity).await,
+            (Protocol::Frames, None) => self.transport.serve(Stream::Plain(stream), None),
+            (Protocol::Frames, Some(_)) => {
+                let objection = "this address needs TLS: the member's peer URL must begin with https:// \
+                                 (`member update` changes it)";
+                self.transport.serve(Stream::Plain(stream), Some(objection.to_owned()));
+            }
+            // A TLS client on an address without TLS gets the error that clients get.
+            (Protocol::Http, _) | (Protocol::Tls, None) => {
+                if let Some(frontend) = &self.frontend {
+                    frontend.serve(stream, self.options.clone()).await;
+                }
+            }
+        }
+    }
+
+    async fn serve_encrypted(&self, stream: TcpStream, identity: &Identity) {
+        if self.handshakes.get() >= limits::PEER_HANDSHAKES_MAX {
+            tracing::debug!(
+                "too many TLS handshakes on the peer port: closing the newest connection"
+            );
+            return;
+        }
+        let address = stream.peer_addr().ok().map(|address| address.ip());
+        self.handshakes.set(self.handshakes.get() + 1);
+        let handshake = async {
+            let handshake = peer::accept_tls(stream, identity);
+            match &self.frontend {
+                Some(frontend) => frontend.handshake(handshake).await,
+                None => handshake.await,
+            }
+        };
+        // Boxed, so that connections without TLS need less memory.
+        let accepted = Box::pin(in_time(handshake)).await;
+        self.handshakes.set(self.handshakes.get() - 1);
+        let stream = match accepted {
+            Some(Ok(stream)) => stream,
+            Some(Err(error)) => return self.transport.log_tls_failure(address, &error),
+            None => return,
+        };
+        let checked = net::check_host(&stream, identity, "peer-skip-client-san-verification");
+        let timeout = || Err("looking up the certificate's hosts takes too long".to_owned());
+        let objection = in_time(checked).await.unwrap_or_else(timeout).err();
+        if stream.protocol() == Some(PROTOCOL) {
+            self.transport.serve(stream, objection);
+        } else if let Some(objection) = objection {
+            tracing::debug!(?address, "rejected connection on peer endpoint: {objection}");
+        } else if let Some(frontend) = &self.frontend {
+            frontend.serve_encrypted(stream, self.options.clone()).await;
+        }
+    }
+}
+
+/// The output of `work`, or `None` if it takes longer than a handshake may.
+async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
+    let timeout = async {
+        runtime::sleep(limits::PEER_HANDSHAKE_TIMEOUT).await;
+        None
+    };
+    or(async { Some(work.await) }, timeout).await
+}
+
+/// The protocol of a connection; `None` if it ends before its fourth byte.
+async fn recognize(stream: &TcpStream) -> Option<Protocol> {
+    let mut bytes = [0; PROTOCOL_BYTES];
+    loop {
+        match stream.peek(&mut bytes).await {
+            Ok(PROTOCOL_BYTES) => return Some(protocol(bytes)),
+            Ok(0) | Err(_) => return None,
+            Ok(_) => runtime::sleep(PAUSE).await,
+        }
+    }
+}
+
+fn protocol(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
+    match bytes {
+        // A handshake record of any version of TLS. A member's first frame is shorter than 0x0316 bytes.
+        [0x16, 0x03, ..] => Protocol::Tls,
+        [.., 0] => Protocol::Frames,
+        _ => Protocol::Http,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_bytes_show_the_protocol() {
+        assert_eq!(protocol(*b"GET "), Protocol::Http);
+        assert_eq!(protocol(*b"PRI "), Protocol::Http);
+        assert_eq!(protocol([40, 0, 0, 0]), Protocol::Frames);
+        // A short and a long TLS handshake record.
+        assert_eq!(protocol([0x16, 3, 1, 0]), Protocol::Tls);
+        assert_eq!(protocol([0x16, 3, 1, 2]), Protocol::Tls);
+    }
+}

@@ -1,0 +1,82 @@
+//! Chooses the shard for a new connection.
+//!
+//! A put on the log shard needs no message between threads, so a few connections are faster there. More connections are spread
+//! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store. Among many
+//! shards it gets no more.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use urd_base::limits;
+
+/// The first connections, which all go to the log shard.
+const FEW_CONNECTIONS: usize = 4;
+
+/// The load of a connection on the log shard, in quarters of that on another shard.
+const LOG_SHARD_WEIGHT_QUARTERS: usize = 5;
+
+/// The number of open connections of each shard, the log shard's first.
+pub struct Placement {
+    open: Vec<Arc<AtomicUsize>>,
+}
+
+impl Placement {
+    pub fn new(open: Vec<Arc<AtomicUsize>>) -> Self {
+        Self { open }
+    }
+
+    /// Chooses a shard, and counts the connection there.
+    pub fn place(&self) -> usize {
+        let open: Vec<usize> = self.open.iter().map(|open| open.load(Relaxed)).collect();
+        let shard = choose(&open);
+        if let Some(open) = self.open.get(shard) {
+            open.fetch_add(1, Relaxed);
+        }
+        shard
+    }
+}
+
+fn choose(open: &[usize]) -> usize {
+    if open.iter().sum::<usize>() < FEW_CONNECTIONS {
+        return 0;
+    }
+    let weight = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT_QUARTERS } else { 4 };
+    open.iter()
+        .enumerate()
+        .skip(usize::from(limits::is_log_shard_dedicated(open.len())))
+        .min_by_key(|(shard, open)| (*open + 1) * weight(*shard))
+        .map_or(0, |(shard, _)| shard)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_connections_stay_on_the_log_shard() {
+        let placement = Placement::new(vec![Arc::default(), Arc::default(), Arc::default()]);
+        for _ in 0..FEW_CONNECTIONS {
+            assert_eq!(placement.place(), 0);
+        }
+        assert_ne!(placement.place(), 0);
+    }
+
+    #[test]
+    fn a_log_shard_among_many_gets_no_more() {
+        let open: Vec<Arc<AtomicUsize>> = (0..4).map(|_| Arc::default()).collect();
+        let placement = Placement::new(open.clone());
+        (0..100).for_each(|_| _ = placement.place());
+        assert!(open.iter().map(|open| open.load(Relaxed)).eq([4, 32, 32, 32]));
+    }
+
+    #[test]
+    fn many_connections_are_spread() {
+        let open: Vec<Arc<AtomicUsize>> = vec![Arc::default(), Arc::default()];
+        let placement = Placement::new(open.clone());
+        for _ in 0..99 {
+            placement.place();
+        }
+        assert_eq!(open[0].load(Relaxed) + open[1].load(Relaxed), 99);
+        assert!((40..50).contains(&open[0].load(Relaxed)), "{open:?}");
+    }
+}

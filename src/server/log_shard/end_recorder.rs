@@ -1,0 +1,81 @@
+//! Keeps the file [`log_end`](crate::server::data_dir::log_end) up to date, on a separate thread, so that no request waits for it.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::{self, JoinHandle};
+
+use urd_runtime as runtime;
+use urd_wal::Position;
+
+use crate::server::data_dir::log_end::LogEndFile;
+
+/// Records the durable end of the log.
+pub struct EndRecorder {
+    /// The position that the thread got last.
+    sent: Position,
+    /// `None` if the file cannot be written. The member runs without it, for example on a full disk.
+    thread: Option<(Sender<Position>, JoinHandle<()>)>,
+}
+
+impl EndRecorder {
+    /// Records the `end` of a log that was just opened, and starts the thread on one of `cpus`.
+    pub fn start(data_dir: &Path, end: Position, cpus: &[usize]) -> Self {
+        let start = || -> io::Result<_> {
+            let (file, directory) = (LogEndFile::create(data_dir, end)?, File::open(data_dir)?);
+            let ((sender, ends), cpus) = (mpsc::channel(), cpus.to_vec());
+            let thread =
+                thread::Builder::new().name("urd-log-end".to_owned()).spawn(move || {
+                    // After an error, the thread stays on the CPU of the log shard.
+                    runtime::place(&cpus).ok();
+                    file.sync()
+                        .and_then(|()| directory.sync_all())
+                        .unwrap_or_else(|error| warn(&error));
+                    drop(directory);
+                    run(&file, end, &ends);
+                })?;
+            Ok((sender, thread))
+        };
+        Self { sent: end, thread: start().inspect_err(warn).ok() }
+    }
+
+    /// Takes the durable end after a pass. It is recorded once a tick, and at once if it is in a new segment.
+    pub fn update(&mut self, end: Position, has_ticked: bool) {
+        let is_due = if has_ticked { end != self.sent } else { end.segment != self.sent.segment };
+        if is_due && let Some((sender, _)) = &self.thread {
+            self.sent = end;
+            // The thread ends only after the sender is dropped.
+            sender.send(end).ok();
+        }
+    }
+
+    /// Records the last `end`, and blocks until the record is durable.
+    pub fn finish(mut self, end: Position) {
+        self.update(end, true);
+        if let Some((sender, thread)) = self.thread {
+            drop(sender);
+            // A panic ends the process.
+            thread.join().ok();
+        }
+    }
+}
+
+fn run(file: &LogEndFile, mut recorded: Position, ends: &Receiver<Position>) {
+    let mut is_failing = false;
+    while let Ok(end) = ends.recv() {
+        let end = ends.try_iter().last().unwrap_or(end);
+        let is_new_segment = std::mem::replace(&mut recorded, end).segment != end.segment;
+        let written =
+            file.write(end).and_then(|()| if is_new_segment { file.sync() } else { Ok(()) });
+        if let (Err(error), false) = (&written, is_failing) {
+            warn(error);
+        }
+        is_failing = written.is_err();
+    }
+    file.sync().unwrap_or_else(|error| warn(&error));
+}
+
+fn warn(error: &io::Error) {
+    tracing::warn!(%error, "cannot write the file log-end: the next start may not detect a lost end of the log");
+}

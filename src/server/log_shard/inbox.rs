@@ -1,0 +1,101 @@
+//! Events for the member on the log shard's executor, from tasks of the same executor.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use slab::Slab;
+use tokio::sync::oneshot;
+use urd_base::ids::Index;
+use urd_member::peer_request::PeerResponse;
+use urd_member::{Event, PeerEvent, Ticket};
+use urd_runtime as runtime;
+
+use super::signal::Signal;
+use crate::server::mesh::ToLog;
+use crate::server::system::memory_pressure::Prefetcher;
+
+/// See the module's page.
+pub struct Inbox {
+    events: RefCell<VecDeque<Event<runtime::Disk>>>,
+    signal: Signal,
+    /// Set by reads that this executor serves.
+    pub has_served_reads: Cell<bool>,
+    /// Requests of peers that wait for the member's response.
+    tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
+    /// Where the outcome of the snapshot goes that arrived last.
+    pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
+    /// The log's last entry, and the bytes of entries in memory, as of the last pass.
+    pub log: Cell<(Index, usize)>,
+    /// The durable end of each segment of the log, as of the last heartbeat.
+    pub log_parts: RefCell<Vec<urd_wal::Position>>,
+    pub prefetcher: Prefetcher,
+}
+
+impl Inbox {
+    pub fn new(prefetcher: Prefetcher) -> Self {
+        Self {
+            events: RefCell::default(),
+            signal: Signal::default(),
+            has_served_reads: Cell::new(false),
+            tickets: RefCell::default(),
+            snapshot_outcome: RefCell::default(),
+            log: Cell::default(),
+            log_parts: RefCell::default(),
+            prefetcher,
+        }
+    }
+
+    /// Adds an event, and starts a pass.
+    pub fn push(&self, event: Event<runtime::Disk>) {
+        self.events.borrow_mut().push_back(event);
+        self.signal.set();
+    }
+
+    pub fn push_peer(&self, event: PeerEvent) {
+        self.push(Event::Peer(event));
+    }
+
+    pub fn push_request(&self, ToLog { shard, request }: ToLog) {
+        self.push(Event::Request { shard, request });
+    }
+
+    /// Swaps the events with an empty queue, whose memory is reused.
+    pub fn swap(&self, empty: &mut VecDeque<Event<runtime::Disk>>) {
+        std::mem::swap(&mut *self.events.borrow_mut(), empty);
+    }
+
+    /// Waits for the next pass.
+    pub async fn wait(&self) {
+        self.signal.wait().await;
+    }
+
+    /// Starts a pass.
+    pub fn wake(&self) {
+        self.signal.set();
+    }
+
+    /// Starts a pass after everything that the kernel has for this executor. While a task is always runnable, glommio looks for
+    /// arrivals at its preemption timer only, and a request would wait that long for background work. Timers are looked at
+    /// together with arrivals.
+    pub fn wake_after_arrivals(self: &Rc<Self>) {
+        let inbox = Rc::clone(self);
+        runtime::spawn_local(async move {
+            runtime::sleep(Duration::from_micros(1)).await;
+            inbox.wake();
+        })
+        .detach();
+    }
+
+    /// Notes a request of a peer. The receiver gets the member's response.
+    pub fn expect_response(&self) -> (Ticket, oneshot::Receiver<PeerResponse>) {
+        let (sender, receiver) = oneshot::channel();
+        (self.tickets.borrow_mut().insert(sender), receiver)
+    }
+
+    pub fn respond(&self, ticket: Ticket, response: PeerResponse) {
+        // The peer may have disconnected.
+        self.tickets.borrow_mut().remove(ticket).send(response).ok();
+    }
+}

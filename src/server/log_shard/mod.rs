@@ -1,0 +1,178 @@
+//! The loop of the log shard: runs the member's passes until it has ended.
+
+pub(super) mod end_recorder;
+pub(super) mod inbox;
+pub(super) mod log_executor;
+pub(super) mod peer_service;
+pub(super) mod signal;
+pub(super) mod snapshots;
+pub(super) mod world;
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use urd_base::limits;
+use urd_member::{End, Failure, Member};
+use urd_runtime as runtime;
+
+use self::end_recorder::EndRecorder;
+use self::inbox::Inbox;
+use self::world::ServerWorld;
+use super::tasks::peer_traffic;
+use super::tasks::publish::is_published;
+
+/// The next pass that is due at a time.
+#[derive(Default)]
+struct Timer(Cell<Option<Instant>>);
+
+impl Timer {
+    /// Starts a pass at `at`, unless one is due earlier.
+    fn set(self: &Rc<Self>, inbox: &Rc<Inbox>, at: Instant) {
+        if self.0.get().is_some_and(|earlier| earlier <= at) {
+            return;
+        }
+        self.0.set(Some(at));
+        let (timer, inbox) = (Rc::clone(self), Rc::clone(inbox));
+        runtime::spawn_local(async move {
+            runtime::sleep(at.saturating_duration_since(Instant::now())).await;
+            if timer.0.get() == Some(at) {
+                timer.0.set(None);
+            }
+            inbox.wake();
+        })
+        .detach();
+    }
+}
+
+/// Counts intervals of raft's clock, each of which starts a pass.
+fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
+    let ticks = Rc::new(Cell::new(0));
+    let (inbox, counted) = (Rc::clone(inbox), Rc::clone(&ticks));
+    runtime::spawn_local(async move {
+        loop {
+            runtime::sleep(interval).await;
+            counted.set(counted.get() + 1);
+            inbox.wake();
+        }
+    })
+    .detach();
+    ticks
+}
+
+/// Work in each heartbeat interval, beside the member's.
+struct Heartbeat {
+    interval: Duration,
+    last: Instant,
+    /// When `/metrics` last got the traffic between members.
+    counted: Instant,
+}
+
+impl Heartbeat {
+    fn new(interval: Duration) -> Self {
+        Self { interval, last: Instant::now(), counted: Instant::now() }
+    }
+
+    fn beat(&mut self, member: &Member<ServerWorld>) {
+        let (now, world) = (Instant::now(), member.world());
+        let passed = now.duration_since(std::mem::replace(&mut self.last, now));
+        let (driver, shared) = (member.driver(), &world.shared);
+        // A leader sends heartbeats with each interval. They are late if two have passed.
+        if passed > 2 * self.interval && driver.leads() && !driver.is_alone() {
+            shared.metrics.heartbeat_late();
+        }
+        world.inbox.log_parts.replace(driver.durable_parts());
+        shared.metrics.disk_transfers(driver.disk_transfers());
+        let waited = self.interval * driver.write_ticks();
+        let begun = (!waited.is_zero()).then(|| now.checked_sub(waited)).flatten();
+        shared.progress.note_write(begun);
+        if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
+            self.counted = now;
+            let members = driver.published().members();
+            let traffic = peer_traffic::count(&world.transport, members, shared.identity.member);
+            shared.metrics.peers(traffic);
+        }
+    }
+}
+
+/// Runs passes until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
+///
+/// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and `is_checked` is set. `on_stop`
+/// is called once, when `stop` is set or this member was removed from the cluster.
+///
+/// # Errors
+/// The member had to end.
+pub async fn run(
+    mut member: Member<ServerWorld>,
+    tick: Duration,
+    stop: Arc<AtomicBool>,
+    mut recorder: EndRecorder,
+    is_checked: &Cell<bool>,
+    on_ready: impl FnOnce(),
+    on_stop: impl FnOnce(),
+) -> Result<End, Failure> {
+    let inbox = Rc::clone(&member.world().inbox);
+    let (ticks, timer) = (start_clock(&inbox, tick), Rc::new(Timer::default()));
+    let mut heartbeat = Heartbeat::new(tick);
+    let mut events = VecDeque::new();
+    let mut on_ready = Some(on_ready);
+    let mut on_stop = Some(on_stop);
+    inbox.wake();
+    loop {
+        inbox.wait().await;
+        // Tasks that are runnable now run first, so that their requests join this pass.
+        futures_lite::future::yield_now().await;
+        inbox.swap(&mut events);
+        for event in events.drain(..) {
+            member.receive(event)?;
+        }
+        // A process that was paused has not measured time: one tick replaces all that it missed.
+        let has_ticked = ticks.take() > 0;
+        if has_ticked {
+            member.tick()?;
+            heartbeat.beat(&member);
+        }
+        let next = member.pass()?;
+        recorder.update(member.driver().durable_end(), has_ticked);
+        inbox.log.set((member.driver().last_index(), member.driver().window_bytes()));
+        if next.is_now {
+            inbox.wake_after_arrivals();
+        }
+        if let Some(at) = next.at {
+            timer.set(&inbox, at);
+        }
+        // A stop may outlast the wait for a leader. It must not open the listeners again.
+        if on_stop.is_some()
+            && on_ready.is_some()
+            && is_checked.get()
+            && is_ready(&member)
+            && let Some(on_ready) = on_ready.take()
+        {
+            on_ready();
+        }
+        let is_signalled = stop.load(Ordering::Relaxed);
+        if is_signalled || member.is_removed() {
+            if let Some(on_stop) = on_stop.take() {
+                on_stop();
+            }
+            if let Some(end) = member.stop(is_signalled) {
+                member.world().transport.stop().await;
+                recorder.finish(member.driver().durable_end());
+                member.into_driver().close().await.map_err(Failure::Close)?;
+                return Ok(end);
+            }
+            if member.needs_pass() {
+                inbox.wake();
+            }
+        }
+    }
+}
+
+/// Whether clients can be served: there is a leader, and the cluster knows this member's name and URLs.
+fn is_ready(member: &Member<ServerWorld>) -> bool {
+    let shared = &member.world().shared;
+    member.can_serve() && is_published(&shared.published.load(), &shared.advertised)
+}

@@ -1,0 +1,133 @@
+//! Takes messages and requests of other members from the transport. It responds itself if the published data are enough, and
+//! hands everything else to the member.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use raft::eraftpb::Message;
+use tokio::sync::oneshot;
+use urd_base::ids::MemberId;
+use urd_member::PeerEvent;
+use urd_member::peer_request::{Kind, PeerRequest};
+use urd_runtime as runtime;
+
+use super::inbox::Inbox;
+use super::snapshots::Receiver;
+use crate::peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
+use crate::server::hashes::hasher::Hasher;
+use crate::server::repair::divergence;
+use crate::server::repair::rejoin::Rejoins;
+use crate::server::shard::Shared;
+use crate::server::start::member_list;
+use crate::server::system::stop::Stop;
+use crate::server::tasks::member_reports;
+
+/// See the module's page.
+pub struct PeerService {
+    pub inbox: Rc<Inbox>,
+    pub shared: Arc<Shared>,
+    pub snapshots: Rc<Receiver>,
+    pub hasher: Rc<Hasher>,
+    /// `None` without `--auto-rejoin`.
+    pub rejoins: Option<Rc<Rejoins>>,
+    pub stop: Stop,
+}
+
+impl Handler for PeerService {
+    fn message(&self, message: Message) {
+        self.inbox.push_peer(PeerEvent::Message(message));
+    }
+
+    fn unreachable(&self, peer: MemberId) {
+        self.inbox.push_peer(PeerEvent::Unreachable(peer));
+    }
+
+    fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
+        match (Kind::from_byte(kind), from) {
+            (Some(Kind::Members), _) => self.list_members(&body),
+            (Some(Kind::Rejoin), _) => match &self.rejoins {
+                Some(rejoins) => {
+                    // The changes go on if the requester gives up.
+                    let (rejoins, (sender, response)) = (Rc::clone(rejoins), oneshot::channel());
+                    runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
+                        .detach();
+                    Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
+                }
+                None => refuse("it runs without --auto-rejoin"),
+            },
+            (Some(Kind::Differs), Some(_)) => {
+                divergence::replace_own(&self.stop);
+                Box::pin(async { Ok(Bytes::new()) })
+            }
+            (Some(Kind::Hash), Some(_)) => self.hash(&body),
+            (Some(Kind::Report), Some(_)) => self.report(),
+            (Some(kind), Some(_)) => self.hand_over(kind, body),
+            (Some(_), None) => refuse("only members may send this request"),
+            (None, _) => refuse("unknown kind of request"),
+        }
+    }
+
+    fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
+        let ends = (from, self.shared.identity.member);
+        Rc::clone(&self.snapshots).receive(Rc::clone(&self.inbox), ends, &header, reader);
+    }
+
+    fn refused(&self, refusal: &Refusal) {
+        if refusal.reason == RefusalReason::Removed {
+            self.inbox.push_peer(PeerEvent::Removed);
+        }
+    }
+
+    /// A learner does not report it: voters that do not know of the removal yet may need the removed member.
+    fn was_removed(&self, member: MemberId) -> bool {
+        let published = self.shared.published.load();
+        let is_learner = published.view.members().is_learner(self.shared.identity.member);
+        published.view.is_removed(member) && !is_learner
+    }
+}
+
+impl PeerService {
+    fn list_members(&self, body: &[u8]) -> ResponseFuture {
+        if !member_list::is_request(body) {
+            return refuse("a request of another version");
+        }
+        let published = self.shared.published.load();
+        if published.view.members().is_empty() {
+            return refuse("this member has not joined the cluster yet");
+        }
+        let response =
+            member_list::response(self.shared.identity.cluster, published.view.members());
+        Box::pin(async move { Ok(response) })
+    }
+
+    fn report(&self) -> ResponseFuture {
+        let report = member_reports::own(&self.shared).encode_to_vec();
+        Box::pin(async move { Ok(report.into()) })
+    }
+
+    fn hand_over(&self, kind: Kind, body: Bytes) -> ResponseFuture {
+        let Some(request) = PeerRequest::decode(kind, body) else {
+            return refuse("malformed request");
+        };
+        let (ticket, response) = self.inbox.expect_response();
+        self.inbox.push_peer(PeerEvent::Request { ticket, request });
+        Box::pin(async move {
+            let response = response.await.map_err(|_| "this member is stopping".to_owned())?;
+            Ok(response.encode())
+        })
+    }
+
+    fn hash(&self, body: &[u8]) -> ResponseFuture {
+        let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
+            return refuse("malformed request for a hash");
+        };
+        let hash = self.hasher.hash(self.shared.published.load().view.clone(), revision);
+        Box::pin(async move { Ok(hash.await.map_err(|rejected| rejected.to_string())?.encode()) })
+    }
+}
+
+fn refuse(reason: &'static str) -> ResponseFuture {
+    Box::pin(async move { Err(reason.to_owned()) })
+}

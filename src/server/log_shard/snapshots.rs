@@ -1,0 +1,216 @@
+//! Snapshots between members: how they are sent and received, and how fast.
+//!
+//! [`member::snapshots`](urd_member::snapshots) describes why a member needs one, and how it is installed. Each travels on a
+//! separate connection, and another thread reads its pages.
+//!
+//! A snapshot shares the disk, the network and both ends' processors with writes. So the receiver pauses after each piece as long
+//! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses [`PAUSES`] times as
+//! long as that took. It does not pause while nobody writes, or if the entries that follow the snapshot, which are kept
+//! in memory, have used up more of their room than is sent of the snapshot ([`Pace`]).
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use protobuf::Message as _;
+use raft::eraftpb::Message;
+use tokio::sync::{Mutex, oneshot};
+use urd_base::ids::{Index, MemberId};
+use urd_base::limits;
+use urd_base::random;
+use urd_base::version::Feature;
+use urd_member::raft::message::snapshot_message;
+use urd_member::{Event, PeerEvent, snapshots};
+use urd_runtime as runtime;
+use urd_store::View;
+use urd_store::storage::Stream;
+use urd_wal::disk::Disk;
+
+use super::inbox::Inbox;
+use crate::peer::{SnapshotReader, Transport};
+use crate::server::shard::Shared;
+
+/// The receiver's longest pause after a piece.
+const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The sender's pause after a chunk, in units of the time that the chunk took.
+const PAUSES: u32 = 3;
+/// The sender's longest pause: on a slow disk a member should not wait much longer than it must.
+const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The part of [`limits::CATCH_UP_BYTES_MAX`] that may be used up at the end of a transfer: the entries that follow the snapshot
+/// are sent from there, too, and the time that a transfer takes varies.
+const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
+
+/// Receives snapshots, one at a time.
+pub struct Receiver {
+    disk: runtime::Disk,
+    /// Held while a snapshot has files. A later one ends its transfer, and waits until they are removed or installed.
+    turn: Mutex<()>,
+    shared: Arc<Shared>,
+}
+
+/// How fast a snapshot is sent.
+#[derive(Default)]
+struct Pace {
+    /// The log's last entry when the last chunk was sent.
+    last: Index,
+}
+
+impl Pace {
+    /// The pause after a chunk that took this long. `sent` is the part of the snapshot that was sent; the log ends at `last`, and
+    /// has `bytes` in memory.
+    fn pause(&mut self, took: Duration, sent: f64, (last, bytes): (Index, usize)) -> Duration {
+        let is_idle = std::mem::replace(&mut self.last, last) == last;
+        let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
+        let is_urgent = used as f64 > sent * ROOM_BYTES as f64;
+        if is_idle || is_urgent { Duration::ZERO } else { (took * PAUSES).min(SENDER_PAUSE_MAX) }
+    }
+}
+
+impl Receiver {
+    /// `disk` is the directory of the checkpoint.
+    pub fn new(disk: runtime::Disk, shared: Arc<Shared>) -> Rc<Self> {
+        Rc::new(Self { disk, turn: Mutex::new(()), shared })
+    }
+
+    /// Receives a snapshot, which `header` announces, and reports to the sender what became of it.
+    pub fn receive(
+        self: Rc<Self>,
+        inbox: Rc<Inbox>,
+        (from, own): (MemberId, MemberId),
+        header: &[u8],
+        mut reader: SnapshotReader,
+    ) {
+        let message = snapshot_message(header, from, own);
+        runtime::spawn_local(async move {
+            let (turn, begun) = (self.turn.lock().await, Instant::now());
+            let received = match message {
+                Err(malformed) => Err(format!("malformed announcement: {malformed}")),
+                Ok(message) => self.hand_over(&inbox, message, &mut reader).await,
+            };
+            drop(turn);
+            match &received {
+                Ok(()) => tracing::info!(%from, took = ?begun.elapsed(), "installed a snapshot"),
+                Err(reason) => tracing::warn!(%from, "did not install a snapshot: {reason}"),
+            }
+            // The sender may have disconnected. It will send another one.
+            reader.finish(received).await.ok();
+        })
+        .detach();
+    }
+
+    /// Writes a snapshot to disk, hands it to the member, and waits for the outcome.
+    async fn hand_over(
+        &self,
+        inbox: &Rc<Inbox>,
+        message: Message,
+        reader: &mut SnapshotReader,
+    ) -> Result<(), String> {
+        let (start, writing) = (Instant::now(), Cell::new(Duration::ZERO));
+        let begun = Cell::new(start);
+        let next = async || {
+            let chunk = reader.next().await.map_err(|error| error.to_string());
+            begun.set(Instant::now());
+            chunk
+        };
+        let pause = async || {
+            writing.set(writing.get() + begun.get().elapsed());
+            runtime::sleep(begun.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
+            begun.set(Instant::now());
+        };
+        let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
+        self.shared.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
+        let (sender, outcome) = oneshot::channel();
+        inbox.snapshot_outcome.replace(Some(sender));
+        inbox.push(Event::SnapshotArrived(Box::new(arrived)));
+        outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
+    }
+}
+
+/// Sends a snapshot, which `message` announces, to a member that lags.
+pub fn send(
+    inbox: &Rc<Inbox>,
+    transport: &Rc<Transport>,
+    disk: &runtime::Disk,
+    message: Message,
+    view: View,
+) {
+    let to = MemberId(message.to);
+    let (inbox, transport) = (Rc::clone(inbox), Rc::clone(transport));
+    let disk = disk.clone();
+    let index = message.get_snapshot().get_metadata().index;
+    runtime::spawn_local(async move {
+        tracing::info!(%to, index, "sending a snapshot to a member that lags");
+        let sent = match message.write_to_bytes() {
+            Err(error) => Err(format!("encode the announcement: {error}")),
+            Ok(header) => stream(&inbox, &transport, &disk, to, header.into(), view).await,
+        };
+        if let Err(error) = &sent {
+            tracing::warn!(%to, index, "the snapshot was not installed: {error}");
+        }
+        let (index, is_installed) = (Index(index), sent.is_ok());
+        inbox.push_peer(PeerEvent::SnapshotSent { to, index, is_installed });
+    })
+    .detach();
+}
+
+async fn stream(
+    inbox: &Inbox,
+    transport: &Transport,
+    disk: &runtime::Disk,
+    to: MemberId,
+    header: Bytes,
+    view: View,
+) -> Result<(), String> {
+    let version = transport.highest_version(to).unwrap_or(view.members().version());
+    let mut export = Some(if version.has(Feature::FileSnapshots) {
+        Stream::of(&view)
+    } else {
+        tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
+        let number = random::unpredictable().map_err(|error| error.to_string())?;
+        Stream::of_tree(disk, &view, number).await.map_err(|error| error.to_string())?
+    });
+    drop(view);
+    let mut begun: Option<Instant> = None;
+    let mut pace = Pace::default();
+    let next = async || {
+        let mut source = export.take().ok_or("the chunk before has failed")?;
+        if let Some(begun) = begun {
+            let (took, sent) = (begun.elapsed(), source.progress());
+            runtime::sleep(pace.pause(took, sent, inbox.log.get())).await;
+        }
+        begun = Some(Instant::now());
+        // That thread, not this one, waits for pages that are not in memory.
+        let read = move || {
+            let chunk = source.next_chunk();
+            (source, chunk)
+        };
+        let (source, chunk) = disk.compute(read).await;
+        export = Some(source);
+        chunk
+    };
+    let sent = transport.send_snapshot(to, header, next).await;
+    sent.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_gives_way_to_writes_unless_entries_pile_up() {
+        let mut pace = Pace::default();
+        let took = Duration::from_millis(10);
+        let usual = limits::WINDOW_BYTES_MAX;
+        assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), Duration::ZERO, "nobody writes");
+        assert_eq!(pace.pause(took * 100, 0.1, (Index(6), usual)), SENDER_PAUSE_MAX);
+        // A tenth of the room is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
+        let tenth = usual + ROOM_BYTES / 10;
+        assert_eq!(pace.pause(took, 0.2, (Index(7), tenth)), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.05, (Index(8), tenth)), Duration::ZERO);
+        let all = limits::CATCH_UP_BYTES_MAX;
+        assert_eq!(pace.pause(took, 1.0, (Index(9), all)), Duration::ZERO);
+    }
+}

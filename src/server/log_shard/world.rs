@@ -1,0 +1,363 @@
+//! The member's world in the server: the log shard's executor, its disk, the mesh and the connections to peers.
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use raft::eraftpb::Message;
+use urd_base::ids::{MemberId, Revision};
+use urd_base::version::Version;
+use urd_member::peer_request::{PeerRequest, PeerResponse};
+use urd_member::prefetch::Prefetched;
+use urd_member::published::Published;
+use urd_member::raft::Write;
+use urd_member::stages::Stages;
+use urd_member::{
+    Applied, Connection, Event, Measurement, PeerEvent, RequestId, Response, Ticket, World, Written,
+};
+use urd_runtime as runtime;
+use urd_store::View;
+use urd_store::auth::Change;
+use urd_store::command::Batch;
+use urd_store::lease::LeaseChange;
+use urd_store::members::Members;
+use urd_store::tree::Format;
+use urd_wal::Waiting;
+
+use super::inbox::Inbox;
+use super::snapshots;
+use crate::api::operations::Operations;
+use crate::api::slow::Details;
+use crate::api::v2;
+use crate::peer::Transport;
+use crate::server::data_dir::refuse_first_release;
+use crate::server::mesh::ToShard;
+use crate::server::mesh::port::Port;
+use crate::server::shard::tokens;
+use crate::server::shard::{Shared, unix_nanoseconds};
+use crate::server::start::member_list;
+
+/// See the module's page.
+pub struct ServerWorld {
+    pub inbox: Rc<Inbox>,
+    pub shared: Arc<Shared>,
+    /// In the order of the shards' numbers.
+    pub ports: Vec<Rc<Port>>,
+    pub transport: Rc<Transport>,
+    pub data_dir: PathBuf,
+    /// The directory of the store.
+    pub disk: runtime::Disk,
+    /// Numbers of the last published data.
+    pub last: Cell<Last>,
+    /// The learners as of the last change of the members.
+    pub learners: RefCell<Vec<MemberId>>,
+}
+
+/// Numbers of the last published data, by which the next are compared.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Last {
+    leader: Option<MemberId>,
+    revision: Revision,
+    v2_index: u64,
+    /// Whether authentication is enabled, and its revision.
+    auth: (bool, u64),
+    /// Whether guests may use the v2 API although authentication is enabled.
+    is_v2_open: bool,
+}
+
+impl World for ServerWorld {
+    type Disk = runtime::Disk;
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn unix_nanoseconds(&self) -> i64 {
+        unix_nanoseconds()
+    }
+
+    fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
+        runtime::sleep(duration)
+    }
+
+    fn spawn(&self, job: impl Future<Output = Event<runtime::Disk>> + 'static) {
+        let inbox = Rc::clone(&self.inbox);
+        runtime::spawn_local(async move { inbox.push(job.await) }).detach();
+    }
+
+    fn write(&self, mut write: Write, waiting: Waiting, after_messages: bool) -> Option<Written> {
+        let bytes = write.bytes;
+        if waiting == Waiting::Thread && !after_messages {
+            let begun = Instant::now();
+            let polled = write.done.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            // Otherwise the write waits for space on the disk.
+            if let Poll::Ready(result) = polled {
+                return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
+            }
+        }
+        let inbox = Rc::clone(&self.inbox);
+        runtime::spawn_local(async move {
+            if waiting == Waiting::Thread {
+                // A new task begins at once. The tasks that send messages to peers are runnable by now, and run before one that
+                // yields.
+                futures_lite::future::yield_now().await;
+            }
+            let begun = Instant::now();
+            let result = write.done.await;
+            inbox.push(Event::Written(Written {
+                result,
+                waiting,
+                bytes,
+                begun,
+                ended: Instant::now(),
+            }));
+        })
+        .detach();
+        None
+    }
+
+    /// Notes in the data directory if the first release cannot read the checkpoint.
+    fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static {
+        let data_dir = (format > Format::V1).then(|| self.data_dir.clone());
+        async move {
+            let Some(data_dir) = data_dir else { return };
+            let noted = move || refuse_first_release(&data_dir);
+            if let Err(error) = runtime::spawn_blocking(noted).await {
+                // The first release refuses the checkpoint's format anyway, with a text that is less clear.
+                tracing::warn!("{error}");
+            }
+        }
+    }
+
+    fn is_short_of_memory(&self, view: &View) -> bool {
+        let prefetcher = &self.inbox.prefetcher;
+        if prefetcher.look(Instant::now(), view.revision()) {
+            let is_on = prefetcher.is_on();
+            tracing::debug!(is_on, "prefetching has changed");
+            view.expect_scattered_reads(is_on);
+        }
+        prefetcher.is_worth_prefetching()
+    }
+
+    fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static) {
+        let done = self.inbox.prefetcher.run(work);
+        self.spawn(async move { Event::Prefetched(done.await) });
+    }
+
+    fn has_served_reads(&self) -> bool {
+        self.inbox.has_served_reads.take()
+    }
+
+    fn respond(&self, shard: usize, response: Response) {
+        let port = self.ports.get(shard).expect("invariant: every shard has a port");
+        port.post(ToShard::Response(response));
+    }
+
+    fn publish(&self, published: Published) {
+        let shared = &self.shared;
+        let view = &published.view;
+        let now = Last {
+            leader: published.leader,
+            revision: view.revision(),
+            v2_index: view.v2_index(),
+            is_v2_open: v2::is_open_to_guests(&shared.limits, view),
+            auth: (view.auth().is_enabled(), view.auth().revision()),
+        };
+        let last = self.last.replace(now);
+        if now.leader != last.leader {
+            shared.metrics.leader_changed(now.leader.is_some());
+            log_leader(&published, shared.identity.member);
+        }
+        if now.is_v2_open && !last.is_v2_open {
+            tracing::warn!(
+                "authentication is enabled, but --enable-v2=true lets anybody use the v2 API and fill the quota: \
+                 remove that setting, or enable v2's own authentication"
+            );
+        }
+        let bytes = published.sizes.bytes_in_use;
+        shared.compaction_hashes.follow(view, bytes, &shared.cpus);
+        shared.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
+        let is_migrating = view.mirror().is_some() || shared.migration.is_on();
+        shared.published.store(Arc::new(published));
+        shared.is_auth_enabled.store(now.auth.0, Relaxed);
+        if is_migrating {
+            shared.migration.note(&shared.published.load().view);
+        }
+        // A watcher's user may have lost a permission.
+        let has_news = (now.revision, now.auth) != (last.revision, last.auth);
+        let has_v2_news = (now.v2_index, now.auth) != (last.v2_index, last.auth);
+        if has_news || has_v2_news {
+            self.notify_watchers(has_news, has_v2_news);
+        }
+    }
+
+    fn follow_logins(&self, changes: Vec<Change>) {
+        let published = self.shared.published.load();
+        let (tokens, has_ended) = tokens::after(changes, published.view.auth(), Instant::now());
+        if tokens.is_empty() && !has_ended {
+            return;
+        }
+        for port in &self.ports {
+            port.post(ToShard::Tokens { tokens: Arc::clone(&tokens), has_ended });
+        }
+    }
+
+    fn has_watchers_before(&self, revision: Revision) -> bool {
+        !self.shared.watching.iter().all(|watching| watching.is_past(revision))
+    }
+
+    fn send(&self, messages: Vec<Message>) {
+        self.transport.send(messages);
+    }
+
+    fn send_snapshot(&self, message: Message, view: View) {
+        snapshots::send(&self.inbox, &self.transport, &self.disk, message, view);
+    }
+
+    fn end_snapshot(&self, outcome: Result<(), String>) {
+        if let Some(sender) = self.inbox.snapshot_outcome.take() {
+            // The peer may have disconnected.
+            sender.send(outcome).ok();
+        }
+    }
+
+    fn request(&self, to: MemberId, id: RequestId, request: PeerRequest) {
+        let transport = Rc::clone(&self.transport);
+        let timeout = self.shared.limits.request_timeout();
+        self.spawn(async move {
+            let (kind, body) = request.encode();
+            let response = match transport.request(to, kind as u8, body, timeout).await {
+                Ok(body) => PeerResponse::decode(kind, body),
+                Err(error) => {
+                    tracing::debug!(%to, %error, "no response of the leader");
+                    None
+                }
+            };
+            Event::Peer(PeerEvent::Response { id, response })
+        });
+    }
+
+    fn respond_to_peer(&self, ticket: Ticket, response: PeerResponse) {
+        self.inbox.respond(ticket, response);
+    }
+
+    fn connection(&self, member: MemberId) -> Option<Connection> {
+        let age = self.transport.connected_since(member)?.elapsed();
+        let (understands, priority) =
+            (self.transport.highest_version(member), self.transport.priority(member));
+        Some(Connection { age, understands, priority })
+    }
+
+    fn follow_members(&self, members: &Members, leads: bool) {
+        let own = self.shared.identity.member;
+        self.transport.set_peers(&member_list::peers(members.iter(), own));
+        let is_promoted = |id: &&MemberId| members.get(**id).is_some() && !members.is_learner(**id);
+        let before = self.learners.replace(learners(members));
+        if leads {
+            self.shared.metrics.learners_promoted(before.iter().filter(is_promoted).count());
+        }
+    }
+
+    fn require_version(&self, version: Version) {
+        self.transport.require_version(version);
+    }
+
+    fn measure(&self, measurement: Measurement<'_>) {
+        let (metrics, slow) = (&self.shared.metrics, &self.shared.slow);
+        match measurement {
+            Measurement::LogWrite { took, bytes } => metrics.wal_write(took, bytes as u64),
+            Measurement::Commit(took) => metrics.commit(took, slow.apply),
+            Measurement::Applied { applied, took } => self.measure_applied(applied, took),
+            Measurement::Stages { stages, requests } => {
+                let Stages { queue, log_write, replication, apply, .. } = stages;
+                metrics.put([queue, log_write, replication, apply], requests as u64);
+            }
+            Measurement::Checkpoint(took) => metrics.checkpoint(took, took),
+            Measurement::Compaction { took, changes, ended } => {
+                metrics.compacted(took, changes);
+                if let Some(took) = ended {
+                    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                    metrics.compaction_ended(took, now.as_secs());
+                }
+            }
+            Measurement::DefragmentationBegun => metrics.defragmentation_begun(),
+            Measurement::DefragmentationEnded(took) => metrics.defragmentation_ended(took),
+            Measurement::RequestsFailed(requests) => metrics.failed(requests),
+            Measurement::ReadsRepeated(reads) => metrics.reads_slow(reads),
+            Measurement::ReadsFailed(reads) => metrics.reads_failed(reads),
+            Measurement::LeasesRenewed(leases_renewed) => {
+                metrics.operations(&Operations { leases_renewed, ..Operations::default() });
+            }
+            Measurement::EntryPrefetched => metrics.prefetched(),
+            Measurement::Installing(is_so) => metrics.installing(is_so),
+            Measurement::Pending(proposals) => metrics.pending(proposals),
+            Measurement::QuotaNearlyUsed(is_so) => metrics.quota_nearly_used(is_so),
+        }
+    }
+}
+
+impl ServerWorld {
+    /// Notifies the shards that have watchers and have not been notified already.
+    fn notify_watchers(&self, has_news: bool, has_v2_news: bool) {
+        for (watching, port) in self.shared.watching.iter().zip(&self.ports) {
+            let is_wanted = (has_news && watching.has_watchers.load(SeqCst))
+                || (has_v2_news && watching.has_v2_watchers.load(SeqCst));
+            if is_wanted && !watching.is_notified.swap(true, SeqCst) {
+                port.post(ToShard::Published);
+            }
+        }
+    }
+
+    fn measure_applied(&self, applied: &Applied, took: Duration) {
+        let metrics = &self.shared.metrics;
+        let mut operations = Operations::default();
+        for change in applied.leases() {
+            operations.add_lease(change);
+            if let LeaseChange::Granted { ttl, .. } = change {
+                let seconds = u64::try_from(*ttl).unwrap_or_default();
+                metrics.lease_granted(Duration::from_secs(seconds));
+            }
+        }
+        let outcomes = applied.outcomes().flatten();
+        outcomes.clone().flatten().for_each(|response| operations.add(response));
+        metrics.applied(outcomes, took);
+        metrics.operations(&operations);
+        if took > self.shared.slow.apply {
+            self.warn_of_slow_apply(applied, took);
+        }
+    }
+
+    #[cold]
+    fn warn_of_slow_apply(&self, applied: &Applied, took: Duration) {
+        let requests = applied.outcomes().map(Vec::len).sum();
+        if requests == 0 {
+            return;
+        }
+        let details = || {
+            let batch = applied.first_entry().and_then(|entry| Batch::decode(entry.clone()).ok());
+            let first = batch.as_ref().and_then(|batch| batch.commands().first());
+            first.map_or_else(Details::default, |it| Details::of_command(it, None)).among(requests)
+        };
+        self.shared.slow.warn_of_apply(took, "", details);
+    }
+}
+
+/// The learners among `members`.
+pub fn learners(members: &Members) -> Vec<MemberId> {
+    let learners = members.iter().filter(|member| member.is_learner);
+    learners.map(|member| MemberId(member.id)).collect()
+}
+
+fn log_leader(published: &Published, own: MemberId) {
+    let term = published.term.0;
+    match published.leader {
+        Some(leader) if leader == own => tracing::info!(term, "this member leads"),
+        Some(leader) => tracing::info!(%leader, term, "a member leads"),
+        None => tracing::warn!(term, "there is no leader"),
+    }
+}

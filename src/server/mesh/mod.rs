@@ -1,0 +1,121 @@
+//! The messages between shards and the log shard, and the channels that carry them.
+//!
+//! A message is posted without waiting. An [`Outbox`] hands messages to the channel in order; while the channel is full, a task
+//! does that. The number of messages is bounded by the shards: each has a bounded number of requests without a response, and the
+//! member responds to each once.
+
+pub(super) mod port;
+pub(super) mod uplink;
+pub(super) mod watching;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use urd_member::{Request, Response};
+use urd_runtime::channel::{self, ReceivingEnd, Sender, SendingEnd};
+use urd_runtime::{self as runtime, AcceptedTcpStream};
+
+use super::log_shard::signal::Signal;
+use crate::auth::SimpleToken;
+use crate::net::ListenerOptions;
+
+/// Messages that a channel holds.
+const CHANNEL_MESSAGES: usize = 256;
+
+/// A request of a shard.
+pub struct ToLog {
+    pub shard: usize,
+    pub request: Request,
+}
+
+/// A message of the log shard's executor to a shard.
+pub enum ToShard {
+    /// The member's response to a request.
+    Response(Response),
+    /// Tokens that were assigned to users. The responses to these logins, and to later reads, follow.
+    Tokens {
+        tokens: Arc<[Arc<SimpleToken>]>,
+        /// Authentication was disabled meanwhile, which has ended all earlier tokens.
+        has_ended: bool,
+    },
+    /// New data were published, and this shard has watchers.
+    Published,
+    /// Serve this connection.
+    Connection(AcceptedTcpStream, ListenerOptions),
+    /// Respond to all calls, then close the connections.
+    Drain,
+    /// The log is closed, and the shard's executor can end.
+    End,
+}
+
+/// The channel ends of a shard other than the log shard.
+pub type ShardEnd = (SendingEnd<ToLog>, ReceivingEnd<ToShard>);
+
+/// The two ends of the channels between the log shard and one other shard, before their executors run.
+pub struct Link {
+    /// For the log shard.
+    pub log_end: (SendingEnd<ToShard>, ReceivingEnd<ToLog>),
+    /// For the other shard.
+    pub shard_end: ShardEnd,
+}
+
+/// Makes a link.
+pub fn link() -> Link {
+    let io = runtime::choice().io;
+    let (to_shard, at_shard) = channel::bounded(io, CHANNEL_MESSAGES);
+    let (to_log, at_log) = channel::bounded(io, CHANNEL_MESSAGES);
+    Link { log_end: (to_shard, at_log), shard_end: (to_log, at_shard) }
+}
+
+/// Posts messages to another executor, in order.
+pub struct Outbox<T: Send + 'static> {
+    sender: Rc<Sender<T>>,
+    /// Messages that found the channel full.
+    queue: Rc<RefCell<VecDeque<T>>>,
+    queued: Rc<Signal>,
+    /// Whether the task below is at work: until it is done, later messages queue behind its own.
+    draining: Rc<Cell<bool>>,
+}
+
+impl<T: Send + 'static> Outbox<T> {
+    /// Must be called on the executor that will post.
+    pub async fn connect(sender: SendingEnd<T>) -> Self {
+        let outbox = Self {
+            sender: Rc::new(sender.connect().await),
+            queue: Rc::default(),
+            queued: Rc::default(),
+            draining: Rc::default(),
+        };
+        let (sender, queue) = (Rc::clone(&outbox.sender), Rc::clone(&outbox.queue));
+        let (queued, draining) = (Rc::clone(&outbox.queued), Rc::clone(&outbox.draining));
+        runtime::spawn_local(async move {
+            loop {
+                queued.wait().await;
+                loop {
+                    let Some(message) = queue.borrow_mut().pop_front() else { break };
+                    if !sender.send(message).await {
+                        return;
+                    }
+                }
+                draining.set(false);
+            }
+        })
+        .detach();
+        outbox
+    }
+
+    /// Sends `message`, now or as soon as there is room. It is dropped if the other executor has ended.
+    pub fn post(&self, message: T) {
+        if self.draining.get() {
+            self.queue.borrow_mut().push_back(message);
+            return;
+        }
+        if let Err(message) = self.sender.try_send(message) {
+            self.queue.borrow_mut().push_back(message);
+            self.draining.set(true);
+            self.queued.set();
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! The way from the log shard's executor to a shard.
+
+use std::rc::Rc;
+
+use super::{Outbox, ToShard};
+use crate::server::listeners::frontend::Frontend;
+
+/// See the module's page.
+pub enum Port {
+    /// The shard on the same executor.
+    Local(Rc<Frontend>),
+    Mesh(Outbox<ToShard>),
+}
+
+impl Port {
+    pub fn post(&self, message: ToShard) {
+        match self {
+            Self::Local(frontend) => frontend.receive(message),
+            Self::Mesh(outbox) => outbox.post(message),
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The way from a shard to the log shard.
+
+use std::rc::Rc;
+
+use super::{Outbox, ToLog};
+use crate::server::log_shard::inbox::Inbox;
+
+/// See the module's page.
+pub enum Uplink {
+    /// This shard is on the log shard's executor.
+    Local(Rc<Inbox>),
+    /// Through the mesh.
+    Mesh(Outbox<ToLog>),
+}
+
+impl Uplink {
+    pub fn post(&self, message: ToLog) {
+        match self {
+            Self::Local(inbox) => inbox.push_request(message),
+            Self::Mesh(outbox) => outbox.post(message),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Tokens that the log assigns to users. Each shard has a map of them.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use urd_store::auth::{Auth, Change};
+
+use crate::auth::{Secret, SimpleToken};
+
+/// The tokens that are valid after `changes`, and whether all earlier ones have ended. `auth` has the users after the changes.
+pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<SimpleToken>]>, bool) {
+    let mut tokens: Vec<Arc<SimpleToken>> = Vec::new();
+    let mut has_ended = false;
+    for change in changes {
+        match change {
+            Change::Login { user, token } => {
+                // A user that is gone has no tokens.
+                if let Some(hash) = auth.user(&user).map(|user| user.password_hash().clone()) {
+                    tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
+                }
+            }
+            // Earlier tokens have the user's former hash, which ends them. These have the present one.
+            Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
+            Change::Disabled => {
+                tokens.clear();
+                has_ended = true;
+            }
+            Change::Enabled => {}
+        }
+    }
+    (tokens.into(), has_ended)
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_base::ids::{Index, Term};
+    use urd_proto::etcdserverpb::AuthUserAddRequest;
+    use urd_store::Store;
+    use urd_store::auth::Request;
+    use urd_store::command::{Batch, BatchBuilder, Command};
+
+    use super::*;
+
+    fn login(user: &str, token: &str) -> Change {
+        Change::Login { user: user.into(), token: token.to_owned() }
+    }
+
+    #[test]
+    fn tokens_end_with_their_user_and_with_authentication() {
+        let mut store = Store::new();
+        let mut batch = BatchBuilder::default();
+        for name in ["alice", "bob"] {
+            let request = AuthUserAddRequest { name: name.to_owned(), ..Default::default() };
+            batch.append_command(&Command::Auth(Request::UserAdd(request)));
+        }
+        store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap());
+        let left = |changes: Vec<Change>| {
+            let (tokens, has_ended) = after(changes, store.auth(), Instant::now());
+            (tokens.iter().map(|token| token.user().to_owned()).collect::<Vec<_>>(), has_ended)
+        };
+        let both = || vec![login("alice", "a"), login("bob", "b"), login("gone", "c")];
+        assert_eq!(left(both()), (vec!["alice".to_owned(), "bob".to_owned()], false));
+        let logout = Change::Logout { user: "alice".into() };
+        let changes = [both(), vec![logout, login("alice", "d")]].concat();
+        assert_eq!(left(changes), (vec!["bob".to_owned(), "alice".to_owned()], false));
+        let changes = [both(), vec![Change::Disabled, Change::Enabled, login("bob", "e")]].concat();
+        assert_eq!(left(changes), (vec!["bob".to_owned()], true));
+    }
+}

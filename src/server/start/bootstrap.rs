@@ -1,0 +1,105 @@
+//! A member's identity and data at its first start.
+//!
+//! | start | identity | data |
+//! |---|---|---|
+//! | in a new cluster | from the flags: all first members compute the same | the first members, as after a snapshot at index 1 |
+//! | in a running cluster | from its members, at their peer URLs | none: the leader sends a snapshot |
+//! | later ones | `identity.json` | the newest checkpoint; without one, as at the first start |
+//!
+
+use urd_base::identity::InitialMember;
+use urd_base::ids::Index;
+use urd_base::url::{self, Url};
+use urd_proto::etcdserverpb::Member;
+use urd_store::Store;
+use urd_wal::Entries;
+use urd_wal::disk::ReadDisk;
+
+use super::member_list::MemberList;
+use super::resolver::Resolver;
+use crate::config::Config;
+use crate::server::data_dir::StoredIdentity;
+use crate::server::error::RunError;
+
+/// Adds the first members to a store without members: that of a new cluster, or of a version that did not store members.
+/// `entries` is the log that will be applied to it.
+pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &Entries<'_, D>) {
+    let first: Vec<Member> = stored.initial_members.iter().map(record).collect();
+    if first.is_empty() || !store.members().is_empty() {
+        return;
+    }
+    // Only versions that did not store members began a log at index 1.
+    let is_older = entries.first() == 1 && entries.last() > 0;
+    if store.applied() == Index(0) && !is_older {
+        store.bootstrap(&first);
+    } else {
+        store.set_members(&first);
+    }
+}
+
+/// A first member as a record of the store.
+pub fn record(first: &InitialMember) -> Member {
+    Member {
+        id: first.id,
+        name: first.name.clone(),
+        peer_ur_ls: first.peer_urls.clone(),
+        ..Member::default()
+    }
+}
+
+#[must_use]
+pub fn of_new_cluster(config: &Config) -> StoredIdentity {
+    let identity = config.identity();
+    StoredIdentity::new(identity.cluster.0, identity.member.0, config.initial_members())
+}
+
+/// The identity of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify it.
+///
+/// # Errors
+/// `--initial-cluster` has other members than the cluster. The texts are etcd's.
+pub fn join(
+    running: &MemberList,
+    config: &Config,
+    resolver: &Resolver,
+) -> Result<StoredIdentity, RunError> {
+    let local = &config.initial_cluster.members;
+    let invalid = |reason: String| RunError::Join { cluster: running.to_string(), reason };
+    if running.members.len() != local.len() {
+        return Err(invalid("member count is unequal".to_owned()));
+    }
+    let mut own = None;
+    for member in &running.members {
+        let known: Vec<Url> =
+            member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let mut reason = String::new();
+        // Names are resolved only if no URLs match as text: the name of a member that is down may not resolve.
+        let equal = local.iter().find(|(_, urls)| url::are_equivalent(&known, urls));
+        let found = equal.or_else(|| {
+            local.iter().find(|(_, urls)| match resolver.are_same(&known, urls) {
+                Ok(is_same) => is_same,
+                Err(unresolved) => {
+                    reason = format!("; {unresolved}");
+                    false
+                }
+            })
+        });
+        let Some((name, _)) = found else {
+            return Err(invalid(format!(
+                "unmatched member while checking PeerURLs: no match found for existing member \
+                     ({:x}, {:?}){reason}",
+                member.id, member.peer_ur_ls
+            )));
+        };
+        if *name == config.name {
+            own = Some(member);
+        }
+    }
+    let Some(own) = own else {
+        return Err(invalid(format!("no member has the peer URLs of {:?}", config.name)));
+    };
+    let learners = running.members.iter().filter(|member| member.is_learner).count() as u64;
+    if learners > config.max_learners {
+        return Err(invalid("too many learner members in cluster".to_owned()));
+    }
+    Ok(StoredIdentity::new(running.cluster.0, own.id, Vec::new()))
+}

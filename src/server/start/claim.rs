@@ -1,0 +1,132 @@
+//! The identity of this member, from its data directory. A first start derives it from the flags and from the members that
+//! run already.
+//!
+//! `identity.json` never changes. So a first start writes it only after it has opened its ports (`contents::create`): if a port
+//! is in use, the next start is a first one again.
+
+use std::sync::Arc;
+
+use urd_base::ids::MemberId;
+use urd_base::url;
+use urd_client::tls::Identity;
+
+use super::bootstrap;
+use super::discovery;
+use super::first_flags::FirstFlags;
+use super::member_list::MemberList;
+use super::resolver::Resolver;
+use crate::config::{ClusterState, Config, Discovery};
+use crate::server::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
+use crate::server::error::RunError;
+use crate::server::repair::{rejoin, restart};
+use crate::server::system::stop::Stop;
+
+/// The identity of this member, with what a start needs to know of its cluster.
+pub struct Claim {
+    /// The ids, and the first members of the cluster.
+    pub identity: StoredIdentity,
+    /// The cluster that this member joins, until it has its first data.
+    pub running: Option<MemberList>,
+    /// At a later start, the flags that only a first start uses.
+    pub first_flags: FirstFlags,
+    /// Whether the data directory was empty.
+    pub is_first: bool,
+}
+
+impl Claim {
+    /// Reads the data directory. A first start checks the flags that only it uses, and asks the other members.
+    pub fn find(
+        config: &Config,
+        data_dir: &DataDir,
+        certificates: &Arc<Identity>,
+        stop: &Stop,
+    ) -> Result<Self, RunError> {
+        if let Some(mut identity) = data_dir.stored_identity()? {
+            let first_flags = FirstFlags::new(config, &identity);
+            if config.discovery.is_some() {
+                tracing::info!(
+                    "ignoring the flags for discovery, which count for a first start only"
+                );
+            }
+            identity.complete(&config.name, &url::texts(&config.initial_advertise_peer_urls));
+            let has_state = std::fs::metadata(config.tree_dir().join(CHECKPOINT_FILE))
+                .is_ok_and(|file| file.len() > 0);
+            // It has joined the cluster, and has not received a snapshot yet.
+            let is_joining = identity.initial_members.is_empty() && !has_state;
+            let running = if is_joining {
+                let found = match config.discovery {
+                    Some(Discovery::Dns(_)) => {
+                        discovery::complete(config, &Resolver::new(stop), stop)?
+                    }
+                    // A token leads only to the members of a new cluster.
+                    _ => None,
+                };
+                Some(discovery::await_members(
+                    found.as_ref().unwrap_or(config),
+                    certificates,
+                    stop,
+                )?)
+            } else {
+                None
+            };
+            return Ok(Self { identity, running, first_flags, is_first: false });
+        }
+        let resolver = Resolver::new(stop);
+        let found = discovery::complete(config, &resolver, stop)?;
+        let config = found.as_ref().unwrap_or(config);
+        let checked = config.validate_first_start(|urls, others| resolver.are_same(urls, others));
+        stop.check()?;
+        checked?;
+        let first = config.identity().member;
+        let rejoined = config.auto_rejoin.then(|| rejoin::ask(config, first, certificates, stop));
+        let (identity, running) =
+            match (rejoined.transpose()?.flatten(), config.initial_cluster_state) {
+                (Some((running, own)), _) => {
+                    tracing::info!(member = %own, "joining the cluster as a new member");
+                    (StoredIdentity::new(running.cluster.0, own.0, Vec::new()), Some(running))
+                }
+                _ if restart::ORIGIN.has_opened => return Err(RunError::Wiped),
+                (None, ClusterState::New) => (of_new_cluster(config, certificates, stop)?, None),
+                (None, ClusterState::Existing) => {
+                    let running = discovery::members(config, certificates, stop)?;
+                    (bootstrap::join(&running, config, &resolver)?, Some(running))
+                }
+            };
+        stop.check()?;
+        Ok(Self { identity, running, first_flags: FirstFlags::default(), is_first: true })
+    }
+
+    /// Whether this start begins a new cluster, alone or with other members.
+    pub fn begins_cluster(&self) -> bool {
+        self.is_first && self.running.is_none()
+    }
+}
+
+fn of_new_cluster(
+    config: &Config,
+    certificates: &Arc<Identity>,
+    stop: &Stop,
+) -> Result<StoredIdentity, RunError> {
+    let mut fresh = bootstrap::of_new_cluster(config);
+    if let Some(Discovery::Dns(_)) = config.discovery {
+        // The members start from equal stores, but each knows only its own name. They publish their names later.
+        fresh.initial_members.iter_mut().for_each(|member| member.name.clear());
+    }
+    let own = MemberId(fresh.member_id);
+    if config.initial_cluster.members.len() == 1 {
+        return Ok(fresh);
+    }
+    // Members that run already know whether this one has run before. None of them has to run.
+    match discovery::members(config, certificates, stop) {
+        Ok(running) if running.cluster.0 == fresh.cluster_id && running.has_started(own) => {
+            Err(RunError::AlreadyBootstrapped(own))
+        }
+        Err(error @ RunError::MemberIsEtcd { .. }) => {
+            // That member's program may be exchanged next.
+            tracing::warn!("{error}");
+            Ok(fresh)
+        }
+        Err(RunError::Stopped) => Err(RunError::Stopped),
+        _ => Ok(fresh),
+    }
+}

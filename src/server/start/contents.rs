@@ -1,0 +1,263 @@
+//! Finds out what a data directory holds, and prepares it for a start.
+//!
+//! As in etcd, `member` is the whole state of a member, and other files in the data directory do not count. A start never
+//! ignores data in `member`: they would seem to be lost, or a restore would have no effect.
+//!
+//! A later start must find the log. Without the `--wal-dir` of before, or before its disk is mounted, the directory is empty,
+//! and a new log there would forget every write since the last checkpoint, and the member's votes. Segments show that the
+//! directory is the right one. A member makes its first checkpoint file after them and before it serves: without one, an
+//! earlier start has failed, and there is nothing to find.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use urd_base::command_line;
+use urd_member::repair::marker::Marker;
+
+use crate::config::{self, Config, MEMBER};
+use crate::server::data_dir::{
+    CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, StoredIdentity, etcd_paths,
+    flat, has_log, io_error, is_of_log, log_owner, make_private, names,
+};
+use crate::server::listeners::certificates;
+use crate::server::repair::known::{Known, MEMBERS};
+
+/// The configuration with the data directory to use. Without `--data-dir` that is etcd's default, if it exists or this program
+/// is called `etcd`, unless Urd's default has a member.
+pub fn with_data_dir(config: &Config) -> Config {
+    let mut config = config.clone();
+    if config.is_data_dir_given {
+        return config;
+    }
+    let of_etcd = PathBuf::from(format!("{}.etcd", config.name));
+    if [MEMBER, IDENTITY].iter().any(|name| config.data_dir.join(name).exists()) {
+        if of_etcd.join(MEMBER).exists() {
+            let (used, ignored) = (config.data_dir.display(), of_etcd.display());
+            tracing::warn!("using {used}, and ignoring {ignored}: choose one with --data-dir");
+        }
+    } else if of_etcd.is_dir() || command_line::is_called("etcd") {
+        config.data_dir = of_etcd;
+    }
+    config
+}
+
+/// Checks the directories, and moves the files of an earlier release. A refusal changes nothing. The data of an etcd must be
+/// taken over before.
+pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
+    if data_dir.layout() != Layout::Current {
+        if let Some(other) = data_in_member(config)? {
+            return Err(DataDirError::BesideFlat { data_dir: config.data_dir.clone(), other });
+        }
+        if data_dir.layout() == Layout::Flat {
+            data_dir.stored_identity()?;
+            find_log(config, &config.data_dir)?;
+        }
+        data_dir.move_to_member(config.wal_dir.as_deref())?;
+    }
+    data_dir.link_flat();
+    let known = Known::read(&config.state_dir());
+    known.iter().try_for_each(|known| known.restore_identity(&config.state_dir()))?;
+    let has_peers = known.is_some_and(|known| known.members().len() > 1);
+    match data_dir.stored_identity()? {
+        Some(_) => match check_later_start(config) {
+            // An empty `--wal-dir` is more likely a disk that is not mounted.
+            Err(DataDirError::NoLog { directory, other: None })
+                if has_peers && config.wal_dir.is_none() =>
+            {
+                make_private(&config.tree_dir())?;
+                let marker = config.tree_dir().join(Marker::Check.file_name());
+                tracing::error!("{} has no log", directory.display());
+                fs::write(&marker, "").map_err(|source| io_error("create", &marker, source))
+            }
+            checked => checked,
+        },
+        None => check_first_start(config),
+    }
+}
+
+/// Creates and locks the member's directories. `fresh` is the identity of a first start: after an error, such a start leaves no
+/// `member`.
+pub fn create(
+    config: &Config,
+    data_dir: &mut DataDir,
+    fresh: Option<&StoredIdentity>,
+) -> Result<(), DataDirError> {
+    if fresh.is_some() {
+        // The other members may have taken long to respond.
+        check_first_start(config)?;
+    }
+    let created = create_directories(config, data_dir, fresh);
+    if fresh.is_some() && !matches!(created, Ok(()) | Err(DataDirError::InUse(_))) {
+        fs::remove_dir_all(config.state_dir()).ok();
+        fs::remove_dir(config.data_dir.join(MEMBER)).ok();
+    }
+    created?;
+    data_dir.link_flat();
+    if let Err(error) = etcd_paths::fill(&config.data_dir, config.wal_dir.as_deref()) {
+        tracing::warn!(%error, "cannot create the links member/snap/db and member/wal for scripts");
+    }
+    Ok(())
+}
+
+fn create_directories(
+    config: &Config,
+    data_dir: &mut DataDir,
+    fresh: Option<&StoredIdentity>,
+) -> Result<(), DataDirError> {
+    let state = config.state_dir();
+    make_private(&config.log_dir())?;
+    make_private(&config.tree_dir())?;
+    data_dir.lock_member()?;
+    if let Some(log) = outside_log(config) {
+        data_dir.lock_directory(log)?;
+        if fresh.is_some() {
+            log_owner::set_aside(log)?;
+        } else if log_owner::brings_log(&state) {
+            log_owner::adopt(&state, log, &config.data_dir)?;
+        }
+        log_owner::bind(&state, log, &config.data_dir)?;
+    } else {
+        log_owner::mark_started(&state)?;
+    }
+    fresh.map_or(Ok(()), |identity| data_dir.claim(identity))
+}
+
+/// `--wal-dir`, unless it names the default directory.
+fn outside_log(config: &Config) -> Option<&Path> {
+    let default = config::log_dir(&config.state_dir(), None);
+    // A link at the default place leads out of `member`, so it is not followed.
+    let is_default = |log: &Path| match (fs::metadata(log), fs::symlink_metadata(&default)) {
+        (Ok(log), Ok(default)) => (log.dev(), log.ino()) == (default.dev(), default.ino()),
+        _ => false,
+    };
+    config.wal_dir.as_deref().filter(|log| !is_default(log))
+}
+
+/// Whether there are data of an etcd, and no member of Urd.
+pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
+    let has_member =
+        data_dir.layout() != Layout::Current || config.state_dir().join(IDENTITY).exists();
+    let has_log = config.wal_dir.as_deref().is_some_and(etcd_paths::has_log);
+    !has_member && (has_log || etcd_paths::data(&config.data_dir).is_some())
+}
+
+/// A path in `member` that has data, of whichever program. A log of Urd in `--wal-dir` does not count.
+fn data_in_member(config: &Config) -> Result<Option<PathBuf>, DataDirError> {
+    let (member, state) = (config.data_dir.join(MEMBER), config.state_dir());
+    let of_urd = Some(state).filter(|state| names(state).next().is_some());
+    let unknown = unknown_in_member(config)?.first().map(|name| member.join(name));
+    Ok(etcd_paths::data(&config.data_dir).or(of_urd).or(unknown))
+}
+
+/// Names in `member` that neither Urd nor etcd uses.
+fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
+    let member = config.data_dir.join(MEMBER);
+    let mut found = entries(&member)?;
+    found.retain(|name| {
+        !["urd", "snap", "wal"].contains(&name.as_str())
+            && !flat::contains(&member.join(name), config.wal_dir.as_deref())
+    });
+    Ok(found)
+}
+
+fn check_first_start(config: &Config) -> Result<(), DataDirError> {
+    let (data_dir, state) = (&config.data_dir, config.state_dir());
+    let (log, tree) = (config::log_dir(&state, None), config.tree_dir());
+    let own = Some(tree).filter(|tree| tree.join(CHECKPOINT_FILE).exists());
+    let own = own.or(Some(log).filter(|log| has_log(log)));
+    // A move may have left a mount point with files of a member that was removed later.
+    let flat = flat::data(data_dir, config.wal_dir.as_deref());
+    if let Some(directory) = own.or(flat.filter(|_| !flat::was_moved(data_dir))) {
+        return Err(DataDirError::LogWithoutIdentity(directory));
+    }
+    let names = unknown_in_member(config)?;
+    if !names.is_empty() {
+        return Err(DataDirError::NotEmpty { directory: data_dir.join(MEMBER), names });
+    }
+    // etcd starts a proxy for its v2 API in such a directory, not a member.
+    if data_dir.join("proxy/cluster").exists() {
+        let names = vec!["proxy".to_owned()];
+        return Err(DataDirError::NotEmpty { directory: data_dir.clone(), names });
+    }
+    outside_log(config).map_or(Ok(()), |log| log_owner::check_free(log, data_dir))
+}
+
+fn check_later_start(config: &Config) -> Result<(), DataDirError> {
+    let state = config.state_dir();
+    // `mv restored/member DATA/member` makes this if `DATA/member` exists.
+    let nested = Some(config.data_dir.join(MEMBER).join(MEMBER)).filter(|path| path.exists());
+    if let Some(other) = etcd_paths::data(&config.data_dir).or(nested) {
+        return Err(DataDirError::BesideMember { state, other });
+    }
+    match outside_log(config) {
+        Some(log) if log_owner::brings_log(&state) => log_owner::check_free(log, &config.data_dir),
+        Some(log) => find_log(config, &state).and_then(|()| log_owner::check(&state, log)),
+        None => find_log(config, &state),
+    }
+}
+
+/// Checks that the member whose files are in `state` has a log.
+fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
+    let directory = config::log_dir(state, config.wal_dir.as_deref());
+    // If the directory cannot be read, opening the log returns the error.
+    let is_readable = match fs::read_dir(&directory) {
+        Ok(_) => true,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    let has_served =
+        config::tree_dir(state).join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
+    // A repair has removed the log, and was interrupted.
+    let is_replaced = config::tree_dir(state).join(Marker::Replace.file_name()).exists();
+    if !is_readable || !has_served || is_replaced || has_log(&directory) {
+        return Ok(());
+    }
+    let other = Some(config::log_dir(state, None)).filter(|default| has_log(default));
+    Err(DataDirError::NoLog { directory, other })
+}
+
+/// Sorted names of the files that keep a restore from using `data_dir`. Leftovers of a removed `member` do not count.
+pub fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
+    let mut found = entries(data_dir)?;
+    let has_member = !entries(&data_dir.join(MEMBER)).is_ok_and(|names| names.is_empty());
+    found.retain(|name| match name.as_str() {
+        MEMBER => has_member,
+        LOCK | certificates::DIRECTORY => false,
+        IDENTITY => !flat::was_moved(data_dir),
+        name => !flat::is_left(data_dir, name),
+    });
+    Ok(found)
+}
+
+/// Names that keep a restore to `data_dir` from using `wal_dir`, ascending. The log of a former member there does not count.
+pub fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, DataDirError> {
+    let mut found = entries(wal_dir)?;
+    if log_owner::is_from(wal_dir, data_dir) {
+        found.retain(|name| !is_of_log(name));
+    }
+    Ok(found)
+}
+
+/// Names that file systems, volumes, network storage, editors and backup tools leave anywhere.
+fn is_trace(name: &str) -> bool {
+    name.starts_with(['.', '#'])
+        || name.ends_with('~')
+        || ["lost+found", "aquota.user", "aquota.group", "@eaDir"].contains(&name)
+}
+
+/// Names in a directory, ascending, without traces.
+fn entries(directory: &Path) -> Result<Vec<String>, DataDirError> {
+    match fs::read_dir(directory) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            return Err(io_error("list", directory, source));
+        }
+        _ => {}
+    }
+    let mut found: Vec<String> = names(directory).filter(|name| !is_trace(name)).collect();
+    found.sort_unstable();
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests;

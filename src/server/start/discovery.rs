@@ -1,0 +1,147 @@
+//! Finds the other members of the cluster at a first start: by `--initial-cluster`, by DNS ([`dns`]), or by a token with which
+//! they register at another cluster ([`token`]). Running members send the list of members.
+
+mod dns;
+pub(crate) mod error;
+mod etcd;
+mod token;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use urd_client::tls::Identity;
+use urd_member::peer_request::Kind;
+use urd_runtime as runtime;
+
+use super::member_list::{self, MemberList, address};
+use super::resolver::Resolver;
+use crate::config::{Config, Discovery};
+use crate::peer::{Address, request_once};
+use crate::server::error::RunError;
+use crate::server::system::stop::Stop;
+
+const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The configuration, completed by the members that the flags for discovery find. `None` without these flags.
+///
+/// # Errors
+/// The members cannot be found, or a signal ended the start.
+pub fn complete(
+    config: &Config,
+    resolver: &Resolver,
+    stop: &Stop,
+) -> Result<Option<Config>, RunError> {
+    let Some(discovery) = &config.discovery else { return Ok(None) };
+    let config = config.clone();
+    Ok(Some(match discovery {
+        Discovery::Dns(domain) => {
+            Config { initial_cluster: dns::members(&config, domain, resolver, stop)?, ..config }
+        }
+        Discovery::Registry(registry) => Config {
+            initial_cluster: token::members(&config, registry, stop)?,
+            initial_cluster_token: registry.token.clone(),
+            ..config
+        },
+    }))
+}
+
+/// Requests the list of members from the other members in `--initial-cluster`, until one responds.
+///
+/// # Errors
+/// No member responds, the members are etcd, or a signal ended the start.
+pub fn members(
+    config: &Config,
+    identity: &Arc<Identity>,
+    stop: &Stop,
+) -> Result<MemberList, RunError> {
+    if others(config).next().is_some() {
+        tracing::info!("asking the other members for the members of the cluster");
+    }
+    ask(config, identity, stop)
+}
+
+/// Requests the list of members for a member that has joined and has no data yet. It waits for the others, since all members may
+/// be starting at the same time.
+///
+/// # Errors
+/// `--initial-cluster` has no other member, or a signal ended the start.
+pub fn await_members(
+    config: &Config,
+    identity: &Arc<Identity>,
+    stop: &Stop,
+) -> Result<MemberList, RunError> {
+    let (mut found, mut warn_at) = (members(config, identity, stop), Instant::now());
+    while let Err(error @ (RunError::NothingToJoin { .. } | RunError::MemberIsEtcd { .. })) = &found
+        && others(config).next().is_some()
+    {
+        if Instant::now() >= warn_at {
+            let reason = match error {
+                RunError::NothingToJoin { reasons } => reasons.clone(),
+                error => error.to_string(),
+            };
+            tracing::warn!("this member has no data yet, and waits for another one: {reason}");
+            warn_at = Instant::now() + WARNING_INTERVAL;
+        }
+        stop.retry(RETRY_INTERVAL, || None::<()>)?;
+        found = ask(config, identity, stop);
+    }
+    found
+}
+
+/// The addresses of the other members in `--initial-cluster`.
+fn others(config: &Config) -> impl Iterator<Item = Address> {
+    let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
+    others.flat_map(|(_, urls)| urls).map(address)
+}
+
+fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberList, RunError> {
+    let request = (Kind::Members, Bytes::from_static(member_list::REQUEST));
+    match ask_each(others(config).collect(), request, identity, stop)? {
+        Ok(members) => Ok(members),
+        Err(reasons) => Err(match etcd::find(config, identity, stop)? {
+            Some((url, version)) => RunError::MemberIsEtcd { url, version },
+            None => RunError::NothingToJoin { reasons },
+        }),
+    }
+}
+
+/// Sends a request to each address, until the response is a list of members. Otherwise returns the reasons.
+///
+/// # Errors
+/// A signal ended the start.
+pub fn ask_each(
+    addresses: Vec<Address>,
+    (kind, body): (Kind, Bytes),
+    identity: &Arc<Identity>,
+    stop: &Stop,
+) -> Result<Result<MemberList, String>, RunError> {
+    let mut reasons = Vec::new();
+    for address in addresses {
+        let text = address.to_string();
+        // A signal cannot interrupt the lookup of a name, for which the executor would wait.
+        let (identity, body) = (Arc::clone(identity), body.clone());
+        let responded =
+            stop.unless_set(2 * PATIENCE, move || request(&address, &identity, kind, body))?;
+        match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {
+            Ok(members) => return Ok(Ok(members)),
+            Err(reason) if reason.starts_with(&text) => reasons.push(reason),
+            Err(reason) => reasons.push(format!("{text}: {reason}")),
+        }
+    }
+    Ok(Err(reasons.join("; ")))
+}
+
+fn request(
+    address: &Address,
+    identity: &Identity,
+    kind: Kind,
+    body: Bytes,
+) -> Result<MemberList, String> {
+    let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
+    let responded = request_once(address, Some(identity), kind as u8, body, PATIENCE);
+    let response = executor.run(responded).map_err(|error| error.to_string())?;
+    MemberList::decode(&response).map_err(|error| error.to_string())
+}

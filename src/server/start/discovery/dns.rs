@@ -1,0 +1,137 @@
+//! Finds the members of a cluster by the SRV records of a domain (`--discovery-srv`).
+//!
+//! Each record is a member with one peer URL. A host that has one record with TLS and one without is a single member with two
+//! URLs. The URLs that it advertises identify this member. DNS has no names of members, so the others get numbers, in
+//! the order of their URLs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use urd_base::url::Url;
+use urd_client::dns::{self, Server};
+
+use super::error::DnsError;
+use crate::config::discovery::Domain;
+use crate::config::{Config, InitialCluster};
+use crate::server::error::RunError;
+use crate::server::start::resolver::Resolver;
+use crate::server::system::stop::Stop;
+
+const SERVICE: &str = "etcd-server";
+/// Time for the lookup of all names in the search list.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+pub fn members(
+    config: &Config,
+    domain: &Domain,
+    resolver: &Resolver,
+    stop: &Stop,
+) -> Result<InitialCluster, RunError> {
+    let Domain { name, service } = domain.clone();
+    let found = stop.unless_set(PATIENCE, move || dns::find(SERVICE, &service, &name))?;
+    let domain = domain.name.clone();
+    let Some(found) = found else {
+        return Err(DnsError::NoRecords { domain, reasons: "no answer in time".to_owned() }.into());
+    };
+    if found.servers.is_empty() {
+        return Err(DnsError::NoRecords { domain, reasons: found.reasons() }.into());
+    }
+    let urls = match urls(&found.servers) {
+        Ok(urls) => urls,
+        Err(reason) => return Err(DnsError::Malformed { domain, reason }.into()),
+    };
+    let advertised = &config.initial_advertise_peer_urls;
+    let own = resolver.find(&urls, advertised);
+    stop.check()?;
+    let (own, reason) = match own {
+        Ok(own) => (own, String::new()),
+        Err(reason) => (Vec::new(), format!(" ({reason})")),
+    };
+    if own.is_empty() {
+        return Err(DnsError::NotListed {
+            name: config.name.clone(),
+            domain,
+            listed: joined(&urls),
+            advertised: joined(advertised),
+            reason,
+        }
+        .into());
+    }
+    let cluster = cluster(&config.name, &own, urls);
+    tracing::info!(domain, members = %cluster, not_found = found.reasons(), "got the members from DNS");
+    Ok(cluster)
+}
+
+/// Sorted and without duplicates.
+fn urls(servers: &[Server]) -> Result<Vec<Url>, String> {
+    let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
+    let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;
+    urls.sort_by_cached_key(|url| (url.host().to_owned(), url.port(), url.scheme()));
+    urls.dedup();
+    Ok(urls)
+}
+
+fn joined(urls: &[Url]) -> String {
+    urls.iter().map(Url::as_str).collect::<Vec<_>>().join(", ")
+}
+
+/// The member `name` has the URLs `own`.
+fn cluster(name: &str, own: &[Url], urls: Vec<Url>) -> InitialCluster {
+    let mut groups: Vec<Vec<Url>> = Vec::new();
+    for host in urls.chunk_by(|one, other| one.host() == other.host()) {
+        match host {
+            [one, other] if one.is_encrypted() != other.is_encrypted() => {
+                groups.push(vec![one.clone(), other.clone()]);
+            }
+            _ => groups.extend(host.iter().map(|url| vec![url.clone()])),
+        }
+    }
+    let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+    let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|it| it != name);
+    for group in groups {
+        let is_own = group.iter().any(|url| own.contains(url));
+        let member = if is_own { Some(name.to_owned()) } else { numbers.next() };
+        members.entry(member.unwrap_or_default()).or_default().extend(group);
+    }
+    for urls in members.values_mut() {
+        urls.sort_unstable();
+    }
+    InitialCluster { members, malformed: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(own: &[&str], records: &[(bool, &str, u16)]) -> String {
+        let servers: Vec<Server> = records
+            .iter()
+            .map(|(is_encrypted, host, port)| Server {
+                is_encrypted: *is_encrypted,
+                host: (*host).to_owned(),
+                port: *port,
+            })
+            .collect();
+        let own: Vec<Url> = own.iter().map(|url| Url::parse(url).unwrap()).collect();
+        cluster("1", &own, urls(&servers).unwrap()).to_string()
+    }
+
+    /// Every member must find the same groups of URLs, whatever order the name server has.
+    #[test]
+    fn each_record_is_a_member_and_this_one_has_its_name() {
+        let records = [(false, "c", 1), (false, "a", 1), (false, "b", 1), (false, "a", 1)];
+        assert_eq!(found(&["http://b:1"], &records), "0=http://a:1,1=http://b:1,2=http://c:1");
+        // Members that share a host have records of one service.
+        let records = [(true, "a", 2), (true, "a", 1)];
+        assert_eq!(found(&["https://a:2"], &records), "0=https://a:1,1=https://a:2");
+    }
+
+    #[test]
+    fn host_in_both_services_is_one_member() {
+        let records = [(true, "a", 2), (true, "b", 2), (false, "b", 1), (false, "a", 1)];
+        assert_eq!(
+            found(&["https://b:2", "http://b:1"], &records),
+            "0=http://a:1,0=https://a:2,1=http://b:1,1=https://b:2"
+        );
+    }
+}

@@ -1,0 +1,50 @@
+//! Finds out whether the other members in `--initial-cluster` are etcd, after none of them has sent a list of members.
+
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use serde::Deserialize;
+use urd_client::tls::Identity;
+use urd_client::{Client, Source, Timing};
+
+use crate::config::Config;
+use crate::server::error::RunError;
+use crate::server::system::stop::Stop;
+
+/// Short, because each first start of a new cluster may wait that long for members that do not run yet.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The page `/version` of a peer port.
+#[derive(Deserialize)]
+struct Versions {
+    etcdserver: String,
+    /// Only Urd has this field.
+    urdcluster: Option<u64>,
+}
+
+/// The peer URL and the version of a member that is etcd.
+///
+/// # Errors
+/// A signal ended the start.
+pub(super) fn find(
+    config: &Config,
+    identity: &Identity,
+    stop: &Stop,
+) -> Result<Option<(String, String)>, RunError> {
+    let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
+    let endpoints: Vec<_> = others.flat_map(|(_, urls)| urls).cloned().collect();
+    if endpoints.is_empty() {
+        return Ok(None);
+    }
+    let tls = identity.settings().clone();
+    let source = Source { endpoints, tls, login: None, ca_flag: "--peer-trusted-ca-file" };
+    let request = move || {
+        let timing = Timing { dial_timeout: PATIENCE, ..Timing::default() };
+        let client = Client::start_timed(&source, timing).ok()?;
+        block_on(client.get_each("/version")).into_iter().find_map(|(url, page)| {
+            let versions: Versions = serde_json::from_slice(&page.ok()?).ok()?;
+            versions.urdcluster.is_none().then_some((url, versions.etcdserver))
+        })
+    };
+    Ok(stop.unless_set(2 * PATIENCE, request)?.flatten())
+}

@@ -1,0 +1,269 @@
+//! Finds the members of a new cluster, which register at another cluster with one token (`--discovery-token`).
+//!
+//! Keys and values are those of etcd's v3 discovery:
+//!
+//! ```text
+//! /_etcd/registry/TOKEN/_config/size    number of members, which an operator writes before the first start
+//! /_etcd/registry/TOKEN/members/ID      NAME=URL,... of the member with this id, in hexadecimal
+//! ```
+//!
+//! The members whose keys were created first become the cluster. Each member registers, and waits for the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+use prost::Message;
+use tonic::{Code, Status};
+use urd_base::identity;
+use urd_base::url;
+use urd_client::Client;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::mvccpb::KeyValue;
+
+use super::error::TokenError;
+use crate::config::discovery::Registry;
+use crate::config::{ClusterState, Config, InitialCluster};
+use crate::server::error::RunError;
+use crate::server::system::stop::Stop;
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const PUT: &str = "/etcdserverpb.KV/Put";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+/// Pause between attempts to reach the discovery cluster. It doubles up to the second value.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The other members may start much later.
+const PATIENCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// Registers this member and waits for the others.
+pub fn members(
+    config: &Config,
+    registry: &Registry,
+    stop: &Stop,
+) -> Result<InitialCluster, RunError> {
+    if config.initial_cluster_state == ClusterState::Existing {
+        return Err(TokenError::Existing.into());
+    }
+    let Registry { token, cluster, timing, request_timeout } = registry.clone();
+    let urls = url::texts(&config.initial_advertise_peer_urls);
+    let id = identity::member_id(&urls, &token).0;
+    let prefix = format!("/_etcd/registry/{}", token.trim_matches('/'));
+    let registration = Registration {
+        client: Client::start_timed(&cluster, timing).map_err(TokenError::from)?,
+        request_timeout,
+        key: format!("{prefix}/members/{id:x}"),
+        record: config.initial_cluster.to_string(),
+        token,
+        prefix,
+    };
+    let found = stop.unless_set(PATIENCE, move || block_on(registration.run()))?;
+    let found = found.unwrap_or_else(|| Err(TokenError::Refused("no answer".to_owned())))?;
+    tracing::info!(members = %found, "discovery joined cluster successfully");
+    Ok(found)
+}
+
+struct Registration {
+    client: Client,
+    request_timeout: Duration,
+    token: String,
+    /// Common prefix of the token's keys.
+    prefix: String,
+    key: String,
+    record: String,
+}
+
+impl Registration {
+    async fn run(self) -> Result<InitialCluster, TokenError> {
+        let size = self.size().await?;
+        let (members, _) = self.members().await?;
+        self.check_room(&members, size)?;
+        let request = pb::PutRequest {
+            key: self.key.clone().into(),
+            value: self.record.clone().into(),
+            ..pb::PutRequest::default()
+        };
+        let _: pb::PutResponse = self.call(PUT, request).await?;
+        tracing::info!(key = self.key, record = self.record, "registered at the discovery cluster");
+        loop {
+            let (members, revision) = self.members().await?;
+            self.check_room(&members, size)?;
+            let own = members.iter().find(|member| member.key == self.key.as_bytes());
+            let own = own.map(|own| text(&own.value)).unwrap_or_default();
+            if own != self.record {
+                return Err(TokenError::SameUrls(own));
+            }
+            if let Some(members) = members.get(..size) {
+                return cluster(members);
+            }
+            tracing::info!(
+                size,
+                found = members.len(),
+                "waiting for the other members to register"
+            );
+            self.wait(revision + 1).await;
+        }
+    }
+
+    async fn size(&self) -> Result<usize, TokenError> {
+        let key = format!("{}/_config/size", self.prefix);
+        let request = pb::RangeRequest { key: key.clone().into(), ..pb::RangeRequest::default() };
+        let found: pb::RangeResponse = self.call(RANGE, request).await?;
+        let Some(found) = found.kvs.first() else {
+            return Err(TokenError::NoSize { token: self.token.clone(), key });
+        };
+        let value = text(&found.value);
+        match value.parse::<usize>() {
+            Ok(size) if size > 0 => Ok(size),
+            _ => Err(TokenError::BadSize { key, value }),
+        }
+    }
+
+    /// The members in the order of their registration, and the revision of the response.
+    async fn members(&self) -> Result<(Vec<KeyValue>, i64), TokenError> {
+        let (key, range_end) = self.range();
+        let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
+        let mut found: pb::RangeResponse = self.call(RANGE, request).await?;
+        found.kvs.sort_by_key(|member| member.create_revision);
+        Ok((found.kvs, found.header.unwrap_or_default().revision))
+    }
+
+    /// Fails if the cluster is complete without this member.
+    fn check_room(&self, members: &[KeyValue], size: usize) -> Result<(), TokenError> {
+        match members.get(..size) {
+            Some(first) if first.iter().all(|member| member.key != self.key.as_bytes()) => {
+                let members = first.iter().map(|member| text(&member.value)).collect::<Vec<_>>();
+                let (token, members) = (self.token.clone(), members.join(","));
+                Err(TokenError::Full { token, size, members })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until a member registers at this revision or later, or until the connection ends.
+    async fn wait(&self, start_revision: i64) {
+        let (key, range_end) = self.range();
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..pb::WatchCreateRequest::default()
+        };
+        let request = pb::WatchRequest {
+            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+        };
+        if let Ok((_requests, mut answers)) =
+            self.client.streaming::<_, pb::WatchResponse>(WATCH, request).await
+        {
+            while let Some(Ok(answer)) = answers.next().await {
+                if !answer.events.is_empty() {
+                    return;
+                }
+                if answer.canceled {
+                    break;
+                }
+            }
+        }
+        std::thread::sleep(PAUSE_MIN);
+    }
+
+    /// The keys of all members.
+    fn range(&self) -> (Bytes, Bytes) {
+        // `0` is the character after `/`.
+        (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into())
+    }
+
+    /// Calls the discovery cluster until it responds, as etcd does.
+    async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, TokenError>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let mut pause = PAUSE_MIN;
+        loop {
+            let called = self.client.unary_within(self.request_timeout, path, request.clone());
+            let status = match called.await {
+                Ok(answer) => return Ok(answer),
+                Err(status) if is_final(&status) => {
+                    return Err(TokenError::Refused(status.message().to_owned()));
+                }
+                Err(status) => status,
+            };
+            tracing::warn!(
+                reason = status.message(),
+                ?pause,
+                "the discovery cluster cannot be used yet, trying again: is --discovery-endpoints right?"
+            );
+            std::thread::sleep(pause);
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+    }
+}
+
+/// Whether a retry would fail as well.
+fn is_final(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::InvalidArgument
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::FailedPrecondition
+            | Code::Unimplemented
+    )
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).trim().to_owned()
+}
+
+fn cluster(records: &[KeyValue]) -> Result<InitialCluster, TokenError> {
+    let mut members = BTreeMap::new();
+    for record in records {
+        let value = text(&record.value);
+        let found = InitialCluster::parse(&value);
+        let reason = match found.malformed {
+            None if found.members.is_empty() => Some("it names no member".to_owned()),
+            malformed => malformed,
+        };
+        if let Some(reason) = reason {
+            return Err(TokenError::Record { key: text(&record.key), value, reason });
+        }
+        for (name, urls) in found.members {
+            if members.contains_key(&name) {
+                return Err(TokenError::SameName(name));
+            }
+            members.insert(name, urls);
+        }
+    }
+    Ok(InitialCluster { members, malformed: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn records(values: &[&str]) -> Result<String, String> {
+        let record = |value: &&str| KeyValue {
+            key: "/_etcd/registry/t/members/1".into(),
+            value: value.as_bytes().to_vec().into(),
+            ..KeyValue::default()
+        };
+        let records: Vec<KeyValue> = values.iter().map(record).collect();
+        cluster(&records).map(|it| it.to_string()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn records_make_a_cluster() {
+        assert_eq!(
+            records(&["b=http://b:2,b=http://b:1", " a=http://a:1\n"]).unwrap(),
+            "a=http://a:1,b=http://b:1,b=http://b:2"
+        );
+        let error = |values: &[&str]| records(values).unwrap_err();
+        assert!(
+            error(&["a=http://a:1", "a=http://b:1"]).contains("two members have the name \"a\"")
+        );
+        assert!(error(&["a=b:1"]).contains("/members/1 is \"a=b:1\": URL scheme must be http"));
+        assert!(error(&[""]).contains("it names no member"));
+    }
+}

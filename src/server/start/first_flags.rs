@@ -1,0 +1,188 @@
+//! Warns at later starts if the flags that only a first start uses differ from the member's data. Flags with default values cause
+//! no warning.
+
+use std::fmt;
+
+use urd_base::identity::InitialMember;
+use urd_base::ids::MemberId;
+use urd_base::url::{Url, are_equivalent, texts};
+use urd_proto::etcdserverpb::Member;
+
+use crate::config::Config;
+use crate::server::data_dir::StoredIdentity;
+
+/// `--name` and the `--initial-...` flags of a start after the first.
+#[derive(Debug, Default)]
+pub struct FirstFlags {
+    name: String,
+    /// `--initial-advertise-peer-urls`, if given.
+    advertised: Vec<Url>,
+    /// All URLs of `--initial-cluster`.
+    cluster: Vec<Url>,
+    difference: Option<Difference>,
+}
+
+/// A difference between the initial cluster in the flags and that of the first start.
+#[derive(Debug, PartialEq, Eq)]
+enum Difference {
+    Token,
+    /// Both in the form of `--initial-cluster`.
+    Members {
+        given: String,
+        first: String,
+    },
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Token => f.write_str("--initial-cluster-token is not that of its first start"),
+            Self::Members { given, first } => {
+                write!(f, "--initial-cluster is {given}, and was {first} at its first start")
+            }
+        }
+    }
+}
+
+impl FirstFlags {
+    /// Compares the flags with the identity that the first start stored.
+    pub fn new(config: &Config, stored: &StoredIdentity) -> Self {
+        let advertised = &config.initial_advertise_peer_urls;
+        let is_given = *advertised != Config::default().initial_advertise_peer_urls;
+        Self {
+            name: config.name.clone(),
+            advertised: if is_given { advertised.clone() } else { Vec::new() },
+            cluster: config.initial_cluster.members.values().flatten().cloned().collect(),
+            // Members that were found by DNS or a token are not in the flags.
+            difference: difference(config, stored).filter(|_| config.discovery.is_none()),
+        }
+    }
+
+    /// For a member that was in a quorum, and so has the list of members.
+    pub fn warnings(&self, own: MemberId, members: &[Member]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let urls = |member: &Member| -> Vec<Url> {
+            member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect()
+        };
+        if let Some(own) = members.iter().find(|member| member.id == own.0) {
+            let (known, given) = (own.peer_ur_ls.join(","), texts(&self.advertised).join(","));
+            if !given.is_empty() && !are_equivalent(&urls(own), &self.advertised) {
+                warnings.push(format!(
+                    "--initial-advertise-peer-urls is {given}, and counts for a first start only: the other members reach \
+                     this one at {known}, until `etcdctl member update {:x} --peer-urls={given}`",
+                    own.id
+                ));
+            }
+            if !self.name.is_empty() && !own.name.is_empty() && own.name != self.name {
+                warnings.push(format!(
+                    "--name is {}, and was {}: the list of members will show the new name, and nothing else changes",
+                    self.name, own.name
+                ));
+            }
+        }
+        let all: Vec<Url> = members.iter().flat_map(urls).collect();
+        if let Some(difference) = &self.difference
+            // No warning if the flag has the present members.
+            && (*difference == Difference::Token || !are_equivalent(&all, &self.cluster))
+        {
+            warnings.push(format!("{difference}: it counts for a first start only"));
+        }
+        warnings
+    }
+
+    /// For a member that has never been in a quorum. The flags of its first start may be the reason.
+    pub fn warning_without_quorum(&self) -> Option<String> {
+        let difference = self.difference.as_ref()?;
+        Some(format!(
+            "{difference}, which still counts. This member has never been in a quorum: to begin anew with the present flags, \
+             stop it, remove its data directory (and --wal-dir), and start it again"
+        ))
+    }
+}
+
+fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
+    let (given, first) = (config.initial_members(), &stored.initial_members);
+    let defaults = texts(&Config::default().initial_advertise_peer_urls);
+    let is_given = given.iter().any(|member| member.peer_urls != defaults);
+    if first.is_empty() || !is_given || given == *first {
+        return None;
+    }
+    let (first, given) = (as_flag(first), as_flag(&given));
+    Some(if first == given { Difference::Token } else { Difference::Members { given, first } })
+}
+
+/// Members in the form of `--initial-cluster`, ascending.
+fn as_flag(members: &[InitialMember]) -> String {
+    let parts = members.iter().flat_map(|InitialMember { name, peer_urls, .. }| {
+        peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    let mut parts: Vec<String> = parts.collect();
+    parts.sort_unstable();
+    parts.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Loaded;
+    use crate::server::start::bootstrap;
+
+    const URLS: &str = "--initial-advertise-peer-urls http://a:1 --initial-cluster";
+
+    fn config(arguments: &str) -> Config {
+        let arguments = arguments.split_whitespace().map(Into::into);
+        match Config::load(arguments, []) {
+            Ok(Loaded::Run { config, .. }) => *config,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn flags_with_other_values_than_the_defaults_are_compared() {
+        let first = config(&format!("--name a {URLS} a=http://a:1,b=http://b:1"));
+        let stored = bootstrap::of_new_cluster(&first);
+        let differs = |arguments: &str| difference(&config(arguments), &stored);
+        assert_eq!(difference(&first, &stored), None);
+        assert_eq!(differs(""), None);
+        assert_eq!(differs("--name other"), None);
+        let text = differs(&format!("--name a {URLS} b=http://b:2,a=http://a:1")).unwrap();
+        assert_eq!(
+            text.to_string(),
+            "--initial-cluster is a=http://a:1,b=http://b:2, and was a=http://a:1,b=http://b:1 at its first start"
+        );
+        let token = format!("--initial-cluster-token x {URLS} a=http://a:1,b=http://b:1");
+        assert_eq!(differs(&token), Some(Difference::Token));
+        // A member that joined its cluster has stored no members.
+        let joined = StoredIdentity::new(1, 2, Vec::new());
+        assert_eq!(difference(&first, &joined), None);
+    }
+
+    #[test]
+    fn flags_are_compared_with_the_list_of_members() {
+        let stored = bootstrap::of_new_cluster(&config(&format!("--name a {URLS} a=http://a:1")));
+        let member = |id, name: &str, url: &str| Member {
+            id,
+            name: name.to_owned(),
+            peer_ur_ls: vec![url.to_owned()],
+            ..Member::default()
+        };
+        // Since the first start, this member has moved and another one was added.
+        let members = [member(7, "a", "http://a:2"), member(8, "b", "http://b:1")];
+        let warnings = |arguments: &str| {
+            FirstFlags::new(&config(arguments), &stored).warnings(MemberId(7), &members)
+        };
+        let moved = "--name a --initial-advertise-peer-urls http://A:2 --initial-cluster";
+        assert_eq!(warnings(&format!("{moved} a=http://a:2,b=http://b:1")), [""; 0]);
+        assert_eq!(warnings("--name a"), [""; 0]);
+        let token = format!("--name a --initial-cluster-token x {URLS} a=http://a:1");
+        assert!(warnings(&token).iter().any(|text| text.starts_with("--initial-cluster-token is")));
+
+        let old = warnings(&format!("--name x {URLS} x=http://a:1"));
+        let [urls, name, cluster] = &old[..] else { panic!("{old:?}") };
+        assert!(
+            urls.contains("at http://a:2, until `etcdctl member update 7 --peer-urls=http://a:1`")
+        );
+        assert!(name.starts_with("--name is x, and was a"), "{name}");
+        assert!(cluster.ends_with("counts for a first start only"), "{cluster}");
+    }
+}

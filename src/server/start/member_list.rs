@@ -1,0 +1,126 @@
+//! Lists of a cluster's members, as a running member sends them to one that starts. The request needs no membership.
+//!
+//! ```text
+//! request    FORMAT u8
+//! response   FORMAT u8 | `MemberListResponse`, whose header has the cluster's id
+//! ```
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::PathBuf;
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+use thiserror::Error;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::limits;
+use urd_base::url::{self, Scheme, Url};
+use urd_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
+use urd_store::members::Members;
+
+use crate::peer::{Address, Endpoint, Peer};
+
+const FORMAT: u8 = 1;
+pub const REQUEST: &[u8] = &[FORMAT];
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct MemberList {
+    pub cluster: ClusterId,
+    pub members: Vec<Member>,
+}
+
+/// A response that is not a valid list of members.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("not a list of members: {0}")]
+pub struct MalformedList(String);
+
+/// Whether this version can respond to a request.
+#[must_use]
+pub fn is_request(bytes: &[u8]) -> bool {
+    bytes == REQUEST
+}
+
+#[must_use]
+pub fn response(cluster: ClusterId, members: &Members) -> Bytes {
+    let header = Some(ResponseHeader { cluster_id: cluster.0, ..ResponseHeader::default() });
+    let message = MemberListResponse { header, members: members.to_vec() };
+    let mut bytes = vec![FORMAT];
+    bytes.put_slice(&message.encode_to_vec());
+    bytes.into()
+}
+
+impl MemberList {
+    /// Decodes a response, which may come from any process.
+    ///
+    /// # Errors
+    /// It is too long, incomplete, of another format, or not valid for a cluster.
+    pub fn decode(bytes: &[u8]) -> Result<Self, MalformedList> {
+        let malformed = |what: String| Err(MalformedList(what));
+        if bytes.len() > limits::MEMBER_LIST_BYTES_MAX {
+            return malformed(format!("{} bytes are too many", bytes.len()));
+        }
+        let message = match bytes.split_first() {
+            Some((&FORMAT, message)) => message,
+            Some((format, _)) => return malformed(format!("format {format}, not {FORMAT}")),
+            None => return malformed("it is empty".to_owned()),
+        };
+        let list = MemberListResponse::decode(message)
+            .map_err(|error| MalformedList(error.to_string()))?;
+        let cluster = list.header.unwrap_or_default().cluster_id;
+        let mut ids = BTreeSet::new();
+        for member in &list.members {
+            if member.id == 0 || !ids.insert(member.id) {
+                return malformed(format!("id {:x} is invalid, or there twice", member.id));
+            }
+            if let Err(reason) = url::peer_urls(&member.peer_ur_ls) {
+                return malformed(format!("member {:x}: {reason}", member.id));
+            }
+        }
+        if cluster == 0 || ids.is_empty() {
+            return malformed("it has no cluster id or no member".to_owned());
+        }
+        Ok(Self { cluster: ClusterId(cluster), members: list.members })
+    }
+
+    /// Whether a first member was started before. Then it must not start again without data.
+    #[must_use]
+    pub fn has_started(&self, member: MemberId) -> bool {
+        let mut members = self.members.iter();
+        members.any(|known| known.id == member.0 && !known.client_ur_ls.is_empty())
+    }
+}
+
+/// `{ClusterID:1 Members:[a=http://127.0.0.1:2380(2)] }`
+impl fmt::Display for MemberList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{{ClusterID:{} Members:[", self.cluster)?;
+        for (nth, Member { id, name, peer_ur_ls, .. }) in self.members.iter().enumerate() {
+            let space = if nth == 0 { "" } else { " " };
+            write!(f, "{space}{name}={}({id:x})", peer_ur_ls.join(","))?;
+        }
+        f.write_str("]}")
+    }
+}
+
+/// The peers of member `own`.
+pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own: MemberId) -> Vec<Peer> {
+    let parsed = |url: &String| Url::parse(url).ok().map(|url| address(&url));
+    members
+        .filter(|member| member.id != own.0)
+        .map(|member| Peer {
+            id: MemberId(member.id),
+            addresses: member.peer_ur_ls.iter().filter_map(parsed).collect(),
+        })
+        .collect()
+}
+
+/// The address in a peer URL.
+pub fn address(url: &Url) -> Address {
+    let endpoint = match url.scheme() {
+        Scheme::Http | Scheme::Https => {
+            Endpoint::Tcp { host: url.host().to_owned(), port: url.port() }
+        }
+        Scheme::Unix | Scheme::Unixs => Endpoint::Unix(PathBuf::from(url.host())),
+    };
+    Address { endpoint, is_encrypted: url.is_encrypted() }
+}

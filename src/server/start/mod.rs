@@ -1,0 +1,284 @@
+//! Starts a member, runs it and ends it. The steps and their order are in the module's page ([`super`]).
+
+pub mod bootstrap;
+pub(super) mod claim;
+pub(super) mod contents;
+pub(super) mod discovery;
+pub(super) mod early_probes;
+pub(super) mod first_flags;
+pub mod member_list;
+pub mod new_member;
+pub(super) mod open_data;
+pub(super) mod options;
+pub(super) mod resolver;
+pub(super) mod restoring;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use futures_lite::future::zip;
+use urd_base::limits;
+use urd_client::Client;
+use urd_client::tls;
+use urd_member::End;
+use urd_runtime as runtime;
+
+use self::claim::Claim;
+use self::early_probes::EarlyProbes;
+use super::data_dir::{DataDir, DataDirError};
+use super::error::RunError;
+use super::listeners::certificates::Certificates;
+use super::listeners::frontend::Frontend;
+use super::listeners::listen::{self, Listeners};
+use super::log_shard::log_executor::{LogEnd, LogExecutor};
+use super::mesh::uplink::Uplink;
+use super::mesh::{self, Link, Outbox, ToShard};
+use super::repair::{restart, session};
+use super::shard::{Shard, Shared};
+use super::system::cpus;
+use super::system::executor::{join, spawn};
+use super::system::memory_limit;
+use super::system::resources;
+use super::system::service_manager::ServiceManager;
+use super::system::stop::Stop;
+use super::system::supervisor::{Report, Supervisor};
+use super::takeover::{self, TakeOver};
+use super::tasks::{archiving, migration};
+use crate::api::http::starting::STARTING;
+use crate::config::{Config, Discovery};
+
+/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
+pub fn run(config: &Config) -> Result<(), RunError> {
+    runtime::keep_free_memory();
+    let stop = Stop::on_signals().map_err(RunError::Signals)?;
+    let manager = ServiceManager::of_environment();
+    let mut config = contents::with_data_dir(config);
+    config.force_new_cluster &= !restart::ORIGIN.has_opened;
+    restart::prepare(config.tree_dir(), &stop).map_err(RunError::Signals)?;
+    let ended = start(&config, &stop, &manager);
+    match &ended {
+        Ok(End::Removed) => {}
+        Ok(End::Stopped) | Err(RunError::Stopped) => restart::after(None),
+        Err(error) => restart::after(Some(error)),
+    }
+    match ended {
+        Ok(End::Stopped) => tracing::info!("stopped"),
+        // This is a success, so that a service manager does not start the member again.
+        Ok(End::Removed) => tracing::warn!(
+            "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
+             it as a new member"
+        ),
+        // The log is not open yet, so nothing has to be closed.
+        Err(RunError::Stopped) => {
+            manager.stopping("stopped during the start");
+            tracing::info!("stopped during the start");
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, RunError> {
+    // 1. The system.
+    resources::raise_limits();
+    let cpus = cpus::of(config)?;
+    resources::check(cpus.len())?;
+    // One more executor answers probes during the start.
+    runtime::choose(config.io, cpus.len() + 1)?;
+
+    // 2. The data directory. Its lock is held until the end of this function.
+    manager.starting("waiting for another process that uses the data directory");
+    let mut data_dir = lock(config, stop)?;
+    takeover::finish_interrupted(config)?;
+    let of_etcd = match contents::is_of_etcd(config, &data_dir) {
+        true => Some(TakeOver::open(config, stop)?),
+        false => contents::prepare(config, &mut data_dir).map(|()| None)?,
+    };
+
+    // 3. The certificates, and the listeners for metrics.
+    let stored = if of_etcd.is_none() { data_dir.stored_identity()? } else { None };
+    let is_first_start = of_etcd.is_none() && stored.is_none();
+    stored.iter().for_each(|identity| session::count_peers(config, identity));
+    let damaged = stored.filter(|_| session::is_due(config));
+    let certificates = Certificates::load(config, is_first_start)?;
+    let etcd = migration::connect(config)?;
+    let metrics = listen::for_metrics(config, &certificates, stop)?;
+    let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
+    let reason = match (&of_etcd, &damaged) {
+        (Some(_), _) => takeover::STATUS,
+        (_, Some(_)) => session::STATUS,
+        _ if restores => restoring::STATUS,
+        _ => STARTING,
+    };
+    let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
+    if of_etcd.is_some() || restores {
+        // A start that cannot listen leaves the directory as it is.
+        drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
+        match of_etcd {
+            Some(of_etcd) => of_etcd.run(stop)?,
+            None => restoring::run(config, &certificates.peer, stop)?,
+        }
+        contents::prepare(config, &mut data_dir)?;
+    }
+    if let Some(identity) = damaged
+        && let Some(end) = session::run(config, &identity, (&certificates, &cpus), (stop, manager))?
+    {
+        return Ok(end);
+    }
+
+    // 4. The identity.
+    if let (true, Some(Discovery::Registry(_))) = (is_first_start, &config.discovery) {
+        // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
+        drop(listen::for_peers(config, &certificates, stop)?);
+    }
+    manager.starting("asking the other members of the cluster");
+    let claim = Claim::find(config, &data_dir, &certificates.peer, stop)?;
+
+    // 5. The other listeners.
+    let listeners = Listeners::open(config, metrics, &certificates, stop)?;
+    contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
+
+    let (peer_identity, config, stop) = (certificates.peer, config.clone(), stop.clone());
+    let prepared = Prepared { config, claim, cpus, listeners, early_probes, peer_identity, stop };
+    prepared.run(etcd, manager)
+}
+
+/// Opens the data directory. If another process has it, waits for a while, since a killed process takes some time to end.
+fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
+    let mut waits = false;
+    let open = || {
+        let mut data_dir = DataDir::open(&config.data_dir)?;
+        config.wal_dir.iter().try_for_each(|log| data_dir.lock_directory(log))?;
+        Ok(data_dir)
+    };
+    let opened = stop.retry(limits::LOCK_TIMEOUT, || match open() {
+        Err(DataDirError::InUse(path)) => {
+            if !std::mem::replace(&mut waits, true) {
+                tracing::info!(
+                    ?path,
+                    "another process has the data directory: waiting for its end"
+                );
+            }
+            None
+        }
+        opened => Some(opened),
+    })?;
+    Ok(opened.unwrap_or_else(|| Err(DataDirError::InUse(config.data_dir.clone())))?)
+}
+
+/// Writes the last lines and sends the last spans when it is dropped.
+struct Flushing(Arc<Shared>);
+
+impl Drop for Flushing {
+    fn drop(&mut self) {
+        if let Some(observers) = &self.0.observers {
+            observers.flush();
+        }
+    }
+}
+
+/// Checked and opened before the executors start.
+struct Prepared {
+    config: Config,
+    claim: Claim,
+    /// A processor for each shard, the log shard's first.
+    cpus: Vec<usize>,
+    listeners: Listeners,
+    early_probes: Option<EarlyProbes>,
+    /// The certificate for connections with other members.
+    peer_identity: Arc<tls::Identity>,
+    stop: Stop,
+}
+
+impl Prepared {
+    /// Starts the executors, and waits until they have ended.
+    fn run(self, etcd: Option<Client>, manager: &ServiceManager) -> Result<End, RunError> {
+        let shared =
+            Arc::new(options::shared(&self.config, &self.claim.identity, &self.cpus, etcd)?);
+        let _flushing = Flushing(Arc::clone(&shared));
+        let connections: Vec<Arc<AtomicUsize>> = self.cpus.iter().map(|_| Arc::default()).collect();
+        let mut log_ends = Vec::new();
+        let mut threads = Vec::new();
+        shared.metrics.memory().set_limit(memory_limit::of(self.config.memory_limit));
+        for (id, connections) in connections.iter().enumerate().skip(1) {
+            let Link { log_end, shard_end } = mesh::link();
+            log_ends.push(log_end);
+            threads.push(self.spawn_shard(id, &shared, shard_end, Arc::clone(connections))?);
+        }
+
+        let archive = archiving::start(&self.config, &shared, &self.cpus, &self.stop)?;
+        let (archiver, archive) = archive.unzip();
+        let (reports, reported) = mpsc::channel();
+        let stop = self.stop.clone();
+        let log_cpu = *self.cpus.first().ok_or_else(cpus::none)?;
+        let Self { config, claim, cpus, listeners, early_probes, peer_identity, .. } = self;
+        let log = LogExecutor {
+            raft: options::raft(&config, shared.identity.member)?,
+            config,
+            claim,
+            cpus,
+            listeners,
+            early_probes,
+            peer_identity,
+            shared: Arc::clone(&shared),
+            connections,
+            stop: stop.clone(),
+            reports,
+            archive,
+        };
+        threads.push(spawn_log_shard(log, log_cpu, &stop, log_ends)?);
+
+        let ended = Supervisor { reports: reported, manager, shared, stop: &stop }.run()?;
+        for thread in threads {
+            join(thread)?;
+        }
+        if let Some(archiver) = archiver {
+            archiver.end();
+        }
+        Ok(ended)
+    }
+
+    /// Starts the executor of a shard that serves connections and nothing else.
+    fn spawn_shard(
+        &self,
+        id: usize,
+        shared: &Arc<Shared>,
+        (to_log, at_shard): mesh::ShardEnd,
+        connections: Arc<AtomicUsize>,
+    ) -> Result<JoinHandle<()>, RunError> {
+        let cpu = *self.cpus.get(id).ok_or_else(cpus::none)?;
+        let options = options::net(&self.config, shared);
+        let (shared, progress) = (Arc::clone(shared), Arc::clone(shared));
+        let on_wake = move || progress.progress.note_shard(id, Instant::now());
+        spawn("urd-shard", cpu, &self.stop, on_wake, move || async move {
+            // Each end waits for the other, so both directions are connected at once.
+            let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
+            let shard = Shard::new(id, shared, Uplink::Mesh(outbox));
+            let frontend = Frontend::start(shard, options, connections);
+            while let Some(message) = receiver.recv().await {
+                if matches!(message, ToShard::End) {
+                    break;
+                }
+                frontend.receive(message);
+            }
+        })
+    }
+}
+
+fn spawn_log_shard(
+    log: LogExecutor,
+    cpu: usize,
+    stop: &Stop,
+    log_ends: Vec<LogEnd>,
+) -> Result<JoinHandle<()>, RunError> {
+    let (reports, progress) = (log.reports.clone(), Arc::clone(&log.shared));
+    let on_wake = move || progress.progress.note_shard(0, Instant::now());
+    spawn("urd-log", cpu, stop, on_wake, move || async move {
+        let ended = log.run(log_ends).await;
+        // The receiver has gone if the start was given up.
+        reports.send(Report::Ended(ended)).ok();
+    })
+}

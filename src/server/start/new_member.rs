@@ -1,0 +1,391 @@
+//! Makes the data directory of a member that begins with existing data, for example with those of a backup.
+//!
+//! The directory is built as `NAME.incomplete`, synced and then renamed, so that `NAME` is never incomplete. An empty directory
+//! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it, and
+//! `member/urd` is moved at the end.
+//!
+//! All first members of the cluster begin with the same data at the same raft index and term, and their logs continue from
+//! there. A first member without these data begins at index 1, and gets a snapshot from the others.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use futures_lite::future::block_on;
+use raft::eraftpb::{Entry, HardState};
+use thiserror::Error;
+use urd_base::limits;
+use urd_base::random;
+use urd_engine::Engine;
+use urd_member::raft::entry;
+use urd_store::storage;
+use urd_store::tree::Format;
+use urd_store::{Fault, Store};
+use urd_wal::disk::plain::PlainDisk;
+
+use super::{bootstrap, contents};
+use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
+use crate::server::data_dir::{
+    self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
+    log_owner, sync,
+};
+
+/// The place and identity of a new member.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The future `--data-dir`: absent, or an empty directory.
+    pub data_dir: PathBuf,
+    /// The future `--wal-dir`, if the log is not to be in the data directory.
+    pub wal_dir: Option<PathBuf>,
+    /// The ids, and the members that the cluster begins with.
+    pub identity: StoredIdentity,
+}
+
+/// Why no data directory was made. Its files are removed.
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(
+        "{} is not empty ({}): choose a directory that does not exist yet, or is empty",
+        directory.display(),
+        listed(names)
+    )]
+    NotEmpty { directory: PathBuf, names: Vec<String> },
+    #[error(transparent)]
+    Checkpoint(#[from] storage::Failure),
+    #[error(transparent)]
+    Store(#[from] Fault),
+    #[error("{}: write the log: {reason}", directory.display())]
+    Log { directory: PathBuf, reason: String },
+}
+
+/// Checks what [`NewMember::begin`] checks, for a caller with long work before that.
+///
+/// # Errors
+/// One of the directories has files, or cannot be listed.
+pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
+    let log = wal_dir.map(|wal_dir| (wal_dir, contents::of_target_log(data_dir, wal_dir)));
+    for (directory, names) in [(data_dir, contents::of_target(data_dir))].into_iter().chain(log) {
+        let names = names?;
+        if !names.is_empty() {
+            return Err(Error::NotEmpty { directory: directory.to_owned(), names });
+        }
+    }
+    Ok(())
+}
+
+/// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files are removed.
+#[derive(Debug)]
+pub struct NewMember {
+    target: Target,
+    building: PathBuf,
+    /// Keeps another process from building there.
+    lock: DataDir,
+}
+
+impl NewMember {
+    /// Begins a data directory.
+    ///
+    /// # Errors
+    /// One of the directories has files, or another process is building there.
+    pub fn begin(target: Target) -> Result<Self, Error> {
+        check_place(&target.data_dir, target.wal_dir.as_deref())?;
+        let place = &target.data_dir;
+        // Either directory may be a mount point.
+        let building = match [&place.join(MEMBER), place].into_iter().find(|path| path.exists()) {
+            Some(existing) => existing.join(".incomplete"),
+            None => {
+                // `components` removes a slash at the end.
+                let mut name = place.components().collect::<PathBuf>().into_os_string();
+                name.push(".incomplete");
+                PathBuf::from(name)
+            }
+        };
+        let lock = DataDir::open(&building)?;
+        for name in data_dir::names(&building) {
+            // Files of an earlier attempt.
+            let path = building.join(name);
+            let removed = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
+            removed.map_err(|source| io_error("remove", &path, source))?;
+        }
+        let member = Self { target, building, lock };
+        data_dir::make_private(&member.tree_dir())?;
+        Ok(member)
+    }
+
+    /// The directory of the future store.
+    pub fn tree_dir(&self) -> PathBuf {
+        tree_dir(&self.lock.state_dir())
+    }
+
+    /// Builds the store. `build` gets a function that writes what an empty engine has collected in memory, if that is much.
+    ///
+    /// # Errors
+    /// Those of `build`, or an error of the disk.
+    pub fn build<E: From<Error>>(
+        &self,
+        build: impl FnOnce(&mut dyn FnMut(&mut Engine) -> io::Result<()>) -> Result<Store, E>,
+    ) -> Result<Store, E> {
+        let disk = self.disk()?;
+        build(&mut |engine| {
+            if !engine.is_full() {
+                return Ok(());
+            }
+            block_on(engine.relieve(&disk)).map_err(|failure| match failure {
+                storage::Failure::Full { .. } => {
+                    io::Error::new(io::ErrorKind::StorageFull, failure)
+                }
+                failure => io::Error::other(failure),
+            })
+        })
+    }
+
+    fn disk(&self) -> Result<PlainDisk, Error> {
+        let directory = self.tree_dir();
+        Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
+    }
+
+    /// Completes the directory. The members in the store are replaced by those of the new cluster.
+    ///
+    /// # Errors
+    /// For example, the disk is full.
+    pub fn finish(self, mut store: Store) -> Result<(), Error> {
+        let members = &self.target.identity.initial_members;
+        store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>());
+        let hard_state =
+            HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
+        self.finish_with(Some(store), &hard_state, &[])
+    }
+
+    /// Completes the directory of a member that continues its cluster. `entries` follow the store's last one. Without a store,
+    /// the member joins the cluster at its start.
+    ///
+    /// # Errors
+    /// For example, the disk is full.
+    pub fn finish_with(
+        self,
+        store: Option<Store>,
+        hard_state: &HardState,
+        entries: &[Entry],
+    ) -> Result<(), Error> {
+        let built_log = self.log_directory();
+        data_dir::make_private(&built_log)?;
+        log_owner::set_aside(&built_log)?;
+        log_owner::bind(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
+        let written = block_on(self.write(store, (hard_state, entries), &built_log))
+            .and_then(|()| self.install());
+        if written.is_err() && !state_dir(&self.target.data_dir).exists() {
+            log_owner::remove(&built_log);
+        }
+        written?;
+        // The first start tries again, and warns.
+        etcd_paths::fill(&self.target.data_dir, self.target.wal_dir.as_deref()).ok();
+        Ok(())
+    }
+
+    /// Where to write the log: in `building` if it will be in the data directory, otherwise in its final directory.
+    fn log_directory(&self) -> PathBuf {
+        let Some(wal_dir) = &self.target.wal_dir else {
+            return log_dir(&self.lock.state_dir(), None);
+        };
+        match wal_dir.strip_prefix(&self.target.data_dir) {
+            Ok(inner) if !self.is_within() => self.building.join(inner),
+            _ => wal_dir.clone(),
+        }
+    }
+
+    /// Whether the data directory existed, and so contains `building`.
+    fn is_within(&self) -> bool {
+        self.building.starts_with(&self.target.data_dir)
+    }
+
+    /// Returns whether the first release cannot read the checkpoint.
+    async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
+        let disk = self.disk()?;
+        let Some(mut store) = store else {
+            urd_engine::remove(&disk, CHECKPOINT_FILE).await?;
+            urd_engine::remove_files(&disk).await?;
+            return Ok(false);
+        };
+        store.write_checkpoint(&disk).await?;
+        Ok(store.view().tree_format() > Format::V1)
+    }
+
+    async fn write(
+        &self,
+        store: Option<Store>,
+        (hard_state, entries): (&HardState, &[Entry]),
+        log_directory: &Path,
+    ) -> Result<(), Error> {
+        let applied = store.as_ref().map_or(0, |store| store.applied().0);
+        let is_for_newer = self.write_checkpoint(store).await?;
+        write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
+            let directory = log_directory.to_owned();
+            Error::Log { directory, reason }
+        })?;
+        self.lock.claim(&self.target.identity)?;
+        if is_for_newer {
+            data_dir::refuse_first_release(&self.lock.state_dir())?;
+        }
+        Ok(())
+    }
+
+    /// Moves the directory or its files to their final names.
+    fn install(&self) -> Result<(), Error> {
+        let place = &self.target.data_dir;
+        let rename = |from: &Path, to: &Path| {
+            fs::rename(from, to).map_err(|source| io_error("move to its place", to, source))
+        };
+        if self.is_within() {
+            let member = place.join(MEMBER);
+            data_dir::make_private(&member)?;
+            rename(&self.lock.state_dir(), &state_dir(place))?;
+            return Ok(sync(&member)?);
+        }
+        rename(&self.building, place)?;
+        let parent = place.parent().filter(|parent| *parent != Path::new(""));
+        Ok(sync(parent.unwrap_or(Path::new(".")))?)
+    }
+}
+
+impl Drop for NewMember {
+    /// After [`NewMember::finish`], only empty directories can be left there.
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.building).ok();
+    }
+}
+
+/// Writes a log that continues after the entry `applied`.
+async fn write_log(
+    directory: &Path,
+    applied: u64,
+    hard_state: &HardState,
+    entries: &[Entry],
+) -> Result<(), String> {
+    let text = |error: &dyn std::error::Error| error.to_string();
+    let disk = PlainDisk::open(directory).map_err(|error| text(&error))?;
+    let salt = random::unpredictable().map_err(|error| text(&error))?;
+    let options =
+        urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, ..urd_wal::Options::new(salt) };
+    let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
+    let payloads: Vec<_> =
+        entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();
+    entry::write_log((disk, options), applied, hard_state, &payloads).await
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_base::identity::InitialMember;
+    use urd_base::ids::{Index, MemberId};
+    use urd_wal::disk::read_only::ReadOnlyDisk;
+
+    use super::*;
+
+    fn target(data_dir: &Path) -> Target {
+        let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
+        let first = InitialMember { id: 7, name: "new".to_owned(), peer_urls };
+        let identity = StoredIdentity::new(1, 7, vec![first]);
+        Target { data_dir: data_dir.to_owned(), wal_dir: None, identity }
+    }
+
+    fn store() -> Store {
+        let mut store = Store::new();
+        let old = InitialMember { id: 9, name: "old".to_owned(), peer_urls: Vec::new() };
+        store.bootstrap(&[bootstrap::record(&old)]);
+        store
+    }
+
+    fn names(directory: &Path) -> Vec<String> {
+        let listed = fs::read_dir(directory).unwrap();
+        let mut names: Vec<String> =
+            listed.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// Asserts that a member of the new cluster can start there.
+    fn assert_made(data_dir: &Path, log: &Path) {
+        let stored = DataDir::open_read_only(data_dir).unwrap().stored_identity().unwrap();
+        assert_eq!(stored, Some(target(data_dir).identity));
+        let disk = ReadOnlyDisk::new(tree_dir(&state_dir(data_dir)));
+        let store = Store::open(block_on(urd_engine::read(&disk)).unwrap()).unwrap();
+        assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![MemberId(7)]));
+        let log = block_on(urd_wal::Offline::open(ReadOnlyDisk::new(log))).unwrap();
+        assert_eq!((log.entries().first(), log.entries().last()), (2, 1));
+        assert!(log.hard_state().is_some());
+    }
+
+    #[test]
+    fn a_new_or_an_empty_directory_becomes_the_data_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let (new, empty) = (directory.path().join("new/"), directory.path().join("empty"));
+        fs::create_dir(&empty).unwrap();
+        for data_dir in [&new, &empty] {
+            NewMember::begin(target(data_dir)).unwrap().finish(store()).unwrap();
+            assert_made(data_dir, &log_dir(&state_dir(data_dir), None));
+            assert_eq!(names(data_dir), ["member"]);
+            assert!(matches!(NewMember::begin(target(data_dir)), Err(Error::NotEmpty { .. })));
+        }
+        assert_eq!(names(directory.path()), ["empty", "new"]);
+    }
+
+    #[test]
+    fn the_log_may_be_outside_of_the_data_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+        for (data_dir, wal_dir) in [(&a, directory.path().join("log")), (&b, b.join("member/wal"))]
+        {
+            let target = Target { wal_dir: Some(wal_dir.clone()), ..target(data_dir) };
+            NewMember::begin(target).unwrap().finish(store()).unwrap();
+            assert_made(data_dir, &wal_dir);
+        }
+    }
+
+    #[test]
+    fn the_log_of_a_former_member_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let (data_dir, wal_dir) = (directory.path().join("data"), directory.path().join("log"));
+        let target = Target { wal_dir: Some(wal_dir.clone()), ..target(&data_dir) };
+        NewMember::begin(target.clone()).unwrap().finish(store()).unwrap();
+        fs::remove_dir_all(data_dir.join(MEMBER)).unwrap();
+        let other = check_place(&directory.path().join("other"), Some(&wal_dir));
+        assert!(matches!(other, Err(Error::NotEmpty { .. })));
+        check_place(&data_dir, Some(&wal_dir)).unwrap();
+        NewMember::begin(target).unwrap().finish(store()).unwrap();
+        assert_made(&data_dir, &wal_dir);
+    }
+
+    #[test]
+    fn uncommitted_entries_may_need_several_segments() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = bytes::Bytes::from(vec![1; 900 << 10]);
+        let entry = |index| Entry { index, term: 1, data: data.clone(), ..Entry::default() };
+        let entries: Vec<Entry> = (2..=7).map(entry).collect();
+        let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
+        let member = NewMember::begin(target(directory.path())).unwrap();
+        member.finish_with(Some(store()), &hard_state, &entries).unwrap();
+        let disk = ReadOnlyDisk::new(log_dir(&state_dir(directory.path()), None));
+        let log = block_on(urd_wal::Offline::open(disk)).unwrap();
+        assert_eq!((log.entries().first(), log.entries().last()), (2, 7));
+    }
+
+    #[test]
+    fn an_incomplete_directory_is_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().join("data");
+        let member = NewMember::begin(target(&data_dir)).unwrap();
+        let other = NewMember::begin(target(&data_dir));
+        assert!(matches!(other, Err(Error::DataDir(DataDirError::InUse(_)))));
+        drop(member);
+        assert_eq!(names(directory.path()), [""; 0]);
+        let member = NewMember::begin(target(&data_dir)).unwrap();
+        let failed = member.build(|relieve| {
+            relieve(&mut Engine::new()).unwrap();
+            Err(Error::Log { directory: PathBuf::new(), reason: "no store".to_owned() })
+        });
+        assert!(failed.is_err());
+        drop(member);
+        assert_eq!(names(directory.path()), [""; 0]);
+    }
+}

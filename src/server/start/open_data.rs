@@ -1,0 +1,117 @@
+//! Opens the checkpoint and the log of a member.
+
+use std::path::Path;
+use std::time::Duration;
+
+use urd_base::limits;
+use urd_base::random;
+use urd_formats::archive::Queue;
+use urd_member::raft::replay::ApplyObserver;
+use urd_member::raft::{self, Driver};
+use urd_member::{self as member, Failure};
+use urd_proto::etcdserverpb::Member;
+use urd_runtime as runtime;
+use urd_store::Store;
+use urd_store::storage;
+use urd_wal::{Log, OpenError, Recovered};
+
+use super::bootstrap;
+use crate::config::Config;
+use crate::server::data_dir::{StoredIdentity, free_bytes, log_end};
+use crate::server::error::RunError;
+use crate::server::tasks::archiving::Feed;
+
+/// The kernel frees a killed process's files only some time after its end, so a full disk may have room at the next attempt.
+const LOG_OPEN_ATTEMPTS: usize = 20;
+const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
+
+pub type MemberDriver = member::MemberDriver<runtime::Disk>;
+
+/// The data of a member, with the log applied to the checkpoint.
+pub struct Data {
+    pub driver: MemberDriver,
+    pub disk: runtime::Disk,
+}
+
+impl Data {
+    /// With `alone`, this member becomes the only one of its cluster (`--force-new-cluster`).
+    pub async fn open(
+        config: &Config,
+        options: &raft::Options,
+        stored: &StoredIdentity,
+        archive: Option<Queue>,
+        alone: Option<Member>,
+        cpus: &[usize],
+    ) -> Result<Self, RunError> {
+        let tree_dir = &config.tree_dir();
+        let directory = || tree_dir.display().to_string();
+        let disk = runtime::open_disk(tree_dir, cpus)
+            .await
+            .map_err(|source| RunError::TreeDir { directory: directory(), source })?;
+        let engine = storage::open(&disk, free_bytes(tree_dir))
+            .await
+            .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
+        let has_checkpoint = engine.statistics().checkpoint > 0;
+        let mut store = Store::open(engine)?;
+        let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
+        for warning in &recovered.warnings {
+            tracing::warn!("{warning}");
+        }
+        tracing::info!(
+            checkpoint = has_checkpoint.then(|| store.applied().0),
+            first = log.first_index(),
+            last = log.last_index(),
+            "opened checkpoint and log"
+        );
+        bootstrap::begin(&mut store, stored, &log.entries());
+        let observer = archive.map(|queue| Box::new(Feed(queue)) as Box<dyn ApplyObserver>);
+        let open = || Driver::open_with_observer(options, log, &recovered, store, observer);
+        let driver = runtime::unpinned(cpus, open).map_err(RunError::Replay)?;
+        let mut data = Self { driver, disk };
+        if let Some(own) = alone {
+            data.force_new_cluster(&own).await?;
+        }
+        Ok(data)
+    }
+
+    async fn force_new_cluster(&mut self, own: &Member) -> Result<(), RunError> {
+        tracing::warn!("forcing a new cluster, with this member alone and all of its data");
+        self.driver.force_new_cluster(own).map_err(RunError::Replay)?;
+        // The change is not in the log, so a checkpoint must contain it before the next entry.
+        Ok(self.driver.write_checkpoint(&self.disk).await.map_err(Failure::from)?)
+    }
+}
+
+async fn open_log(
+    path: &Path,
+    state_dir: &Path,
+    cpus: &[usize],
+) -> Result<(Log<runtime::Disk>, Recovered), RunError> {
+    let directory = || path.display().to_string();
+    let known_end = log_end::read(state_dir);
+    let known_end =
+        known_end.inspect_err(|warning| tracing::warn!("{warning}")).unwrap_or_default();
+    let mut attempts = 1;
+    loop {
+        let disk = runtime::open_disk(path, cpus)
+            .await
+            .map_err(|source| RunError::LogDir { directory: directory(), source })?;
+        tracing::debug!(uses_ring = disk.uses_ring(), "opened the log's directory");
+        let salt = random::unpredictable().map_err(RunError::Random)?;
+        let options = urd_wal::Options {
+            segment_bytes: limits::SEGMENT_BYTES,
+            ..urd_wal::Options::new(salt)
+        };
+        match Log::open_reaching(disk, options, known_end).await {
+            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(state_dir, lost).into()),
+            Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {
+                attempts += 1;
+                runtime::sleep(LOG_OPEN_RETRY).await;
+            }
+            opened => {
+                let failed = |source| RunError::OpenLog { directory: directory(), source };
+                return opened.map_err(failed);
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Options of a member's parts, from its configuration.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use urd_base::identity::Identity;
+use urd_base::ids::{ClusterId, Index, MemberId, Term};
+use urd_base::limits;
+use urd_base::random;
+use urd_base::url;
+use urd_client::Client;
+use urd_client::tls;
+use urd_member::published::Published;
+use urd_member::raft;
+use urd_proto::etcdserverpb::Member as ProtoMember;
+use urd_store::Store;
+
+use crate::api::busiest::Busiest;
+use crate::api::cors::Origins;
+use crate::api::limits::Limits;
+use crate::api::slow::SlowLog;
+use crate::auth;
+use crate::config::Config;
+use crate::config::network::PeerTimeouts;
+use crate::metrics::Metrics;
+use crate::migrate::Migration;
+use crate::server::data_dir::StoredIdentity;
+use crate::server::error::RunError;
+use crate::server::hashes::compaction_hashes::CompactionHashes;
+use crate::server::mesh::watching::Watching;
+use crate::server::shard::{self, AuthSettings, Shared};
+use crate::server::system::progress::Progress;
+use crate::server::tasks::member_reports::MemberReports;
+use crate::server::tasks::observers::Observers;
+use crate::{net, peer};
+
+/// Shared by all shards of the member.
+pub fn shared(
+    config: &Config,
+    own: &StoredIdentity,
+    cpus: &[usize],
+    etcd: Option<Client>,
+) -> Result<Shared, RunError> {
+    let metrics = Metrics::new(cpus.len()).with_features(config.features());
+    Ok(Shared {
+        observers: Observers::start(config, &metrics, cpus)?,
+        identity: Identity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) },
+        advertised: ProtoMember {
+            id: own.member_id,
+            name: config.name.clone(),
+            client_ur_ls: url::texts(&config.advertise_client_urls),
+            ..ProtoMember::default()
+        },
+        limits: Limits {
+            request_bytes: config.max_request_bytes,
+            txn_ops: config.max_txn_ops,
+            watch_progress_interval: config.watch_progress_notify_interval,
+            quota_bytes: config.quota_bytes,
+            compresses_values: config.compress_values,
+            learners: config.max_learners,
+            lease_ttl_min: config.lease_ttl_min(),
+            election_timeout: config.election_timeout,
+            gateway: config.enable_grpc_gateway,
+            v2: config.enable_v2,
+            is_v2_open: config.is_v2_open,
+            v2_history: config.v2_history,
+            serves_profiles: config.monitoring.serves_profiles,
+            console: config.monitoring.console,
+        },
+        start: random::unpredictable().map_err(RunError::Random)?,
+        compaction_hashes: CompactionHashes::default(),
+        busiest: config.monitoring.console.then(|| Arc::new(Busiest::new(cpus.len()))),
+        member_reports: MemberReports::default(),
+        started: shard::unix_nanoseconds(),
+        origins: Origins::new(config.cors.clone()),
+        allowed_hosts: config.network.allowed_hosts.clone(),
+        published: ArcSwap::from_pointee(Published {
+            view: Store::new().view(),
+            term: Term(0),
+            leader: None,
+            committed: Index(0),
+            sizes: Store::new().statistics(),
+            is_disk_full: false,
+            slow_disks: Arc::default(),
+        }),
+        is_auth_enabled: AtomicBool::new(false),
+        is_serving: AtomicBool::new(false),
+        migration: Arc::new(Migration::new(etcd)),
+        auth: AuthSettings {
+            tokens: Arc::new(auth::Tokens::load(&config.auth.tokens)?),
+            bcrypt_cost: config.auth.bcrypt_cost,
+        },
+        metrics,
+        slow: Arc::new(SlowLog::new(config.monitoring.slow_apply, config.monitoring.slow_request)),
+        v2_tally: Arc::default(),
+        cpus: cpus.to_vec(),
+        watching: cpus.iter().map(|_| Watching::default()).collect(),
+        bytes_in_use: AtomicU64::new(0),
+        defragment: Arc::default(),
+        progress: Progress::new(cpus.len()),
+    })
+}
+
+pub fn raft(config: &Config, member: MemberId) -> Result<raft::Options, RunError> {
+    Ok(raft::Options {
+        member,
+        election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
+        pre_vote: config.pre_vote,
+        is_reluctant: config.leader_priority == 0,
+        force_new_cluster: config.force_new_cluster,
+        start_id: random::unpredictable().map_err(RunError::Random)?,
+        request_ticks: u64::try_from(
+            limits::request_timeout(config.election_timeout).as_nanos()
+                / config.heartbeat_interval.as_nanos().max(1),
+        )
+        .unwrap_or(u64::MAX),
+        window_entries: config.snapshot_catchup_entries,
+        flow: raft::Flow::default(),
+    })
+}
+
+pub fn peer(
+    config: &Config,
+    (cluster, member): (ClusterId, MemberId),
+    seed: u64,
+    certificate: &Arc<tls::Identity>,
+) -> peer::Options {
+    let usual = peer::Options::new(cluster, member, seed, config.election_timeout);
+    let PeerTimeouts { read, write } = config.network.peers;
+    // A connection without other messages has a ping in each interval.
+    let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
+    peer::Options {
+        identity: Some(Arc::clone(certificate)),
+        priority: config.leader_priority,
+        silence_max: read.map_or(usual.silence_max, bounded),
+        stall_max: write.map_or(usual.stall_max, bounded),
+        ..usual
+    }
+}
+
+pub fn net(config: &Config, shared: &Shared) -> net::Options {
+    net::Options {
+        memory: Arc::clone(shared.metrics.memory()),
+        message_bytes_max: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,
+        streams_max: config.max_concurrent_streams,
+        keepalive_min_time: config.grpc_keepalive.min_time,
+        keepalive_interval: config.grpc_keepalive.interval,
+        keepalive_timeout: config.grpc_keepalive.timeout,
+        slow_after: config.monitoring.slow_apply.min(config.monitoring.slow_request),
+        ..net::Options::default()
+    }
+}

@@ -1,0 +1,218 @@
+//! Compares peer URLs by their addresses: `--initial-cluster` may have a member's host name, and `--initial-advertise-peer-urls`
+//! its IP address or another name.
+//!
+//! Names are resolved only if the URLs differ as text. The DNS records of a new member may come late, so lookups are repeated,
+//! for [`PATIENCE`] in all, as in etcd.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::net::{IpAddr, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+use urd_base::url::{self, Scheme, Url};
+
+use crate::server::system::stop::Stop;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Resolves host names, and remembers their addresses.
+pub struct Resolver {
+    stop: Stop,
+    give_up: Instant,
+    known: RefCell<HashMap<String, Vec<IpAddr>>>,
+}
+
+impl Resolver {
+    /// Lookups end after [`PATIENCE`] from now, or after a signal.
+    pub fn new(stop: &Stop) -> Self {
+        Self { stop: stop.clone(), give_up: Instant::now() + PATIENCE, known: RefCell::default() }
+    }
+
+    /// Whether both lists have URLs with the same addresses.
+    ///
+    /// # Errors
+    /// A name cannot be resolved.
+    pub fn are_same(&self, urls: &[Url], others: &[Url]) -> Result<bool, String> {
+        if url::are_equivalent(urls, others) {
+            return Ok(true);
+        }
+        let ports = |urls: &[Url]| urls.iter().map(scheme_and_port).collect::<BTreeSet<_>>();
+        if ports(urls) != ports(others) {
+            return Ok(false);
+        }
+        Ok(self.includes(others, urls)? && self.includes(urls, others)?)
+    }
+
+    /// Whether `others` has a URL with the same address for each of `urls`.
+    fn includes(&self, others: &[Url], urls: &[Url]) -> Result<bool, String> {
+        for url in urls {
+            let mut found = false;
+            for other in others {
+                found = found || self.is_same(url, other)?;
+            }
+            if !found {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn is_same(&self, url: &Url, other: &Url) -> Result<bool, String> {
+        if url.normalized() == other.normalized() {
+            return Ok(true);
+        }
+        let is_socket = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
+        if is_socket || scheme_and_port(url) != scheme_and_port(other) {
+            return Ok(false);
+        }
+        let (addresses, others) = (self.addresses(url)?, self.addresses(other)?);
+        Ok(addresses.iter().any(|address| others.contains(address)))
+    }
+
+    fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
+        self.known_or(url, |host| self.resolve(host))
+    }
+
+    /// Like [`Self::addresses`], with a single attempt.
+    fn attempted(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
+        self.known_or(url, |host| self.attempt(host))
+    }
+
+    fn known_or(
+        &self,
+        url: &Url,
+        resolve: impl FnOnce(&str) -> Result<Vec<IpAddr>, String>,
+    ) -> Result<Vec<IpAddr>, String> {
+        let (_, host, _) = url.normalized();
+        if let Ok(address) = host.parse() {
+            return Ok(vec![address]);
+        }
+        if let Some(known) = self.known.borrow().get(&host) {
+            return Ok(known.clone());
+        }
+        let addresses = resolve(&host)?;
+        self.known.borrow_mut().insert(host, addresses.clone());
+        Ok(addresses)
+    }
+
+    fn resolve(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        loop {
+            let reason = match self.attempt(host) {
+                Ok(addresses) => return Ok(addresses),
+                Err(reason) => reason,
+            };
+            self.pause(&reason)?;
+        }
+    }
+
+    fn attempt(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        let left = self.give_up.saturating_duration_since(Instant::now());
+        let name = host.to_owned();
+        let found = self.stop.unless_set(left, move || {
+            let addresses = (name.as_str(), 0).to_socket_addrs()?;
+            std::io::Result::Ok(addresses.map(|address| address.ip().to_canonical()).collect())
+        });
+        let unresolved = |reason: String| Err(format!("cannot resolve {host}: {reason}"));
+        match found {
+            Ok(Some(Ok(addresses))) => Ok(addresses),
+            Ok(Some(Err(error))) => unresolved(error.to_string()),
+            Ok(None) => unresolved("no answer in time".to_owned()),
+            Err(ended) => Err(ended.to_string()),
+        }
+    }
+
+    /// Waits until the next attempt. Fails with `reason` if no time is left.
+    fn pause(&self, reason: &str) -> Result<(), String> {
+        let left = self.give_up.saturating_duration_since(Instant::now());
+        if left.is_zero() || self.stop.is_set() {
+            return Err(reason.to_owned());
+        }
+        tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
+        // A signal ends the pause, and the next lookup returns the error.
+        self.stop.retry(RETRY.min(left), || None::<()>).ok();
+        Ok(())
+    }
+
+    /// The URLs that have the same address as one of `others`.
+    ///
+    /// # Errors
+    /// There are none, but a name cannot be resolved.
+    pub fn find(&self, urls: &[Url], others: &[Url]) -> Result<Vec<Url>, String> {
+        let equal =
+            urls.iter().filter(|url| others.iter().any(|it| it.normalized() == url.normalized()));
+        let equal: Vec<Url> = equal.cloned().collect();
+        if !equal.is_empty() {
+            return Ok(equal);
+        }
+        loop {
+            let mut unresolved = None;
+            let mut found = Vec::new();
+            for url in urls {
+                let port = scheme_and_port(url);
+                for other in others.iter().filter(|other| scheme_and_port(other) == port) {
+                    match (self.attempted(url), self.attempted(other)) {
+                        (Ok(one), Ok(other)) if one.iter().any(|it| other.contains(it)) => {
+                            found.push(url.clone());
+                            break;
+                        }
+                        (Ok(_), Ok(_)) => {}
+                        (Err(reason), _) | (_, Err(reason)) => unresolved = Some(reason),
+                    }
+                }
+            }
+            match unresolved {
+                Some(reason) if found.is_empty() => self.pause(&reason)?,
+                _ => return Ok(found),
+            }
+        }
+    }
+}
+
+fn scheme_and_port(url: &Url) -> (Scheme, u16) {
+    (url.scheme(), url.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn urls(texts: &[&str]) -> Vec<Url> {
+        texts.iter().map(|text| Url::parse(text).unwrap()).collect()
+    }
+
+    /// Needs no DNS: the address of `infra1` is known already.
+    #[test]
+    fn names_are_resolved_if_texts_differ() {
+        let resolver = Resolver::new(&Stop::default());
+        resolver.known.borrow_mut().insert("infra1".into(), vec!["10.0.0.1".parse().unwrap()]);
+        let same =
+            |one: &[&str], other: &[&str]| resolver.are_same(&urls(one), &urls(other)).unwrap();
+        assert!(same(&["http://infra1:2380"], &["http://10.0.0.1:2380"]));
+        assert!(same(&["http://INFRA1:1", "http://a:2"], &["http://a:2", "http://10.0.0.1:1"]));
+        assert!(!same(&["http://infra1:2380"], &["http://10.0.0.2:2380"]));
+        // URLs with different ports or schemes are different, whatever their names resolve to.
+        assert!(!same(&["http://unknown.invalid:2380"], &["http://10.0.0.1:2381"]));
+        assert!(!same(&["http://unknown.invalid:2380"], &["https://10.0.0.1:2380"]));
+        assert!(!same(&["http://infra1:1", "http://10.0.0.3:1"], &["http://infra1:1"]));
+    }
+
+    #[test]
+    fn urls_are_found_among_some_that_do_not_resolve() {
+        let resolver = Resolver { give_up: Instant::now(), ..Resolver::new(&Stop::default()) };
+        resolver.known.borrow_mut().insert("infra1".into(), vec!["10.0.0.1".parse().unwrap()]);
+        let listed = urls(&["http://gone.invalid:1", "http://infra1:1", "http://infra1:2"]);
+        let find = |own: &str| resolver.find(&listed, &urls(&[own]));
+        assert_eq!(find("http://10.0.0.1:1"), Ok(urls(&["http://infra1:1"])));
+        assert_eq!(find("http://10.0.0.1:3"), Ok(Vec::new()));
+        assert!(find("http://10.0.0.2:1").unwrap_err().starts_with("cannot resolve gone.invalid"));
+    }
+
+    #[test]
+    fn the_error_has_the_name_that_cannot_be_resolved() {
+        let resolver = Resolver { give_up: Instant::now(), ..Resolver::new(&Stop::default()) };
+        let (one, other) = (urls(&["http://unknown.invalid:1"]), urls(&["http://10.0.0.1:1"]));
+        let reason = resolver.are_same(&one, &other).unwrap_err();
+        assert!(reason.contains("cannot resolve unknown.invalid"), "{reason}");
+    }
+}

@@ -1,0 +1,56 @@
+//! `--restore-from`: a first start makes its data from the newest state of an archive.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use urd_client::tls::Identity;
+use urd_formats::archive::{Source, catalogue, restore};
+use urd_store::members::is_started;
+use urd_wal::disk::plain::PlainDisk;
+
+use super::new_member::{NewMember, Target};
+use super::resolver::Resolver;
+use super::{bootstrap, discovery};
+use crate::config::{ClusterState, Config};
+use crate::server::data_dir::io_error;
+use crate::server::error::RunError;
+use crate::server::system::stop::Stop;
+
+/// The reason in failed probes.
+pub const STATUS: &str = "the member restores its data from an archive";
+const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Makes the member's directory, unless its cluster runs already. After an error nothing is left.
+pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<(), RunError> {
+    let Some(restore) = config.restore.clone() else { return Ok(()) };
+    let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
+    // The listing comes first. If the cluster has not begun after it, it has nothing that the new cluster has uploaded.
+    let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
+    let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
+    let running = discovery::members(config, certificate, stop).ok();
+    if config.initial_cluster_state == ClusterState::Existing
+        || running.is_some_and(|list| list.members.iter().any(is_started))
+    {
+        tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
+        return Ok(());
+    }
+    let (source, resolver) = (source.map_err(|error| failed(&error))?, Resolver::new(stop));
+    config.validate_first_start(|urls, others| resolver.are_same(urls, others))?;
+    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+    let target = Target { data_dir, wal_dir, identity: bootstrap::of_new_cluster(config) };
+    tracing::info!("restoring the newest state of --restore-from");
+    let work = move || {
+        let member = NewMember::begin(target).map_err(|error| failed(&error))?;
+        let disk = PlainDisk::open(&member.tree_dir());
+        let disk = disk.map_err(|source| io_error("open", &member.tree_dir(), source))?;
+        let restored = block_on(restore::restore(&source, catalogue::Target::Newest, disk));
+        let restored = restored.map_err(|error| failed(&error))?;
+        let catalogue::Moment { revision, time, .. } = restored.moment;
+        member.finish(restored.store).map_err(|error| failed(&error))?;
+        tracing::info!(%revision, %time, "restored the data");
+        Ok(())
+    };
+    stop.unless_set(PATIENCE, work)?.unwrap_or(Err(RunError::Stopped))
+}

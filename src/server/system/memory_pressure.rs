@@ -1,0 +1,277 @@
+//! Notices when memory is short, and reads pages of the checkpoint on threads beside the log shard's.
+//!
+//! The member's part is in [`member::prefetch`](urd_member::prefetch). While memory is short, reads of connections on the log
+//! shard's executor are made by threads, too ([`Prefetcher::reads`]), and the kernel must not read ahead: that would push
+//! out pages that are needed.
+//!
+//! Memory is short after some major page faults, and for as long as the process reads pages from the disk. Prefetching looks up
+//! the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
+//! Merges and backups read it on other threads, and do not count.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{Usage, UsageWho, getrusage};
+use urd_base::ids::Revision;
+use urd_base::limits;
+use urd_runtime::Pool;
+
+/// How often to look at most.
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// Faults within [`WINDOW`] from which on memory is short. One fault may cost ten milliseconds if much is read ahead. Fewer
+/// faults are normal, for example for a page of the program that is used for the first time.
+const FAULTS_TO_BEGIN: u64 = 4;
+/// Prefetching this many writes takes a millisecond, about as long as a slow disk reads a page.
+const REVISIONS_PER_READ: u64 = 250;
+/// The time in which faults and reads are counted.
+const WINDOW: Duration = Duration::from_secs(1);
+/// Memory is not short any more after this long without a read. Prefetching ends after as long with too few.
+const QUIET: Duration = Duration::from_secs(2);
+/// Threads that prefetch for the member.
+const PREFETCH_THREADS: usize = 16;
+/// Threads that read for connections. They are separate, so that such a read does not wait for prefetched entries.
+const READ_THREADS: usize = 8;
+/// The kernel counts reads in blocks of 512 bytes.
+const BLOCKS_PER_PAGE: u64 = 8;
+
+/// Counters since the start of the process.
+#[derive(Clone, Copy, Debug)]
+struct Look {
+    at: Instant,
+    /// Page faults that had to wait for a disk.
+    faults: u64,
+    /// Pages that were read from a disk. Those that were requested ahead cause no fault.
+    reads: u64,
+    /// Those of these pages that the log shard has waited for, or that were prefetched.
+    misses: u64,
+    revision: u64,
+}
+
+impl Look {
+    /// Call it on the log shard. `None` if the kernel does not report them.
+    fn now(at: Instant, revision: Revision, prefetched: u64) -> Option<Self> {
+        let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
+        let (faults, reads) = (usage.major_page_faults().cast_unsigned(), pages_read(&usage));
+        let own = getrusage(UsageWho::RUSAGE_THREAD).ok()?.major_page_faults().cast_unsigned();
+        Some(Self {
+            at,
+            faults,
+            reads,
+            misses: own + prefetched,
+            revision: revision.0.cast_unsigned(),
+        })
+    }
+
+    /// The time since `earlier`, and how much the counters have grown.
+    fn since(self, earlier: Self) -> Growth {
+        Growth {
+            time: self.at.saturating_duration_since(earlier.at),
+            faults: self.faults.saturating_sub(earlier.faults),
+            reads: self.reads.saturating_sub(earlier.reads),
+            misses: self.misses.saturating_sub(earlier.misses),
+            revisions: self.revision.saturating_sub(earlier.revision),
+        }
+    }
+}
+
+fn pages_read(usage: &Usage) -> u64 {
+    // Some kernels do not count blocks.
+    usage
+        .major_page_faults()
+        .cast_unsigned()
+        .max(usage.block_reads().cast_unsigned() / BLOCKS_PER_PAGE)
+}
+
+struct Growth {
+    time: Duration,
+    faults: u64,
+    reads: u64,
+    misses: u64,
+    revisions: u64,
+}
+
+impl Growth {
+    fn has_frequent_reads(&self) -> bool {
+        self.misses > self.revisions / REVISIONS_PER_READ
+    }
+}
+
+/// Whether memory is short.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pressure {
+    looked: Option<Instant>,
+    /// The begin of the window.
+    window: Option<Look>,
+    /// The last look that found a read; `None` if memory is not short.
+    read: Option<Look>,
+    /// The last look that found frequent reads; `None` if prefetching is off.
+    read_often: Option<Look>,
+}
+
+impl Pressure {
+    fn is_due(&self, now: Instant) -> bool {
+        self.looked.is_none_or(|at| now.saturating_duration_since(at) >= LOOK_INTERVAL)
+    }
+
+    fn look(&mut self, look: Look) {
+        self.looked = Some(look.at);
+        let window = look.since(*self.window.get_or_insert(look));
+        let follow = |last: Option<Look>, begins: bool, lasts: fn(&Growth) -> bool| match last {
+            None => begins.then_some(look),
+            Some(last) if lasts(&look.since(last)) => Some(look),
+            Some(last) => (look.since(last).time < QUIET).then_some(last),
+        };
+        self.read = follow(self.read, window.faults >= FAULTS_TO_BEGIN, |since| since.reads > 0);
+        let begins = self.is_on() && window.has_frequent_reads();
+        self.read_often = follow(self.read_often, begins, Growth::has_frequent_reads);
+        if window.time >= WINDOW {
+            self.window = Some(look);
+        }
+    }
+
+    fn is_on(&self) -> bool {
+        self.read.is_some()
+    }
+
+    fn is_worth_prefetching(&self) -> bool {
+        self.read_often.is_some()
+    }
+}
+
+/// See the module's page.
+pub struct Prefetcher {
+    pressure: Cell<Pressure>,
+    /// Prefetches for the member.
+    pages: Pool,
+    /// The pages that its threads have read from the disk.
+    prefetched: Arc<AtomicU64>,
+    /// Reads for connections.
+    pub reads: Rc<Pool>,
+}
+
+impl Prefetcher {
+    /// `cpus` has the CPU of each shard, the log shard's first.
+    pub fn new(cpus: &[usize]) -> Self {
+        let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
+        Self {
+            pressure: Cell::default(),
+            pages: Pool::new("urd-warm", PREFETCH_THREADS, others.to_vec()),
+            prefetched: Arc::default(),
+            reads: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.to_vec())),
+        }
+    }
+
+    /// Runs `work`, which reads the pages of an entry, on another thread.
+    pub fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = T> + use<T, F> {
+        let prefetched = Arc::clone(&self.prefetched);
+        self.pages.run(move || {
+            let read = || getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| pages_read(&usage));
+            let before = read();
+            let result = work();
+            prefetched.fetch_add(read().saturating_sub(before), Relaxed);
+            result
+        })
+    }
+
+    /// Whether memory is short.
+    pub fn is_on(&self) -> bool {
+        self.pressure.get().is_on()
+    }
+
+    /// Whether memory is so short that the pages of writes should be prefetched.
+    pub fn is_worth_prefetching(&self) -> bool {
+        self.pressure.get().is_worth_prefetching()
+    }
+
+    /// Looks at the counters, if it is time to. `revision` is the store's. Returns whether that has changed
+    /// [`Prefetcher::is_on`].
+    pub fn look(&self, now: Instant, revision: Revision) -> bool {
+        let mut pressure = self.pressure.get();
+        if !pressure.is_due(now) {
+            return false;
+        }
+        let Some(look) = Look::now(now, revision, self.prefetched.load(Relaxed)) else {
+            return false;
+        };
+        pressure.look(look);
+        self.pressure.replace(pressure).is_on() != pressure.is_on()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pressure_begins_with_faults_and_ends_after_a_quiet_while() {
+        let start = Instant::now();
+        let at = |millis: u64| start + Duration::from_millis(millis);
+        let idle = |millis, faults| Look {
+            at: at(millis),
+            faults,
+            reads: faults,
+            misses: faults,
+            revision: 1,
+        };
+        let mut pressure = Pressure::default();
+        assert!(pressure.is_due(start));
+        pressure.look(idle(0, 1_000_000));
+        assert!(!pressure.is_on(), "what was before the first look does not count");
+        assert!(!pressure.is_due(at(19)) && pressure.is_due(at(20)));
+        pressure.look(idle(20, 1_000_003));
+        pressure.look(idle(1000, 1_000_003));
+        pressure.look(idle(1980, 1_000_006));
+        pressure.look(idle(2000, 1_000_006));
+        assert!(!pressure.is_on(), "three faults a second are none");
+        pressure.look(idle(2020, 1_000_008));
+        assert!(!pressure.is_on());
+        pressure.look(idle(2900, 1_000_010));
+        assert!(pressure.is_on() && pressure.is_worth_prefetching());
+        pressure.look(idle(4000, 1_000_011));
+        pressure.look(idle(5999, 1_000_011));
+        assert!(pressure.is_on(), "the last fault was less than two seconds ago");
+        pressure.look(idle(6000, 1_000_011));
+        assert!(!pressure.is_on() && !pressure.is_worth_prefetching());
+        pressure.look(idle(6020, 1_000_012));
+        assert!(!pressure.is_on(), "one fault does not bring it back");
+    }
+
+    #[test]
+    fn many_writes_are_prefetched_only_while_reads_are_frequent() {
+        let mut look = Look { at: Instant::now(), faults: 0, reads: 0, misses: 0, revision: 1 };
+        let mut pressure = Pressure::default();
+        // Four seconds with 50,000 writes, and so many faults, reads and misses in each.
+        let mut after = |faults: u64, reads: u64, misses: u64| {
+            for _ in 0..40 {
+                look.at += Duration::from_millis(100);
+                look.faults += faults / 10;
+                look.reads += reads / 10;
+                look.misses += misses / 10;
+                look.revision += 5000;
+                pressure.look(look);
+            }
+            (pressure.is_on(), pressure.is_worth_prefetching())
+        };
+        assert_eq!(after(0, 1000, 0), (false, false), "reads of other files");
+        assert_eq!(after(20, 20, 20), (true, false));
+        assert_eq!(after(20, 50_000, 20), (true, false), "a merge reads its files");
+        assert_eq!(after(1000, 1000, 1000), (true, true));
+        assert_eq!(after(0, 1000, 1000), (true, true), "prefetching prevents the faults");
+        assert_eq!(after(20, 20, 20), (true, false));
+        assert_eq!(after(0, 0, 0), (false, false));
+    }
+
+    #[test]
+    fn the_kernel_reports_the_counters() {
+        let look = || Look::now(Instant::now(), Revision(1), 0).unwrap();
+        let (first, second) = (look(), look());
+        assert!(second.faults >= first.faults && second.reads >= second.faults);
+    }
+}

@@ -1,0 +1,110 @@
+//! The member's archive for point-in-time restores: opened at the start, fed by the log shard, ended last.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use urd_base::identity::Identity;
+use urd_base::ids::{Index, Revision, Term};
+use urd_base::limits::LOCK_TIMEOUT;
+use urd_formats::archive::{Archiver, Directory, OpenError, Options, Owner, Queue, bucket};
+use urd_member::raft::replay::ApplyObserver;
+use urd_runtime as runtime;
+
+use crate::config::Config;
+use crate::config::archive::{Archive, Place};
+use crate::server::error::RunError;
+use crate::server::shard::Shared;
+use crate::server::system::stop::Stop;
+
+/// The file that records how far the bucket has this member's entries.
+const UPLOADED: &str = "uploaded";
+
+/// Starts the archiver if there is an archive.
+///
+/// # Errors
+/// The directory belongs to another member. That it cannot be used for another reason is no error: the archiver tries
+/// again.
+pub fn start(
+    config: &Config,
+    shared: &Arc<Shared>,
+    cpus: &[usize],
+    stop: &Stop,
+) -> Result<Option<(Archiver, Queue)>, RunError> {
+    let Some(archive) = config.archive.clone() else { return Ok(None) };
+    let Archive { place, interval, retention } = archive;
+    tracing::info!(%place, "archiving for point-in-time restores");
+    let cpus = cpus.to_vec();
+    let begin = move || {
+        if let Err(error) = runtime::make_background(&cpus) {
+            tracing::info!(%error, "the archive is written at the shards' own priority");
+        }
+    };
+    let (Identity { cluster, member }, status) = (shared.identity, shared.metrics.archive());
+    let takes_over = config.restore.as_ref().is_some_and(|it| it.place == place.to_string());
+    let shared = Arc::clone(shared);
+    let started = match place {
+        Place::Directory(directory) => {
+            let owner = Owner { cluster, member };
+            let opened = open(&directory, owner, stop)?;
+            let view = move || shared.published.load().view.clone();
+            Archiver::start(
+                opened,
+                (Options { directory, interval, retention }, owner),
+                status,
+                begin,
+                view,
+            )
+        }
+        Place::Bucket(address, recipients) => {
+            let progress = config.state_dir().join(UPLOADED);
+            let settings = bucket::Settings {
+                address,
+                recipients,
+                interval,
+                retention,
+                cluster,
+                takes_over,
+                progress,
+            };
+            Archiver::start_uploading(settings, status, begin, move || {
+                let published = shared.published.load();
+                let leads =
+                    published.leader == Some(member) && published.view.term() == published.term;
+                (published.view.clone(), leads)
+            })
+        }
+    };
+    let failed = |error| RunError::Executor { what: format!("start the archiver: {error}") };
+    started.map(Some).map_err(failed)
+}
+
+/// The inner error is one that may pass.
+fn open(
+    directory: &Path,
+    owner: Owner,
+    stop: &Stop,
+) -> Result<Result<Directory, OpenError>, RunError> {
+    // A process that was killed takes a while to end.
+    let opened = stop.retry(LOCK_TIMEOUT, || match Directory::open(directory, owner) {
+        Err(OpenError::InUse(_)) => None,
+        opened => Some(opened),
+    })?;
+    match opened.unwrap_or_else(|| Err(OpenError::InUse(directory.to_owned()))) {
+        Err(error @ (OpenError::InUse(_) | OpenError::OtherOwner { .. })) => Err(error.into()),
+        opened => Ok(opened),
+    }
+}
+
+/// Passes the applied entries to the archive.
+pub struct Feed(pub Queue);
+
+impl ApplyObserver for Feed {
+    fn applied(&mut self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes) {
+        self.0.push(index, term, revision, batch);
+    }
+
+    fn needed(&self) -> Option<Index> {
+        self.0.needed()
+    }
+}

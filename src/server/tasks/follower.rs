@@ -1,0 +1,118 @@
+//! Connects [`migrate::follow`](crate::migrate::follow) with this member: the follower reads the published
+//! view, and proposes through the shard on the log shard's executor.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures_lite::future::or;
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+use urd_base::limits::REQUEST_BYTES_MAX;
+use urd_client::Client;
+use urd_store::View;
+use urd_store::command::Kind;
+use urd_store::mirror::{Request, Step};
+
+use crate::api::node::{Log, Tasks};
+use crate::api::reply::callback;
+use crate::migrate::follow::{self, Member};
+use crate::server::shard::{Shard, Shared};
+
+type Outcome = Result<(), String>;
+
+/// A step to propose, and the receiver of its outcome.
+struct Proposal {
+    message: Bytes,
+    outcome: oneshot::Sender<Outcome>,
+}
+
+/// The follower's view of the member.
+struct Link {
+    shared: Arc<Shared>,
+    proposals: mpsc::UnboundedSender<Proposal>,
+}
+
+impl Member for Link {
+    fn view(&self) -> View {
+        self.shared.published.load().view.clone()
+    }
+
+    fn leads(&self) -> bool {
+        let published = self.shared.published.load();
+        published.leader == Some(self.shared.identity.member)
+            && published.view.term() == published.term
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.proposals.is_closed()
+    }
+
+    fn propose(&self, step: Step) -> oneshot::Receiver<Outcome> {
+        let (sender, receiver) = oneshot::channel();
+        let message = Bytes::from(Request { step: Some(step) }.encode_to_vec());
+        if message.len() > REQUEST_BYTES_MAX {
+            let bytes = message.len();
+            let text = format!("{bytes} bytes in one request; at most {REQUEST_BYTES_MAX} fit");
+            sender.send(Err(text)).ok();
+            return receiver;
+        }
+        // An error drops the sender, which tells the follower that the member is stopping.
+        self.proposals.send(Proposal { message, outcome: sender }).ok();
+        receiver
+    }
+
+    fn record_failure(&self, text: String) {
+        self.shared.metrics.migration_failed();
+        self.shared.migration.record_failure(text);
+    }
+
+    fn record_caught_up(&self, time: SystemTime) {
+        self.shared.metrics.migration_caught_up(time);
+    }
+
+    fn record_held(&self, leases: usize) {
+        self.shared.metrics.migration_holds(leases as u64);
+    }
+
+    fn record_watchers(&self, watchers: i64) {
+        self.shared.metrics.migration_left_watchers(watchers.unsigned_abs());
+    }
+}
+
+/// Starts the follower on a new thread, and proposes its steps until the member stops. `directory` gets the snapshots of
+/// etcd.
+pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
+    let (proposals, mut arrived) = mpsc::unbounded_channel();
+    let link = Link { shared: Arc::clone(shard.shared()), proposals };
+    let cpus = shard.shared().cpus.clone();
+    let thread = std::thread::Builder::new().name("urd-follow".to_owned()).spawn(move || {
+        // If this is refused, the thread stays on the processor of the executor that started it.
+        urd_runtime::place(&cpus).ok();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        match runtime {
+            Ok(runtime) => runtime.block_on(follow::run(link, client, directory)),
+            Err(error) => tracing::error!(%error, "cannot follow etcd: start a runtime"),
+        }
+    });
+    if let Err(error) = thread {
+        tracing::error!(%error, "cannot follow etcd: start a thread");
+    }
+    let mut stopping = pin!(shard.drained());
+    // Changes that are not proposed when the member stops are not lost: the next leader reads them from etcd.
+    loop {
+        let stopped = async {
+            stopping.as_mut().await;
+            None
+        };
+        let Some(Proposal { message, outcome }) = or(arrived.recv(), stopped).await else { return };
+        let reply = callback(|response| {
+            // An error means that the follower has ended.
+            outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();
+        });
+        shard.propose(Kind::Mirror, &message, reply);
+    }
+}

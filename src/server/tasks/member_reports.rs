@@ -1,0 +1,100 @@
+//! Asks the other members for [reports](MemberReport) while somebody looks at the console.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use prost::Message as _;
+use urd_base::ids::MemberId;
+use urd_member::peer_request::Kind;
+use urd_runtime as runtime;
+
+use crate::api::member_report::{MemberReport, Reported};
+use crate::peer::Transport;
+use crate::server::shard::{Shared, unix_nanoseconds};
+
+/// Interval at which the log shard looks whether reports are wanted.
+const INTERVAL: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The newest reports of all members. They are of the same time, so that they can be compared.
+#[derive(Default)]
+pub struct MemberReports {
+    is_wanted: AtomicBool,
+    known: ArcSwap<Vec<Reported>>,
+}
+
+impl MemberReports {
+    /// Returns the reports that are known, and has newer ones requested. There are none at first.
+    pub fn get(&self) -> Arc<Vec<Reported>> {
+        self.is_wanted.store(true, Relaxed);
+        self.known.load_full()
+    }
+}
+
+/// Starts the task that requests reports.
+pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
+    let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
+    runtime::spawn_local(async move {
+        loop {
+            runtime::sleep(INTERVAL).await;
+            if shared.member_reports.is_wanted.swap(false, Relaxed) {
+                let reports = collect(&shared, &transport).await;
+                shared.member_reports.known.store(Arc::new(reports));
+            }
+        }
+    })
+    .detach();
+}
+
+async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
+    let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
+    let published = shared.published.load_full();
+    let members = published.view.members().iter().map(|member| MemberId(member.id));
+    let others = members.filter(|member| *member != shared.identity.member);
+    let requests: Vec<_> = others
+        .map(|member| {
+            let transport = Rc::clone(transport);
+            runtime::spawn_local(async move {
+                Reported { member, report: request(&transport, member).await }
+            })
+        })
+        .collect();
+    let mut reports = vec![own];
+    for request in requests {
+        reports.push(request.await);
+    }
+    reports
+}
+
+/// Members of earlier versions respond with an error, as to any unknown kind of request.
+pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberReport, String> {
+    let response = transport.request(member, Kind::Report as u8, Bytes::new(), TIMEOUT).await;
+    let body = response.map_err(|error| error.to_string())?;
+    MemberReport::decode(body).map_err(|error| error.to_string())
+}
+
+/// The report of this member.
+pub fn own(shared: &Shared) -> MemberReport {
+    let published = shared.published.load();
+    MemberReport {
+        committed: published.committed.0,
+        revision: published.view.revision().0,
+        applied: published.view.applied().0,
+        term: published.term.0,
+        leader: published.leader.map_or(0, |leader| leader.0),
+        bytes: published.sizes.bytes,
+        bytes_in_use: published.sizes.bytes_in_use,
+        quota_bytes: shared.limits.quota_bytes,
+        calls: shared.metrics.calls_started(),
+        requests_applied: shared.metrics.requests_applied_so_far(),
+        time: unix_nanoseconds(),
+        started: shared.started,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        is_disk_full: published.is_disk_full,
+        damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
+    }
+}

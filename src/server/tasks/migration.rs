@@ -1,0 +1,127 @@
+//! Takes part in the migration of `--migrate-from`.
+//!
+//! A migration begins in an empty cluster, and its progress is in the store until it is finished. So that a member can start with
+//! the flag afterwards, it creates a file in its data directory at the beginning. Data without this file belong to another
+//! cluster, and the start is refused.
+
+use std::fs;
+use std::path::Path;
+use std::rc::Rc;
+
+use urd_client::Client;
+use urd_runtime as runtime;
+use urd_store::View;
+use urd_store::mirror::Phase;
+
+use super::follower;
+use crate::api::v3;
+use crate::config::Config;
+use crate::migrate::{Migration, is_empty};
+use crate::server::data_dir::MIGRATED;
+use crate::server::error::RunError;
+use crate::server::shard::Shard;
+
+/// Sets up the connection to the etcd of `--migrate-from`.
+///
+/// # Errors
+/// A certificate or the password cannot be read. With the file this is only a warning, since these files are not needed after a
+/// migration.
+pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
+    let Some(source) = &config.migrate_from else { return Ok(None) };
+    match Client::start(source) {
+        Ok(client) => Ok(Some(client)),
+        Err(error) if config.state_dir().join(MIGRATED).exists() => {
+            tracing::warn!(%error, "ignoring --migrate-from");
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Checks whether the member's data permit a migration, and starts or continues it.
+///
+/// # Errors
+/// The data are not from a migration, or the file cannot be written.
+pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
+    let migration = &shard.shared().migration;
+    check(migration, view, data_dir)?;
+    if let Some(client) = migration.client().filter(|_| migration.is_on() || view.hold().is_some())
+    {
+        let following = follower::run(Rc::clone(shard), client.clone(), data_dir.to_owned());
+        runtime::spawn_local(following).detach();
+        runtime::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
+    }
+    Ok(())
+}
+
+fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunError> {
+    migration.note(view);
+    let mark = data_dir.join(MIGRATED);
+    let Some(mirror) = view.mirror() else {
+        if view.hold().is_some() {
+            warn_of_hold(migration, view);
+            return Ok(());
+        }
+        if migration.client().is_none() {
+            return Ok(());
+        }
+        if is_empty(view) {
+            // Durable, since the member could not start again without it.
+            let synced = fs::File::create(&mark)
+                .and_then(|file| file.sync_all())
+                .and_then(|()| fs::File::open(data_dir)?.sync_all());
+            return synced.map_err(|source| RunError::Mark { path: mark, source });
+        }
+        if !mark.exists() {
+            return Err(RunError::NotEmpty { revision: view.revision().0 });
+        }
+        tracing::warn!(
+            "--migrate-from has no effect any more: the migration is finished, and the flag can be removed"
+        );
+        return Ok(());
+    };
+    match (mirror.phase(), migration.client()) {
+        (Phase::Aborted, _) => tracing::warn!(
+            "the migration from etcd was aborted, so this cluster takes no requests: start another one with empty \
+             data directories"
+        ),
+        (_, None) => tracing::warn!(
+            "this cluster follows an etcd, and this member lacks --migrate-from: it can neither copy changes nor pass \
+             writes on"
+        ),
+        (phase, Some(_)) => {
+            tracing::info!(revision = mirror.revision, ?phase, "continuing the migration");
+        }
+    }
+    Ok(())
+}
+
+fn warn_of_hold(migration: &Migration, view: &View) {
+    let leases = view.held_leases().len();
+    if migration.client().is_some() {
+        tracing::warn!(
+            leases,
+            "the migration is finished: stop etcd, run `urdctl migrate release`, and remove --migrate-from"
+        );
+    } else if leases > 0 {
+        tracing::warn!(
+            leases,
+            "leases from etcd do not expire while this member leads, because it lacks --migrate-from: stop etcd, and run \
+             `urdctl migrate release`"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_store::Store;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_member_without_the_flag_writes_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        check(&Migration::new(None), &Store::new().view(), directory.path()).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,11 @@
+//! Work that runs beside the requests, in a task or a thread for each job.
+
+pub(super) mod archiving;
+pub(super) mod auto_compaction;
+pub(crate) mod follower;
+pub(super) mod member_reports;
+pub(super) mod migration;
+pub(super) mod observers;
+pub(super) mod peer_traffic;
+pub(super) mod publish;
+pub(super) mod response_log;

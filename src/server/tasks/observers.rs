@@ -1,0 +1,76 @@
+//! The audit log and the traces, if they are enabled.
+
+use std::io;
+use std::sync::Arc;
+
+use urd_runtime as runtime;
+
+use crate::api::Call;
+use crate::audit::{self, AuditLog};
+use crate::config::Config;
+use crate::metrics::Metrics;
+use crate::server::error::RunError;
+use crate::traces::Tracer;
+
+/// Follows calls. At least one of the two is there.
+pub struct Observers {
+    pub audit: Option<Arc<AuditLog>>,
+    pub tracer: Option<Arc<Tracer>>,
+}
+
+impl Observers {
+    /// `None` if neither is enabled.
+    pub fn start(
+        config: &Config,
+        metrics: &Metrics,
+        cpus: &[usize],
+    ) -> Result<Option<Self>, RunError> {
+        let begin = || {
+            let cpus = cpus.to_vec();
+            // At the shards' own priority they work, too.
+            move || drop(runtime::make_background(&cpus))
+        };
+        let monitoring = &config.monitoring;
+        let audit = match &monitoring.audit_log {
+            Some(path) => {
+                let (rotation, status) = (config.log.rotation.as_ref(), metrics.audit());
+                Some(AuditLog::start(path, rotation, status, begin())?)
+            }
+            None => None,
+        };
+        let tracer = match &monitoring.traces {
+            Some(options) => {
+                let started = Tracer::start(options, metrics.traces(), begin());
+                let failed = |error: io::Error| RunError::Executor {
+                    what: format!("start the export of traces: {error}"),
+                };
+                Some(started.map_err(failed)?)
+            }
+            None => None,
+        };
+        Ok((audit.is_some() || tracer.is_some()).then_some(Self { audit, tracer }))
+    }
+
+    /// Follows a call from its arrival to its response.
+    #[cold]
+    pub fn follow(&self, call: Call) -> Call {
+        let call = match &self.tracer {
+            Some(tracer) => tracer.follow(call),
+            None => call,
+        };
+        match &self.audit {
+            Some(audit) => audit::calls::follow(audit, call),
+            None => call,
+        }
+    }
+
+    /// Waits a moment until everything is written and sent.
+    pub fn flush(&self) {
+        if let Some(audit) = &self.audit {
+            audit.flush();
+        }
+        if let Some(tracer) = &self.tracer {
+            tracer.flush();
+        }
+    }
+}

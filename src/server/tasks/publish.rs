@@ -1,0 +1,58 @@
+//! Publishes a member's name and client URLs through the log, at each start at which they have changed.
+//!
+//! The member accepts clients only after that, so that its first client finds it complete in the list of members.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use prost::Message;
+use tokio::sync::oneshot;
+use urd_base::ids::MemberId;
+use urd_member::published::Published;
+use urd_proto::etcdserverpb::Member;
+use urd_runtime as runtime;
+use urd_store::command::Kind;
+
+use crate::api::node::{Log, State};
+use crate::api::reply::callback;
+use crate::server::shard::Shard;
+
+/// How long to wait before looking again for a leader, or before another try.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// Whether the list of members has the name and the client URLs of `own`.
+pub fn is_published(published: &Published, own: &Member) -> bool {
+    published
+        .view
+        .members()
+        .get(MemberId(own.id))
+        .is_some_and(|member| member.name == own.name && member.client_ur_ls == own.client_ur_ls)
+}
+
+/// Proposes `own` whenever the list of members differs from it, until clients are served.
+///
+/// Once is not enough: while the member starts, it may apply older entries with the name of an earlier start.
+pub async fn run(shard: Rc<Shard>, own: Member) {
+    while shard.is_starting() {
+        let published = shard.published();
+        // A member that joins is not in the list at first.
+        let is_member = published.view.members().get(MemberId(own.id)).is_some();
+        if is_member && published.leader.is_some() && !is_published(&published, &own) {
+            let (sender, response) = oneshot::channel();
+            let message = own.encode_to_vec().into();
+            let reply = callback(move |response| drop(sender.send(response)));
+            shard.propose(Kind::MemberPublish, &message, reply);
+            match response.await {
+                Ok(Ok(_)) => {
+                    tracing::info!(name = own.name, clients = ?own.client_ur_ls, "published");
+                }
+                Ok(Err(status)) => {
+                    tracing::warn!("cannot publish name and URLs yet: {}", status.message);
+                }
+                // The member is stopping.
+                Err(_) => return,
+            }
+        }
+        runtime::sleep(RETRY).await;
+    }
+}

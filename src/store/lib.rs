@@ -1,0 +1,97 @@
+//! The store: etcd's key-value semantics as a deterministic state machine.
+//!
+//! [`Store::apply`] applies entries of the raft log and returns an outcome for each request. [`Store::publish`] returns a
+//! [`View`]: an immutable state that any shard can read. The same entries give the same outcomes and data on every member,
+//! because nothing here depends on a clock, a random number, a socket or the order of a hash map.
+//!
+//! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
+//! - `apply`: applies an entry, in slices of `work` if it is long. `estimate`: how long it may be. `outcome`: its results.
+//! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them. `trees`: converts those of earlier releases.
+//! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
+//! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
+//!   `membership`: the members and their changes.
+//! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`: responses to writes, whose
+//!   key-values are read afterwards. `large`: responses encoded in parts. [`watch`]: changes since a revision. `hash`: compares
+//!   members.
+//! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format. [`load`]: builds a store from
+//!   another program's data.
+//! - `prefetch`: reads pages before the writer needs them.
+//! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
+//!
+//! The [engine](urd_engine) keeps the versions of users' keys, counts them, and removes those that are compacted. The store gives
+//! them etcd's meaning.
+//!
+//! The store does not know when a lease expires (`server::lessor` does).
+
+pub mod auth;
+pub mod command;
+pub mod lease;
+pub mod load;
+pub mod members;
+pub mod mirror;
+pub mod storage;
+pub mod tree;
+pub mod v2;
+pub mod validate;
+pub mod watch;
+
+mod alarm;
+mod apply;
+mod change_id;
+mod changes;
+mod check;
+mod compare;
+pub mod compressed;
+mod compression;
+mod count;
+mod dictionary;
+mod draft;
+mod encoding;
+mod estimate;
+mod fault;
+mod hash;
+mod keys;
+mod large;
+mod lease_requests;
+mod membership;
+mod meta;
+mod mvcc;
+mod outcome;
+mod prefetch;
+mod range_scan;
+mod record;
+mod scan;
+mod sorted;
+#[expect(clippy::module_inception, reason = "the file is named after the type it exports")]
+mod store;
+mod tables;
+mod trees;
+mod txn;
+mod value;
+mod versions;
+mod view;
+mod walk;
+mod work;
+
+#[cfg(test)]
+mod tests;
+
+pub use changes::{Block, ChangePlace, KeyValue, Measure};
+pub use check::{check, check_records};
+pub use draft::Draft;
+pub use fault::Fault;
+pub use hash::{HashKv, HashScan, TreeHash};
+pub use large::{LargeRead, Message};
+pub use outcome::{Outcome, Response};
+pub use prefetch::{LookUp, prefetch};
+pub use range_scan::{Begun, RangeScan, RangeTail, Step};
+pub use record::Record;
+pub use store::Store;
+pub use tables::Table;
+pub use trees::FromTree;
+pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
+pub use value::Value;
+pub use versions::{Version, for_each_version};
+pub use view::View;
+
+pub use urd_engine::Statistics;

@@ -1,0 +1,125 @@
+//! Makes a tree from a view: for going back to an earlier release, and as a snapshot for a member that runs one.
+
+use std::io;
+
+use bytes::Bytes;
+use urd_engine::Failure;
+use urd_wal::disk::{Disk, File};
+
+use super::open_written;
+use crate::View;
+use crate::tree;
+use crate::tree::build::Build;
+
+/// Replaces the files of the directory by a tree with the data of `view`. A kill leaves one of the two whole.
+pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
+    const DRAFT: &str = "checkpoint.tree";
+    write_tree(disk, view, DRAFT).await?;
+    urd_engine::replace(disk, DRAFT).await
+}
+
+/// Writes a tree durably. After an error the file is removed.
+async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Failure> {
+    urd_engine::remove(disk, name).await?;
+    let write = async {
+        let file = disk.open_cached(name).await?;
+        match disk.file_path(name) {
+            Some(path) => {
+                let view = view.clone();
+                disk.compute(move || write_file(&view, &path)).await?;
+            }
+            None => {
+                let mut pieces = Vec::new();
+                let keep = |offset, piece| {
+                    pieces.push((offset, piece));
+                    Ok(())
+                };
+                for_each_piece(view, keep)?;
+                file.write_pieces(pieces.into_iter(), usize::MAX)
+                    .await
+                    .map_err(|(_, error)| error)?;
+            }
+        }
+        file.sync().await?;
+        file.close().await
+    };
+    let written = write.await.map_err(Failure::of(disk, "write", name));
+    if written.is_err() {
+        urd_engine::remove(disk, name).await.ok();
+    }
+    written
+}
+
+fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
+    let file = std::fs::File::options().write(true).open(path)?;
+    for_each_piece(view, |offset, piece| {
+        std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
+        // A write to the log would wait for all that is not flushed.
+        file.sync_data()
+    })
+}
+
+/// Calls `write` with the pages of the tree and their offsets, the meta page last.
+fn for_each_piece(
+    view: &View,
+    mut write: impl FnMut(u64, Vec<u8>) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut end = Build::BEGIN;
+    let built = view.build_tree(|pages| {
+        end += pages.len() as u64;
+        write(end - pages.len() as u64, pages)
+    })?;
+    write(built.offset, built.meta)
+}
+
+/// The chunks of a snapshot for another member.
+pub enum Stream {
+    Files(Box<urd_engine::Export>),
+    Tree(Box<tree::Export>),
+}
+
+impl Stream {
+    pub fn of(view: &View) -> Self {
+        Self::Files(Box::new(view.export()))
+    }
+
+    /// A stream for an earlier release. Its tree is built in a file of `disk` first, which has no name afterwards. Streams that
+    /// begin at the same time need different numbers.
+    pub async fn of_tree<D: Disk>(disk: &D, view: &View, number: u64) -> Result<Self, Failure> {
+        let name = format!("checkpoint.outgoing-{number:x}");
+        write_tree(disk, view, &name).await?;
+        let tree = open_written(disk, &name).await;
+        urd_engine::remove(disk, &name).await?;
+        Ok(Self::Tree(Box::new(tree::Export::new(tree?))))
+    }
+
+    /// Sets a smaller size of chunks.
+    #[must_use]
+    pub fn in_chunks_of(self, bytes: usize) -> Self {
+        match self {
+            Self::Files(export) => Self::Files(Box::new(export.in_chunks_of(bytes))),
+            Self::Tree(export) => Self::Tree(Box::new(export.in_chunks_of(bytes))),
+        }
+    }
+
+    /// The fraction that is sent, 0 to 1.
+    pub fn progress(&self) -> f64 {
+        match self {
+            Self::Files(export) => export.progress(),
+            Self::Tree(export) => export.progress().part(),
+        }
+    }
+
+    /// The next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a shard.
+    ///
+    /// # Errors
+    /// A file of this member is damaged.
+    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+        match self {
+            Self::Files(export) => {
+                Ok(export.next_chunk().map_err(|it| it.to_string())?.map(Bytes::from))
+            }
+            Self::Tree(export) => export.next_chunk().map_err(|damage| damage.to_string()),
+        }
+    }
+}

@@ -1,0 +1,530 @@
+//! Rebuilds a tree from a stream: verifies each page, gives it the next page id, and lays it out for a file.
+//!
+//! # Verification
+//!
+//! The bytes come from another process, so nothing in them is trusted. A page must be sound by itself (`untrusted`), be
+//! the one that the page above refers to, and fit the others: keys rise over the whole stream, each separator lies between
+//! the keys that it separates, and sums of counted records, depth and number of records are exact. Pages come in
+//! key order, so comparing each key with the one before is enough. No page can be
+//! missing or come twice, because each takes the place of one reference.
+//!
+//! # New ids
+//!
+//! A page gets its id once all pages beneath it have theirs; its references are set then. So the file has no holes and is
+//! written from front to back, and memory holds only the pages from the root to the newest one, and one run.
+//!
+//! [`import`](super::import) writes the pages.
+
+use std::fmt;
+
+use urd_base::ids::PageId;
+use urd_base::limits::RECEIVED_NUMBER_MAX;
+
+use super::cell::{CellKey, CellValue, RunRef};
+use super::damage::{Damage, Mismatch, ensure, show};
+use super::file::{META_PAGES, Meta, Stamp};
+use super::layout::{FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, verify};
+use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
+use super::read::DEPTH_MAX;
+use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, Run, run_pages};
+use super::stream::{
+    self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
+};
+use super::untrusted;
+
+/// Length limit of a key or value, well above that of the largest request.
+pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
+/// Pages reserved for the set of free pages.
+const PAGES_RESERVED: u64 = 1 << 14;
+
+/// Damage in a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamError {
+    pub chunk: u64,
+    pub offset: u64,
+    pub what: String,
+}
+
+impl fmt::Display for StreamError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "chunk {}, byte {} of the stream: {}", self.chunk, self.offset, self.what)
+    }
+}
+
+impl std::error::Error for StreamError {}
+
+/// A damaged page, or damage around the pages.
+enum Wrong {
+    Page(Damage),
+    Stream(Mismatch),
+}
+
+impl From<Damage> for Wrong {
+    fn from(damage: Damage) -> Wrong {
+        Wrong::Page(damage)
+    }
+}
+
+impl From<Mismatch> for Wrong {
+    fn from(mismatch: Mismatch) -> Wrong {
+        Wrong::Stream(mismatch)
+    }
+}
+
+impl fmt::Display for Wrong {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Wrong::Page(damage) => damage.fmt(f),
+            Wrong::Stream(it) => write!(f, "expected {}, found {}", it.expected, it.found),
+        }
+    }
+}
+
+pub(super) struct Assembly {
+    intake: Intake,
+    /// The expected number of the next chunk.
+    chunk: u64,
+    builder: Option<Builder>,
+    is_ended: bool,
+}
+
+/// Received bytes that are not used yet.
+#[derive(Default)]
+struct Intake {
+    bytes: Vec<u8>,
+    /// How many of `bytes` were used.
+    taken: usize,
+    /// How many bytes of the stream came before `bytes`.
+    before: u64,
+    checksum: crc32fast::Hasher,
+}
+
+impl Intake {
+    /// The next `len` bytes, if they are here.
+    fn take(&mut self, len: usize) -> Option<&[u8]> {
+        let taken = self.bytes.get(self.taken..)?.get(..len)?;
+        self.checksum.update(taken);
+        self.taken += len;
+        Some(taken)
+    }
+
+    fn has_more(&self) -> bool {
+        self.taken < self.bytes.len()
+    }
+
+    fn offset(&self) -> u64 {
+        self.before + self.taken as u64
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        self.before = self.offset();
+        self.bytes.drain(..self.taken);
+        self.taken = 0;
+        self.bytes.extend_from_slice(bytes);
+    }
+}
+
+impl Assembly {
+    pub(super) fn new() -> Assembly {
+        Assembly { intake: Intake::default(), chunk: 0, builder: None, is_ended: false }
+    }
+
+    /// Accepts the next chunk.
+    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
+        let begin = self.intake.offset();
+        self.number(chunk).map_err(|wrong| self.error(begin, &wrong.into()))?;
+        self.intake.add(&chunk[CHUNK_HEAD_BYTES..]);
+        loop {
+            let begin = self.intake.offset();
+            match self.step() {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(wrong) => return Err(self.error(begin, &wrong)),
+            }
+        }
+        self.chunk += 1;
+        Ok(())
+    }
+
+    /// Returns the pages to write next. Their ids rise by one, from `FIRST_PAGE`.
+    pub(super) fn pages(&mut self) -> Vec<u8> {
+        self.builder.as_mut().map(|builder| std::mem::take(&mut builder.out)).unwrap_or_default()
+    }
+
+    /// Ends the file with the set of free pages, which is empty, and the meta page. Returns the set's first page, its
+    /// bytes, and the meta page. Fails unless the stream has ended.
+    pub(super) fn finish(&self) -> Result<(PageId, Vec<u8>, Meta), StreamError> {
+        let tree = self.builder.as_ref().filter(|_| self.is_ended);
+        let Some((builder, root)) = tree.and_then(|builder| Some((builder, builder.root?))) else {
+            let begin = self.intake.offset();
+            let wrong = Mismatch::new("the rest of the stream", "no more chunks");
+            return Err(self.error(begin, &wrong.into()));
+        };
+        let (header, free) = (&builder.header, builder.next);
+        let pages = full_set(free, header.version);
+        let meta = Meta {
+            format: header.format,
+            number: 1,
+            version: header.version,
+            root,
+            depth: header.depth,
+            records: header.records,
+            end: PageId(free.0 + (pages.len() / PAGE_BYTES) as u64),
+            free,
+            stamp: header.stamp,
+        };
+        Ok((free, pages, meta))
+    }
+
+    fn error(&self, offset: u64, wrong: &Wrong) -> StreamError {
+        StreamError { chunk: self.chunk, offset, what: wrong.to_string() }
+    }
+
+    /// Checks a chunk's number and length.
+    fn number(&self, chunk: &[u8]) -> Result<(), Mismatch> {
+        let Some(number) = chunk.first_chunk::<CHUNK_HEAD_BYTES>() else {
+            return Err(Mismatch::new("a chunk", format!("{} bytes", chunk.len())));
+        };
+        let number = u64::from_le_bytes(*number);
+        if number != self.chunk {
+            return Err(Mismatch::new(format!("chunk {}", self.chunk), format!("chunk {number}")));
+        }
+        if chunk.len() > CHUNK_BYTES {
+            let expected = format!("a chunk up to {CHUNK_BYTES} bytes");
+            return Err(Mismatch::new(expected, chunk.len()));
+        }
+        Ok(())
+    }
+
+    /// Uses the next part of the stream. False: it is not here yet.
+    fn step(&mut self) -> Result<bool, Wrong> {
+        let Some(builder) = &mut self.builder else {
+            let Some(header) = self.intake.take(HEADER_BYTES) else { return Ok(false) };
+            let header = header.first_chunk().expect("invariant: of the requested length");
+            self.builder = Some(Builder::new(Header::decode(header)?)?);
+            return Ok(true);
+        };
+        if let Some(wanted) = builder.wanted {
+            let Some(bytes) = self.intake.take(wanted.bytes()) else { return Ok(false) };
+            builder.put(wanted, bytes)?;
+            return Ok(true);
+        }
+        if self.is_ended {
+            return match self.intake.has_more() {
+                true => Err(Mismatch::new("nothing after the end", "more").into()),
+                false => Ok(false),
+            };
+        }
+        let (expected, pages) = (self.intake.checksum.clone(), builder.pages());
+        let Some(end) = self.intake.take(END_BYTES) else { return Ok(false) };
+        check_end(end, pages, expected)?;
+        let (records, promised) = (builder.records, builder.header.records);
+        if records != promised {
+            return Err(Mismatch::new(format!("{promised} records"), records).into());
+        }
+        self.is_ended = true;
+        Ok(true)
+    }
+}
+
+/// Checks the end of the stream. `checksum` covers all bytes before it.
+fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Result<(), Mismatch> {
+    let end = stream::end(pages);
+    if !found.starts_with(&end) {
+        let show = |bytes: &[u8]| bytes.escape_ascii().to_string();
+        let found = show(&found[..END_CRC_AT]);
+        return Err(Mismatch::new(format!("the end after {pages} pages, {}", show(&end)), found));
+    }
+    checksum.update(&end);
+    let (expected, found) = (checksum.finalize(), u32_at(found, END_CRC_AT));
+    if expected != found {
+        let show = |crc| format!("a stream of checksum {crc:08x}");
+        return Err(Mismatch::new(show(expected), show(found)));
+    }
+    Ok(())
+}
+
+/// The set of free pages of a file without any. It is after the last page, at `free`.
+pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
+    let bytes = |end: u64| 8 * end.div_ceil(u64::from(u64::BITS));
+    // The set also covers its own pages.
+    let len = |end| usize::try_from(bytes(end)).expect("invariant: below PAGES_MAX");
+    let len = len(free.0 + run_pages(len(free.0)) as u64 + 1);
+    let mut pages = Vec::new();
+    Run::new(&vec![0; len], version).write(free, &mut pages);
+    pages
+}
+
+/// The next part of the stream.
+#[derive(Clone, Copy)]
+enum Wanted {
+    Node(PageId),
+    Key(RunRef),
+    Value(RunRef),
+}
+
+impl Wanted {
+    fn bytes(self) -> usize {
+        match self {
+            Wanted::Node(_) => PAGE_BYTES,
+            Wanted::Key(run) | Wanted::Value(run) => run_pages(run.len as usize) * PAGE_BYTES,
+        }
+    }
+}
+
+/// A page whose children are not complete.
+struct Frame {
+    /// The page's id at the sender.
+    page: PageId,
+    node: Box<Node>,
+    /// The current cell.
+    cell: usize,
+    /// Whether the current cell's key is complete.
+    has_key: bool,
+}
+
+impl Frame {
+    fn next_cell(&mut self) {
+        self.cell += 1;
+        self.has_key = false;
+    }
+
+    /// Length limit of a key that a cell holds whole.
+    fn inline_max(&self) -> usize {
+        match self.node.kind() {
+            Kind::Leaf => LEAF_KEY_BYTES_MAX,
+            Kind::Branch => BRANCH_KEY_BYTES_MAX,
+        }
+    }
+}
+
+struct Builder {
+    header: Header,
+    /// `None` once the root is complete.
+    wanted: Option<Wanted>,
+    /// From the root down.
+    stack: Vec<Frame>,
+    order: Order,
+    records: u64,
+    /// The next page id to give out.
+    next: PageId,
+    /// Pages for the file, up to the one before `next`.
+    out: Vec<u8>,
+    root: Option<PageId>,
+}
+
+impl Builder {
+    fn new(header: Header) -> Result<Builder, Mismatch> {
+        let Stamp { index, term } = header.stamp;
+        for (what, number) in [("version", header.version), ("index", index.0), ("term", term.0)] {
+            if number > RECEIVED_NUMBER_MAX {
+                let expected = format!("{what}: up to {RECEIVED_NUMBER_MAX}");
+                return Err(Mismatch::new(expected, number));
+            }
+        }
+        if !(1..=DEPTH_MAX as u64).contains(&header.depth) {
+            return Err(Mismatch::new(format!("a depth up to {DEPTH_MAX}"), header.depth));
+        }
+        Ok(Builder {
+            wanted: Some(Wanted::Node(header.root)),
+            header,
+            stack: Vec::new(),
+            order: Order::default(),
+            records: 0,
+            next: FIRST_PAGE,
+            out: Vec::new(),
+            root: None,
+        })
+    }
+
+    /// Pages received so far.
+    fn pages(&self) -> u64 {
+        self.next.0 - FIRST_PAGE.0 + self.stack.len() as u64
+    }
+
+    /// Accepts the part that was wanted, and determines the next one.
+    fn put(&mut self, wanted: Wanted, bytes: &[u8]) -> Result<(), Damage> {
+        match wanted {
+            Wanted::Node(page) => self.node(page, bytes)?,
+            Wanted::Key(run) => self.key_run(run, bytes)?,
+            Wanted::Value(run) => self.value_run(run, bytes)?,
+        }
+        self.wanted = self.advance()?;
+        Ok(())
+    }
+
+    fn node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+        verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
+        let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
+        let node = untrusted::node(page, body)?;
+        self.check_version(page, node.version())?;
+        let depth = self.stack.len() as u64 + 1;
+        let (expected, fits) = match node.kind() {
+            Kind::Leaf => ("a branch", depth == self.header.depth),
+            Kind::Branch => ("a leaf", depth < self.header.depth),
+        };
+        ensure!(fits, page, format!("{expected} at depth {depth}"), "the other");
+        let needed = match node.kind() {
+            Kind::Leaf => usize::from(depth > 1),
+            Kind::Branch => {
+                if depth > 1 {
+                    1
+                } else {
+                    2
+                }
+            }
+        };
+        ensure!(node.count() >= needed, page, format!("{needed} cells or more"), node.count());
+        self.stack.push(Frame { page, node, cell: 0, has_key: false });
+        Ok(())
+    }
+
+    fn key_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
+        self.run(run, bytes)?;
+        let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
+        let key = &bytes[RUN_HEADER_BYTES..RUN_HEADER_BYTES + run.len as usize];
+        let (page, inline_max, prefix) =
+            (frame.page, frame.inline_max(), frame.node.key(frame.cell).part());
+        ensure!(key.len() > inline_max, page, "a short key in its cell", "in a run");
+        ensure!(key.starts_with(prefix), page, "the run's first bytes", show(prefix));
+        self.order.follow(frame, key)?;
+        let id = PageId(self.next.0 - run_pages(key.len()) as u64);
+        frame.node.set_key_run(frame.cell, id);
+        frame.has_key = true;
+        Ok(())
+    }
+
+    fn value_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
+        self.run(run, bytes)?;
+        let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
+        let id = PageId(self.next.0 - run_pages(run.len as usize) as u64);
+        frame.node.set_value_run(frame.cell, id);
+        frame.next_cell();
+        Ok(())
+    }
+
+    /// Writes a run at once, under the next id.
+    fn run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
+        let page = run.page;
+        verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
+        ensure!(bytes[KIND_AT] == KIND_RUN, page, "a run", format!("kind {}", bytes[KIND_AT]));
+        let len = u32_at(bytes, RUN_LEN_AT);
+        ensure!(len == run.len, page, format!("a run of {} bytes", run.len), len);
+        self.check_version(page, Run::version_of(bytes))?;
+        let (id, begin) = (self.allocate(page, run_pages(len as usize))?, self.out.len());
+        self.out.extend_from_slice(bytes);
+        seal(id, &mut self.out[begin..]);
+        Ok(())
+    }
+
+    fn check_version(&self, page: PageId, found: u64) -> Result<(), Damage> {
+        let newest = self.header.version;
+        ensure!(found <= newest, page, format!("a version up to {newest}"), found);
+        Ok(())
+    }
+
+    fn allocate(&mut self, page: PageId, pages: usize) -> Result<PageId, Damage> {
+        let id = self.next;
+        let end = id.0 + pages as u64;
+        let bound = PAGES_MAX - PAGES_RESERVED;
+        ensure!(end <= bound, page, format!("a tree of up to {bound} pages"), end);
+        self.next = PageId(end);
+        Ok(id)
+    }
+
+    /// Passes cells that need no further page, and completes pages that have no further cell.
+    fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
+        while let Some(frame) = self.stack.last_mut() {
+            if frame.cell == frame.node.count() {
+                self.complete()?;
+                continue;
+            }
+            let key = frame.node.key(frame.cell);
+            if !frame.has_key {
+                let is_first = frame.node.kind() == Kind::Branch && frame.cell == 0;
+                match key {
+                    _ if is_first => {
+                        let is_empty = key == CellKey::EMPTY;
+                        ensure!(is_empty, frame.page, "an empty first separator", key.len());
+                    }
+                    CellKey::Inline(key) => {
+                        let (max, len) = (frame.inline_max(), key.len());
+                        ensure!(len <= max, frame.page, format!("a key up to {max}"), len);
+                        self.order.follow(frame, key)?;
+                    }
+                    CellKey::Run { run, .. } => return bounded(frame.page, Wanted::Key(run)),
+                }
+                frame.has_key = true;
+            }
+            match frame.node.kind() {
+                Kind::Branch => return Ok(Some(Wanted::Node(frame.node.child(frame.cell)))),
+                Kind::Leaf => match frame.node.record(frame.cell).value {
+                    CellValue::Inline(_) => frame.next_cell(),
+                    CellValue::Run(run) => return bounded(frame.page, Wanted::Value(run)),
+                },
+            }
+        }
+        Ok(None)
+    }
+
+    /// Completes the newest page: gives it an id, and sets the reference in the page above.
+    fn complete(&mut self) -> Result<(), Damage> {
+        let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
+        if node.kind() == Kind::Leaf {
+            self.records += node.count() as u64;
+        }
+        // Each child's sum was compared with its weight when the child was complete.
+        let sum = (0..node.count()).try_fold(0_u64, |sum, at| sum.checked_add(node.weight(at)));
+        ensure!(sum == Some(node.sum()), page, format!("a sum of {sum:?}"), node.sum());
+        let id = self.allocate(page, 1)?;
+        node.write(id, &mut self.out);
+        let Some(above) = self.stack.last_mut() else {
+            self.root = Some(id);
+            return Ok(());
+        };
+        let counted = above.node.weight(above.cell);
+        let beneath = node.sum();
+        ensure!(counted == beneath, above.page, format!("{beneath} beneath page {page}"), counted);
+        above.node.set_child(above.cell, id);
+        above.next_cell();
+        Ok(())
+    }
+}
+
+/// Bounds the length of a run before memory is allocated for it.
+fn bounded(page: PageId, wanted: Wanted) -> Result<Option<Wanted>, Damage> {
+    if let Wanted::Key(run) | Wanted::Value(run) = wanted {
+        let is_bounded = run.len as usize <= RUN_BYTES_MAX;
+        ensure!(is_bounded, page, format!("a run up to {RUN_BYTES_MAX} bytes"), run.len);
+    }
+    Ok(Some(wanted))
+}
+
+/// The previous key or separator.
+#[derive(Default)]
+struct Order {
+    last: Vec<u8>,
+    kind: Option<Kind>,
+}
+
+impl Order {
+    /// Checks that keys rise. A separator is after all keys before it, and at or before those that follow.
+    fn follow(&mut self, frame: &Frame, key: &[u8]) -> Result<(), Damage> {
+        let kind = frame.node.kind();
+        let follows = match (self.kind, kind) {
+            (None, _) => true,
+            (Some(Kind::Branch), Kind::Leaf) => key >= &self.last[..],
+            (Some(_), _) => key > &self.last[..],
+        };
+        ensure!(follows, frame.page, format!("a key after {}", show(&self.last)), show(key));
+        self.kind = Some(kind);
+        self.last.clear();
+        self.last.extend_from_slice(key);
+        Ok(())
+    }
+}
+
+/// File offset of the first page that a stream fills.
+pub(super) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
+
+const _: () = assert!(FIRST_PAGE.0 == META_PAGES);

@@ -1,0 +1,54 @@
+//! Describes damage in pages.
+
+use thiserror::Error;
+use urd_base::ids::PageId;
+
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("page {page}: expected {expected}, found {found}")]
+pub struct Damage {
+    pub page: PageId,
+    pub expected: String,
+    pub found: String,
+}
+
+impl Damage {
+    pub(super) fn new(page: PageId, expected: impl ToString, found: impl ToString) -> Damage {
+        Damage { page, expected: expected.to_string(), found: found.to_string() }
+    }
+}
+
+/// The error in a page's bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mismatch {
+    pub(super) expected: String,
+    pub(super) found: String,
+}
+
+impl Mismatch {
+    pub(super) fn new(expected: impl ToString, found: impl ToString) -> Mismatch {
+        Mismatch { expected: expected.to_string(), found: found.to_string() }
+    }
+
+    /// The same, of page `page`.
+    pub(super) fn at(self, page: PageId) -> Damage {
+        Damage { page, expected: self.expected, found: self.found }
+    }
+}
+
+/// Fails unless `$holds`; the rest is the page, what was expected there and what was found.
+macro_rules! ensure {
+    ($holds:expr, $page:expr, $expected:expr, $found:expr) => {
+        if !$holds {
+            return Err(Damage::new($page, $expected, $found));
+        }
+    };
+}
+
+pub(super) use ensure;
+
+/// The beginning of a key, for messages.
+pub(super) fn show(key: &[u8]) -> String {
+    const SHOWN_BYTES: usize = 48;
+    let shown = &key[..key.len().min(SHOWN_BYTES)];
+    format!("\"{}\" ({} bytes)", shown.escape_ascii(), key.len())
+}

@@ -1,0 +1,166 @@
+//! The meta pages of a checkpoint file, and its formats.
+//!
+//! `FORMAT.md` specifies them; a test compares it with the constants here.
+
+use std::fmt;
+
+use urd_base::ids::{Index, PageId, Term};
+
+use super::damage::Mismatch;
+use super::layout::{PAGE_BYTES, seal, u32_at, u64_at, verify};
+
+/// The first bytes of a meta page.
+pub(super) const MAGIC: [u8; 8] = *b"urd-tree";
+/// Number of meta pages. A checkpoint's meta page is at its number modulo this.
+pub(super) const META_PAGES: u64 = 2;
+
+/// Offsets within a meta page.
+pub(super) const META_MAGIC_AT: usize = 0;
+pub(super) const META_FORMAT_AT: usize = 8;
+pub(super) const META_PAGE_BYTES_AT: usize = 12;
+pub(super) const META_NUMBER_AT: usize = 16;
+pub(super) const META_VERSION_AT: usize = 24;
+pub(super) const META_ROOT_AT: usize = 32;
+pub(super) const META_DEPTH_AT: usize = 40;
+pub(super) const META_RECORDS_AT: usize = 48;
+pub(super) const META_END_AT: usize = 56;
+pub(super) const META_FREE_AT: usize = 64;
+pub(super) const META_INDEX_AT: usize = 72;
+pub(super) const META_TERM_AT: usize = 80;
+
+/// The format of a checkpoint. A program refuses formats that it does not know. Pages have the same layout in all of them;
+/// the records differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u32)]
+pub enum Format {
+    /// Read by the first release.
+    #[default]
+    V1 = 1,
+    /// Has records that must not be ignored and that the first release does not know: users and roles, or a migration.
+    V2 = 2,
+    /// Has compressed values.
+    V3 = 3,
+}
+
+impl Format {
+    /// The newest format that this program reads.
+    pub const NEWEST: Self = Self::V3;
+    const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
+
+    pub(super) fn from_number(number: u32) -> Option<Self> {
+        Self::ALL.into_iter().find(|format| *format as u32 == number)
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (*self as u32).fmt(f)
+    }
+}
+
+/// The raft log position that a checkpoint contains: everything up to it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    /// The last applied entry.
+    pub index: Index,
+    pub term: Term,
+}
+
+/// The meta page of a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Meta {
+    /// The format that a program must understand to read the records.
+    pub format: Format,
+    /// Counts the file's checkpoints from 1.
+    pub number: u64,
+    /// The version of the snapshot.
+    pub version: u64,
+    pub root: PageId,
+    /// Pages from the root to a leaf, both included.
+    pub depth: u64,
+    pub records: u64,
+    /// The end of the pages in use: the least length of the file, in pages.
+    pub end: PageId,
+    /// The run that holds the set of free pages, a bit a page.
+    pub free: PageId,
+    pub stamp: Stamp,
+}
+
+/// The format of meta page `place`, if a later version has written it. Such a version may change everything after this
+/// number. If the rest of the page is valid in our own format, the number is damaged, and the result is `None`.
+pub(super) fn later_format(place: PageId, page: &[u8]) -> Option<u32> {
+    let format = u32_at(page, META_FORMAT_AT);
+    if !page.starts_with(&MAGIC) || format <= Format::NEWEST as u32 {
+        return None;
+    }
+    let is_own = Format::ALL.into_iter().any(|own| {
+        let mut page = page.to_vec();
+        page[META_FORMAT_AT..META_PAGE_BYTES_AT].copy_from_slice(&(own as u32).to_le_bytes());
+        verify(place, &page).is_ok()
+    });
+    (!is_own).then_some(format)
+}
+
+impl Meta {
+    pub(super) fn place(&self) -> PageId {
+        PageId(self.number % META_PAGES)
+    }
+
+    pub(super) fn encode(&self, page: &mut [u8]) {
+        page.fill(0);
+        page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
+        page[META_FORMAT_AT..META_PAGE_BYTES_AT]
+            .copy_from_slice(&(self.format as u32).to_le_bytes());
+        let page_bytes = u32::try_from(PAGE_BYTES).expect("invariant: a page is small");
+        page[META_PAGE_BYTES_AT..META_NUMBER_AT].copy_from_slice(&page_bytes.to_le_bytes());
+        for (at, number) in [
+            (META_NUMBER_AT, self.number),
+            (META_VERSION_AT, self.version),
+            (META_ROOT_AT, self.root.0),
+            (META_DEPTH_AT, self.depth),
+            (META_RECORDS_AT, self.records),
+            (META_END_AT, self.end.0),
+            (META_FREE_AT, self.free.0),
+            (META_INDEX_AT, self.stamp.index.0),
+            (META_TERM_AT, self.stamp.term.0),
+        ] {
+            page[at..at + 8].copy_from_slice(&number.to_le_bytes());
+        }
+        seal(self.place(), page);
+    }
+
+    pub(super) fn decode(place: PageId, page: &[u8]) -> Result<Meta, Mismatch> {
+        verify(place, page)?;
+        let magic = &page[META_MAGIC_AT..META_FORMAT_AT];
+        if magic != MAGIC {
+            return Err(Mismatch::new("a meta page", magic.escape_ascii()));
+        }
+        let found = u32_at(page, META_FORMAT_AT);
+        let Some(format) = Format::from_number(found) else {
+            let expected = format!("format {} to {}", Format::V1, Format::NEWEST);
+            return Err(Mismatch::new(expected, format!("format {found}")));
+        };
+        let page_bytes = u32_at(page, META_PAGE_BYTES_AT);
+        if page_bytes as usize != PAGE_BYTES {
+            let show = |bytes| format!("pages of {bytes} bytes");
+            return Err(Mismatch::new(show(PAGE_BYTES), show(page_bytes as usize)));
+        }
+        let number = |at| u64_at(page, at);
+        let meta = Meta {
+            format,
+            number: number(META_NUMBER_AT),
+            version: number(META_VERSION_AT),
+            root: PageId(number(META_ROOT_AT)),
+            depth: number(META_DEPTH_AT),
+            records: number(META_RECORDS_AT),
+            end: PageId(number(META_END_AT)),
+            free: PageId(number(META_FREE_AT)),
+            stamp: Stamp { index: Index(number(META_INDEX_AT)), term: Term(number(META_TERM_AT)) },
+        };
+        if meta.place() != place {
+            let found = format!("checkpoint {}", meta.number);
+            return Err(Mismatch::new(format!("a checkpoint of page {place}"), found));
+        }
+        Ok(meta)
+    }
+}

@@ -1,0 +1,77 @@
+//! The size of all pages, and the trailer that they have in a file.
+//!
+//! `FORMAT.md` specifies the bytes.
+
+use urd_base::ids::PageId;
+
+use super::damage::Mismatch;
+
+pub(super) const PAGE_BYTES: usize = 4096;
+/// The end of a page's room, which exists in a file only: its checksum, which no page in memory can hold, because a
+/// published page is shared and never written again. Sixteen bytes are also the two counters that `Arc` puts in front
+/// of the body, so that a page fills an allocator's 4 KiB block and not a fraction of the next size.
+pub(super) const TRAILER_BYTES: usize = 16;
+/// The most pages that a tree may have, live and free: one tebibyte.
+pub(super) const PAGES_MAX: u64 = 1 << 28;
+/// The first page after the meta pages.
+pub(super) const FIRST_PAGE: PageId = PageId(2);
+
+const _: () = assert!(PAGES_MAX as u128 * PAGE_BYTES as u128 == 1 << 40);
+
+/// Offsets within a trailer.
+pub(super) const TRAILER_PAGE_AT: usize = 0;
+pub(super) const TRAILER_ZERO_AT: usize = 8;
+pub(super) const TRAILER_CRC_AT: usize = 12;
+
+/// Writes the trailer of a page, or of a run, that begins at `id`: `pages` are all its bytes.
+pub(super) fn seal(id: PageId, pages: &mut [u8]) {
+    let (body, trailer) = split_trailer_mut(pages);
+    trailer[TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
+    trailer[TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
+    let crc = checksum(body, &trailer[..TRAILER_CRC_AT]);
+    trailer[TRAILER_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// Whether a page, or a run, is what was sealed as `id`.
+pub(super) fn verify(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
+    let (body, trailer) = pages.split_at(pages.len() - TRAILER_BYTES);
+    let expected = checksum(body, &trailer[..TRAILER_CRC_AT]);
+    let found = u32_at(trailer, TRAILER_CRC_AT);
+    if expected != found {
+        let show = |crc| format!("checksum {crc:08x}");
+        return Err(Mismatch::new(show(expected), show(found)));
+    }
+    let found = u64_at(trailer, TRAILER_PAGE_AT);
+    if found != id.0 {
+        return Err(Mismatch::new(format!("page {id}"), format!("page {found}")));
+    }
+    Ok(())
+}
+
+fn split_trailer_mut(pages: &mut [u8]) -> (&mut [u8], &mut [u8]) {
+    pages.split_at_mut(pages.len() - TRAILER_BYTES)
+}
+
+fn checksum(body: &[u8], trailer: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(body);
+    hasher.update(trailer);
+    hasher.finalize()
+}
+
+#[inline]
+pub(super) fn u16_at(bytes: &[u8], at: usize) -> usize {
+    usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]))
+}
+
+#[inline]
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    let field: [u8; 4] = bytes[at..at + 4].try_into().expect("invariant: four bytes");
+    u32::from_le_bytes(field)
+}
+
+#[inline]
+pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    let field: [u8; 8] = bytes[at..at + 8].try_into().expect("invariant: eight bytes");
+    u64::from_le_bytes(field)
+}

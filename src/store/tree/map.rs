@@ -1,0 +1,161 @@
+//! The pages of a file, mapped into memory for reading. It is the only file of the tree with `unsafe` code.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use memmap2::Mmap;
+use urd_base::ids::PageId;
+
+use super::damage::{Damage, Mismatch};
+use super::layout::{PAGE_BYTES, PAGES_MAX, u64_at, verify};
+use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Node, VERSION_AT};
+use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
+
+/// The shape of page that a reference expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// A leaf or a branch.
+    Node,
+    Run,
+}
+
+enum Bytes {
+    Mapped(Mmap),
+    Loaded(Vec<u8>),
+}
+
+pub(super) struct Map {
+    bytes: Bytes,
+    /// The file's name for messages.
+    name: String,
+    /// A newer page was written by a later checkpoint that is lost.
+    version_max: u64,
+}
+
+impl Map {
+    #[allow(unsafe_code)]
+    pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
+        // SAFETY: the bytes must not change, and the file must not shrink. This program never writes a complete tree, and the
+        // data directory is locked. The bytes are read as `u8`, which has no invalid values.
+        let mapped = unsafe { Mmap::map(&File::open(path)?) }?;
+        Ok(Map { bytes: Bytes::Mapped(mapped), name, version_max: u64::MAX })
+    }
+
+    /// Uses the bytes of a file that was read as a whole.
+    pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
+        Map { bytes: Bytes::Loaded(bytes), name, version_max: u64::MAX }
+    }
+
+    pub(super) fn with_versions_up_to(self, version_max: u64) -> Map {
+        Map { version_max, ..self }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn all(&self) -> &[u8] {
+        match &self.bytes {
+            Bytes::Mapped(mapped) => mapped,
+            Bytes::Loaded(bytes) => bytes,
+        }
+    }
+
+    /// The length of the file, in pages.
+    pub(super) fn end(&self) -> PageId {
+        PageId(PAGES_MAX.min((self.all().len() / PAGE_BYTES) as u64))
+    }
+
+    /// The leaf or branch at `id`, which must be verified.
+    #[allow(unsafe_code)]
+    pub(super) fn node(&self, id: PageId) -> &Node {
+        // SAFETY: `Node` is a transparent wrapper of exactly these bytes.
+        unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<Node>() }
+    }
+
+    /// The data of the run that starts at `id`, which must be verified.
+    pub(super) fn run(&self, id: PageId) -> &[u8] {
+        let len = self.header(id).run_bytes();
+        &self.pages(id, run_pages(len))[RUN_HEADER_BYTES..RUN_HEADER_BYTES + len]
+    }
+
+    /// Verifies the page or run at `id`, and that it has the shape that a reference expects. A lost write leaves an older
+    /// page there, which is sound by itself.
+    pub(super) fn verify_as(&self, shape: Shape, id: PageId) -> Result<(), Damage> {
+        self.try_verify(id).map_err(|mismatch| mismatch.at(id))?;
+        let (is_run, kind) = (shape == Shape::Run, self.header(id).kind());
+        if is_run == (kind == KIND_RUN) {
+            return Ok(());
+        }
+        let expected = if is_run { "a run" } else { "a leaf or a branch" };
+        Err(Mismatch::new(expected, format!("kind {kind}")).at(id))
+    }
+
+    /// Appends the page or run at `id` to `out`, with its trailer, if it has the expected shape.
+    pub(super) fn copy(&self, shape: Shape, id: PageId, out: &mut Vec<u8>) -> Result<(), Damage> {
+        self.verify_as(shape, id)?;
+        out.extend_from_slice(self.pages(id, self.header(id).pages()));
+        Ok(())
+    }
+
+    fn try_verify(&self, id: PageId) -> Result<(), Mismatch> {
+        if id >= self.end() {
+            let found = format!("a file of {} pages", self.end());
+            return Err(Mismatch::new(format!("page {id} in the file"), found));
+        }
+        let header = self.header(id);
+        let pages = header.pages();
+        if id.0 + pages as u64 > self.end().0 {
+            let found = format!("a file of {} pages", self.end());
+            return Err(Mismatch::new(format!("a run of {pages} pages in the file"), found));
+        }
+        verify(id, self.pages(id, pages))?;
+        let kind = header.kind();
+        if ![KIND_LEAF, KIND_BRANCH, KIND_RUN].contains(&kind) {
+            return Err(Mismatch::new("a leaf, a branch or a run", format!("kind {kind}")));
+        }
+        let (version, newest) = (header.version(), self.version_max);
+        if version > newest {
+            let expected = format!("a page of publication {newest} or before");
+            return Err(Mismatch::new(expected, format!("one of publication {version}")));
+        }
+        Ok(())
+    }
+
+    /// Meta page `place`, if the file is long enough.
+    pub(super) fn meta_page(&self, place: PageId) -> Option<&[u8]> {
+        (place < self.end()).then(|| self.pages(place, 1))
+    }
+
+    fn header(&self, id: PageId) -> Header<'_> {
+        Header(self.pages(id, 1).first_chunk().expect("invariant: a page is longer than its body"))
+    }
+
+    fn pages(&self, id: PageId, pages: usize) -> &[u8] {
+        &self.all()[id.0 as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
+    }
+}
+
+/// The first bytes of a page or run.
+struct Header<'a>(&'a [u8; BODY_BYTES]);
+
+impl Header<'_> {
+    fn kind(&self) -> u8 {
+        self.0[KIND_AT]
+    }
+
+    /// Bytes of data in a run.
+    fn run_bytes(&self) -> usize {
+        let bytes = self.0[RUN_LEN_AT..RUN_LEN_AT + 4].try_into();
+        u32::from_le_bytes(bytes.expect("invariant: four bytes")) as usize
+    }
+
+    fn pages(&self) -> usize {
+        if self.kind() == KIND_RUN { run_pages(self.run_bytes()) } else { 1 }
+    }
+
+    fn version(&self) -> u64 {
+        u64_at(self.0, if self.kind() == KIND_RUN { RUN_VERSION_AT } else { VERSION_AT })
+    }
+}

@@ -1,0 +1,119 @@
+//! Opens the newest checkpoint of a file, and verifies its pages.
+
+use urd_base::ids::PageId;
+use urd_base::limits::NUMBER_MAX;
+use urd_engine::Failure;
+use urd_wal::disk::ReadDisk;
+
+use super::damage::Damage;
+use super::file::{META_PAGES, Meta, later_format};
+use super::layout::{FIRST_PAGE, PAGE_BYTES};
+use super::map::Map;
+use super::read::DEPTH_MAX;
+
+/// A tree in a file. Call [`Tree::verify`] before any record is read.
+pub struct Tree {
+    pub(super) map: Map,
+    pub meta: Meta,
+}
+
+impl Tree {
+    /// Turns damage into an error with file and offset.
+    pub fn failure(&self, damage: &Damage) -> Failure {
+        damaged(&self.map, damage.page.0, damage.to_string())
+    }
+
+    /// An error about a record.
+    pub fn invalid(&self, what: String) -> Failure {
+        damaged(&self.map, 0, what)
+    }
+
+    /// The size of the pages up to the last one in use.
+    pub fn bytes(&self) -> u64 {
+        self.meta.end.0 * PAGE_BYTES as u64
+    }
+}
+
+fn damaged(map: &Map, page: u64, what: String) -> Failure {
+    let (file, offset) = (map.name().to_owned(), page.saturating_mul(PAGE_BYTES as u64));
+    Failure::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
+}
+
+/// Opens the file `name`, which nobody may write as long as the tree exists. `None` if it has no checkpoint.
+pub async fn open<D: ReadDisk>(
+    disk: &D,
+    name: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Tree>, Failure> {
+    let io = Failure::of(disk, "map", name);
+    let map = if let Some(path) = disk.file_path(name) {
+        Map::of_file(disk.path(name), &path).map_err(io)?
+    } else {
+        let listed = disk.list().await.map_err(&io)?;
+        let bytes = listed.iter().find(|file| file.name == name).map_or(0, |file| file.bytes);
+        Map::loaded(disk.path(name), disk.map(name, 0..bytes).map_err(io)?.as_ref().to_vec())
+    };
+    let Some(meta) = newest(&map, warnings)? else { return Ok(None) };
+    check_meta(&meta, map.end()).map_err(|what| damaged(&map, meta.place().0, what))?;
+    Ok(Some(Tree { map: map.with_versions_up_to(meta.version), meta }))
+}
+
+/// The newest whole checkpoint in the file.
+fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure> {
+    let mut whole: Option<Meta> = None;
+    let mut broken = Vec::new();
+    for place in (0..META_PAGES).map(PageId) {
+        let Some(page) = map.meta_page(place).filter(|page| page.iter().any(|&byte| byte != 0))
+        else {
+            continue;
+        };
+        if let Some(found) = later_format(place, page) {
+            return Err(Failure::Newer { file: map.name().to_owned(), found });
+        }
+        match Meta::decode(place, page) {
+            Ok(meta) if whole.is_none_or(|other| other.number < meta.number) => whole = Some(meta),
+            Ok(_) => {}
+            Err(mismatch) => broken.push(mismatch.at(place).to_string()),
+        }
+    }
+    match (&whole, &broken[..]) {
+        // A single broken one was never whole: the first checkpoint was interrupted, and the log has everything.
+        (None, [_, _]) => return Err(damaged(map, 0, broken.join("; "))),
+        (None, _) | (Some(_), []) => {}
+        (Some(meta), _) => warnings.push(format!(
+            "{}: {}; taken for an interrupted checkpoint, going on from checkpoint {}",
+            map.name(),
+            broken.join("; "),
+            meta.number
+        )),
+    }
+    Ok(whole)
+}
+
+/// Checks a meta page against a file of `end` pages. A valid checksum does not prove that this program wrote it.
+fn check_meta(meta: &Meta, end: PageId) -> Result<(), String> {
+    let checkpoint = format!("checkpoint {} of {} pages", meta.number, meta.end);
+    if meta.end > end {
+        return Err(format!("{checkpoint} in a file of {end} pages"));
+    }
+    for (what, page) in [("root", meta.root), ("free pages", meta.free)] {
+        if !(FIRST_PAGE..meta.end).contains(&page) {
+            return Err(format!("{checkpoint} with its {what} at page {page}"));
+        }
+    }
+    for (what, number) in [
+        ("number", meta.number),
+        ("version", meta.version),
+        ("count of records", meta.records),
+        ("index", meta.stamp.index.0),
+        ("term", meta.stamp.term.0),
+    ] {
+        if number > NUMBER_MAX {
+            return Err(format!("{checkpoint} of {what} {number}, which is out of range"));
+        }
+    }
+    if !(1..=DEPTH_MAX as u64).contains(&meta.depth) {
+        return Err(format!("{checkpoint} of depth {}", meta.depth));
+    }
+    Ok(())
+}

@@ -1,0 +1,436 @@
+//! Leaves and branches, as the bytes they have in memory and in a file.
+//!
+//! `FORMAT.md` specifies the layout. A page is a header, an array of slots in key order that grows up, and a heap of cells that
+//! grows down from the end. Pages of earlier releases may have holes in the heap.
+//!
+//! A slot holds its cell's offset and the *head* of its key: the four bytes after the prefix that all keys of the page
+//! share. A search compares heads, which are adjacent, and reads a cell only if heads are equal; otherwise each comparison
+//! would read another cache line. A new key may shorten the prefix.
+//!
+//! The functions here keep one page sound, its sum of counted records included. They do not compare keys, because that may
+//! need a run (`read`), and trust the bytes: pages are made by this process, or verified when they are read from a file.
+
+use std::ops::Range;
+
+use urd_base::ids::PageId;
+
+use super::cell::{
+    BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
+    KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, RUN_REF_BYTES, VALUE_LEN_AT, key_part,
+};
+use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
+
+/// Size of a page in memory.
+pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;
+/// Before the slots: see the `*_AT` constants.
+pub(super) const HEADER_BYTES: usize = 26;
+/// Head (4), offset (2).
+pub(super) const SLOT_BYTES: usize = 6;
+pub(super) const SLOT_HEAD_AT: usize = 0;
+pub(super) const SLOT_OFFSET_AT: usize = 4;
+/// Room for slots and cells.
+pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
+
+/// The longest cell: two always fit, so a page that overflows by one cell always splits into two that do not.
+pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
+/// Longer keys of records are in runs.
+pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
+/// Longer separators are in runs. So a branch has room for 14 children at least, which bounds the depth.
+pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
+/// Length limit of the common prefix: a head must lie within the part that a cell keeps of a long key.
+pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
+const HEAD_BYTES: usize = 4;
+
+/// A [`Trend`] has twelve bits for a cell's number.
+const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_HEAD_BYTES) < 1 << 12);
+const _: () = assert!(BODY_BYTES <= u16::MAX as usize);
+const _: () = assert!(LEAF_HEAD_BYTES + LEAF_KEY_BYTES_MAX + 64 <= CELL_BYTES_MAX);
+const _: () = assert!(COMMON_BYTES_MAX <= u8::MAX as usize);
+const _: () = assert!(KEY_PREFIX_BYTES < BRANCH_KEY_BYTES_MAX);
+const _: () = assert!(
+    14 * (BRANCH_HEAD_BYTES + BRANCH_KEY_BYTES_MAX + SLOT_BYTES) <= USABLE_BYTES,
+    "the depth bound counts on this fan-out"
+);
+
+/// Offsets within the header.
+pub(super) const KIND_AT: usize = 0;
+pub(super) const COMMON_AT: usize = 1;
+pub(super) const CELLS_AT: usize = 2;
+pub(super) const HEAP_START_AT: usize = 4;
+pub(super) const HOLES_AT: usize = 6;
+pub(super) const SUM_AT: usize = 8;
+pub(super) const VERSION_AT: usize = 16;
+pub(super) const TREND_AT: usize = 24;
+
+pub(super) const KIND_LEAF: u8 = 1;
+pub(super) const KIND_BRANCH: u8 = 2;
+pub(super) const KIND_RUN: u8 = 3;
+
+/// A leaf or a branch.
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+pub struct Node {
+    bytes: [u8; BODY_BYTES],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Leaf,
+    Branch,
+}
+
+impl Node {
+    pub(super) fn new(kind: Kind, version: u64) -> Node {
+        let mut node = Node { bytes: [0; BODY_BYTES] };
+        node.bytes[KIND_AT] = match kind {
+            Kind::Leaf => KIND_LEAF,
+            Kind::Branch => KIND_BRANCH,
+        };
+        node.put_u16(HEAP_START_AT, BODY_BYTES);
+        node.set_version(version);
+        node
+    }
+
+    /// Wraps bytes that `untrusted` or `map` has verified.
+    pub(super) fn from_body(bytes: [u8; BODY_BYTES]) -> Node {
+        Node { bytes }
+    }
+
+    #[inline]
+    pub(super) fn kind(&self) -> Kind {
+        if self.bytes[KIND_AT] == KIND_LEAF { Kind::Leaf } else { Kind::Branch }
+    }
+
+    /// Number of cells.
+    #[inline]
+    pub(super) fn count(&self) -> usize {
+        u16_at(&self.bytes, CELLS_AT)
+    }
+
+    /// Counted records in this leaf, or beneath this branch.
+    #[inline]
+    pub(super) fn sum(&self) -> u64 {
+        u64_at(&self.bytes, SUM_AT)
+    }
+
+    /// The batch that wrote this page. Older snapshots do not see it.
+    #[inline]
+    pub(super) fn version(&self) -> u64 {
+        u64_at(&self.bytes, VERSION_AT)
+    }
+
+    pub(super) fn set_version(&mut self, version: u64) {
+        self.bytes[VERSION_AT..VERSION_AT + 8].copy_from_slice(&version.to_le_bytes());
+    }
+
+    /// The bytes that a file holds before the trailer, except for the gap.
+    pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
+        &self.bytes
+    }
+
+    /// Appends the page to `out` as a file holds it at `id`. The gap may have bytes of another page, so it gets zeros.
+    pub(super) fn write(&self, id: PageId, out: &mut Vec<u8>) {
+        let begin = out.len();
+        let gap = self.gap();
+        out.extend_from_slice(&self.bytes[..gap.start]);
+        out.resize(begin + gap.end, 0);
+        out.extend_from_slice(&self.bytes[gap.end..]);
+        out.resize(begin + PAGE_BYTES, 0);
+        seal(id, &mut out[begin..]);
+    }
+
+    /// Offset of the lowest cell or hole.
+    pub(super) fn heap_start(&self) -> usize {
+        u16_at(&self.bytes, HEAP_START_AT)
+    }
+
+    /// Room left for slots and cells, with the holes.
+    pub(super) fn free_bytes(&self) -> usize {
+        self.gap_bytes() + u16_at(&self.bytes, HOLES_AT)
+    }
+
+    pub(super) fn used_bytes(&self) -> usize {
+        USABLE_BYTES - self.free_bytes()
+    }
+
+    /// Whether there is room for another cell of `len` bytes.
+    pub(super) fn fits(&self, len: usize) -> bool {
+        self.free_bytes() >= len + SLOT_BYTES
+    }
+
+    #[inline]
+    pub(super) fn key(&self, index: usize) -> CellKey<'_> {
+        key_part(self.cell(index), self.head_bytes())
+    }
+
+    /// Length of a prefix that all keys of the page share, except the first of a branch. They may share more.
+    #[inline]
+    pub(super) fn common_len(&self) -> usize {
+        usize::from(self.bytes[COMMON_AT])
+    }
+
+    #[inline]
+    pub(super) fn head(&self, index: usize) -> Head {
+        Head::read(&self.bytes, slot_at(index) + SLOT_HEAD_AT)
+    }
+
+    /// The first cell whose key is compared. A branch's first key is empty and means "from the beginning".
+    #[inline]
+    fn first_compared(&self) -> usize {
+        match self.kind() {
+            Kind::Leaf => 0,
+            Kind::Branch => 1,
+        }
+    }
+
+    /// The order of the latest insertions.
+    pub(super) fn trend(&self) -> Trend {
+        Trend::read(u16_at(&self.bytes, TREND_AT))
+    }
+
+    pub(super) fn set_trend(&mut self, trend: Trend) {
+        self.put_u16(TREND_AT, trend.pack());
+    }
+
+    #[inline]
+    pub(super) fn record(&self, index: usize) -> LeafCell<'_> {
+        debug_assert_eq!(self.kind(), Kind::Leaf);
+        LeafCell::read(self.cell(index))
+    }
+
+    #[inline]
+    pub(super) fn is_counted(&self, index: usize) -> bool {
+        self.cell(index)[0] & FLAG_COUNTED != 0
+    }
+
+    #[inline]
+    pub(super) fn child(&self, index: usize) -> PageId {
+        debug_assert_eq!(self.kind(), Kind::Branch);
+        PageId(u64_at(self.cell(index), CHILD_AT))
+    }
+
+    /// Counted records in cell `index`: beneath a child; 0 or 1 for a record.
+    #[inline]
+    pub(super) fn weight(&self, index: usize) -> u64 {
+        match self.kind() {
+            Kind::Leaf => u64::from(self.is_counted(index)),
+            Kind::Branch => u64_at(self.cell(index), COUNTED_AT),
+        }
+    }
+
+    pub(super) fn cell_len(&self, index: usize) -> usize {
+        self.cell_len_in(&self.bytes, self.slot(index))
+    }
+
+    /// Inserts a record before cell `index`. There must be room.
+    pub(super) fn insert_record(&mut self, index: usize, cell: &LeafCell<'_>) {
+        debug_assert_eq!(self.kind(), Kind::Leaf);
+        cell.write(self.insert_cell(index, cell.len()));
+        self.set_trend(self.trend().after(index));
+        self.index_key(index, cell.key.part());
+        self.add_sum(u64::from(cell.counted));
+    }
+
+    /// Inserts a child before cell `index`. There must be room.
+    pub(super) fn insert_branch(&mut self, index: usize, cell: &BranchCell<'_>) {
+        debug_assert_eq!(self.kind(), Kind::Branch);
+        cell.write(self.insert_cell(index, cell.len()));
+        self.set_trend(self.trend().after(index));
+        if index >= self.first_compared() {
+            self.index_key(index, cell.key.part());
+        }
+        self.add_sum(cell.counted);
+    }
+
+    pub(super) fn set_child(&mut self, index: usize, child: PageId) {
+        debug_assert_eq!(self.kind(), Kind::Branch);
+        self.cell_mut(index)[CHILD_AT..CHILD_AT + 8].copy_from_slice(&child.0.to_le_bytes());
+    }
+
+    /// Sets the first page of the run that holds the key of cell `index`.
+    pub(super) fn set_key_run(&mut self, index: usize, run: PageId) {
+        debug_assert!(self.key(index).run().is_some());
+        let end = self.slot(index) + self.head_bytes() + self.key(index).len();
+        self.set_run(end, run);
+    }
+
+    /// Sets the first page of the run that holds the value of record `index`.
+    pub(super) fn set_value_run(&mut self, index: usize, run: PageId) {
+        debug_assert!(self.record(index).value.run().is_some());
+        let end = self.slot(index) + self.cell_len(index);
+        self.set_run(end, run);
+    }
+
+    /// Sets the page of the run reference that ends at `end`.
+    fn set_run(&mut self, end: usize, run: PageId) {
+        let at = end - RUN_REF_BYTES;
+        self.bytes[at..at + 8].copy_from_slice(&run.0.to_le_bytes());
+    }
+
+    /// Sets the head of the new cell `index`, whose key begins with `key`, and shortens the common prefix if the key does
+    /// not have it.
+    fn index_key(&mut self, index: usize, key: &[u8]) {
+        let first = self.first_compared();
+        if self.count() == first + 1 {
+            return self.set_common_len(key.len().min(COMMON_BYTES_MAX));
+        }
+        let other = if index == first { first + 1 } else { first };
+        let common = common_len(key, self.key(other).part());
+        if common < self.common_len() {
+            return self.set_common_len(common);
+        }
+        let head = Head::new(key, self.common_len());
+        head.write(&mut self.bytes, slot_at(index) + SLOT_HEAD_AT);
+    }
+
+    fn set_common_len(&mut self, common: usize) {
+        self.bytes[COMMON_AT] = u8::try_from(common).expect("invariant: at most COMMON_BYTES_MAX");
+        for index in self.first_compared()..self.count() {
+            let head = Head::new(self.key(index).part(), common);
+            head.write(&mut self.bytes, slot_at(index) + SLOT_HEAD_AT);
+        }
+    }
+
+    /// Makes room for a cell of `len` bytes before cell `index` and returns it.
+    fn insert_cell(&mut self, index: usize, len: usize) -> &mut [u8] {
+        assert!(
+            self.gap_bytes() >= len + SLOT_BYTES,
+            "invariant: the caller begins another page when this one is full"
+        );
+        let count = self.count();
+        let at = u16_at(&self.bytes, HEAP_START_AT) - len;
+        self.bytes.copy_within(slot_at(index)..slot_at(count), slot_at(index + 1));
+        self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
+        self.put_u16(CELLS_AT, count + 1);
+        self.put_u16(HEAP_START_AT, at);
+        &mut self.bytes[at..at + len]
+    }
+
+    /// The room between the slots and the heap.
+    fn gap(&self) -> Range<usize> {
+        slot_at(self.count())..self.heap_start()
+    }
+
+    fn gap_bytes(&self) -> usize {
+        self.gap().len()
+    }
+
+    #[inline]
+    fn head_bytes(&self) -> usize {
+        match self.kind() {
+            Kind::Leaf => LEAF_HEAD_BYTES,
+            Kind::Branch => BRANCH_HEAD_BYTES,
+        }
+    }
+
+    /// Offset of cell `index`.
+    #[inline]
+    pub(super) fn slot(&self, index: usize) -> usize {
+        debug_assert!(index < self.count());
+        u16_at(&self.bytes, slot_at(index) + SLOT_OFFSET_AT)
+    }
+
+    /// The bytes from the start of cell `index` to the end of the page.
+    #[inline]
+    fn cell(&self, index: usize) -> &[u8] {
+        &self.bytes[self.slot(index)..]
+    }
+
+    fn cell_mut(&mut self, index: usize) -> &mut [u8] {
+        let at = self.slot(index);
+        &mut self.bytes[at..]
+    }
+
+    fn cell_len_in(&self, bytes: &[u8; BODY_BYTES], at: usize) -> usize {
+        let key_len = u16_at(bytes, at + KEY_LEN_AT);
+        match self.kind() {
+            Kind::Leaf => LEAF_HEAD_BYTES + key_len + u16_at(bytes, at + VALUE_LEN_AT),
+            Kind::Branch => BRANCH_HEAD_BYTES + key_len,
+        }
+    }
+
+    fn add_sum(&mut self, weight: u64) {
+        let sum = self.sum() + weight;
+        self.bytes[SUM_AT..SUM_AT + 8].copy_from_slice(&sum.to_le_bytes());
+    }
+
+    fn put_u16(&mut self, at: usize, value: usize) {
+        let value = u16::try_from(value).expect("invariant: an offset lies within the page");
+        self.bytes[at..at + 2].copy_from_slice(&value.to_le_bytes());
+    }
+}
+
+/// Four bytes of a key after the common prefix, padded with zeros. They order keys unless they are equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Head(u32);
+
+impl Head {
+    #[inline]
+    pub(super) fn new(key: &[u8], common: usize) -> Head {
+        let rest = key.get(common..).unwrap_or_default();
+        match rest.first_chunk() {
+            Some(head) => Head(u32::from_be_bytes(*head)),
+            None => {
+                let mut head = [0; HEAD_BYTES];
+                head[..rest.len()].copy_from_slice(rest);
+                Head(u32::from_be_bytes(head))
+            }
+        }
+    }
+
+    #[inline]
+    fn read(bytes: &[u8; BODY_BYTES], at: usize) -> Head {
+        let head = bytes[at..].first_chunk().expect("invariant: a slot lies within the page");
+        Head(u32::from_be_bytes(*head))
+    }
+
+    fn write(self, bytes: &mut [u8; BODY_BYTES], at: usize) {
+        bytes[at..at + HEAD_BYTES].copy_from_slice(&self.0.to_be_bytes());
+    }
+}
+
+/// The order in which cells are inserted, as a hint for the next split. Kept in two bytes of each page, because several
+/// tables grow at once, each in its own key order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Trend {
+    /// The cell inserted last.
+    index: usize,
+    /// Number of latest insertions, up to three, that each came right after the one before.
+    rising: usize,
+    /// The same for insertions right before the one before.
+    falling: usize,
+}
+
+impl Trend {
+    const RUN_MAX: usize = 3;
+
+    fn read(packed: usize) -> Trend {
+        let (index, rising, falling) = (packed & 0xfff, packed >> 12 & 3, packed >> 14 & 3);
+        Trend { index, rising, falling }
+    }
+
+    fn pack(self) -> usize {
+        self.index | self.rising << 12 | self.falling << 14
+    }
+
+    /// The trend after one more insertion, at `index`.
+    pub(super) fn after(self, index: usize) -> Trend {
+        let grown = |run: usize, continues: bool| {
+            if continues { (run + 1).min(Trend::RUN_MAX) } else { 0 }
+        };
+        Trend {
+            index,
+            rising: grown(self.rising, index == self.index + 1),
+            falling: grown(self.falling, index == self.index),
+        }
+    }
+}
+
+fn common_len(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take(COMMON_BYTES_MAX).take_while(|(a, b)| a == b).count()
+}
+
+#[inline]
+fn slot_at(index: usize) -> usize {
+    HEADER_BYTES + index * SLOT_BYTES
+}
