@@ -22,235 +22,28 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules and the workspace's crates that each module may name.
-const DIRECTIONS: &[(&str, &[&str])] = &[
-    ("src/main.rs", &["urd", "config", "logging", "manual", "proxy", "server"]),
+/// What each module of the root crate may name: its other modules, and the [`UPPER_CRATES`]. Cargo keeps the other crates apart.
+const DIRECTIONS: &[(&str, &str)] = &[
+    ("proxy", "api config logging metrics net server urd_runtime"),
     (
-        "src/proxy/",
-        &[
-            "api",
-            "client",
-            "config",
-            "dns",
-            "error",
-            "logging",
-            "metrics",
-            "net",
-            "runtime",
-            "server",
-            "tcp",
-            "tls",
-            "url",
-            "urd_proto",
-        ],
+        "server",
+        "api audit auth config fair logging metrics migrate net peer traces urd_member urd_runtime urd_wal",
     ),
-    (
-        "src/server/",
-        &[
-            "api",
-            "archive",
-            "audit",
-            "auth",
-            "client",
-            "config",
-            "dns",
-            "error",
-            "etcd",
-            "fair",
-            "identity",
-            "ids",
-            "lease_request",
-            "limits",
-            "logging",
-            "member",
-            "metrics",
-            "migrate",
-            "net",
-            "ownership",
-            "member_report",
-            "peer_traffic",
-            "published",
-            "peer",
-            "random",
-            "runtime",
-            "storage",
-            "store",
-            "tcp",
-            "tls",
-            "traces",
-            "tree",
-            "urd_engine",
-            "urd_proto",
-            "urd_wal",
-            "url",
-            "version",
-        ],
-    ),
-    (
-        "src/net/",
-        &[
-            "api",
-            "error",
-            "fair",
-            "ids",
-            "limits",
-            "lookup",
-            "metrics",
-            "ownership",
-            "runtime",
-            "socket",
-            "tcp",
-            "tls",
-            "urd_proto",
-        ],
-    ),
-    (
-        "src/api/",
-        &[
-            "auth",
-            "client",
-            "error",
-            "etcd",
-            "fair",
-            "go",
-            "identity",
-            "ids",
-            "lease_request",
-            "limits",
-            "member_report",
-            "migrate",
-            "peer_traffic",
-            "profile",
-            "published",
-            "rfc3339",
-            "store",
-            "urd_proto",
-            "url",
-            "version",
-        ],
-    ),
-    (
-        "src/member/",
-        &[
-            "error",
-            "ids",
-            "lease_request",
-            "limits",
-            "published",
-            "random",
-            "storage",
-            "store",
-            "tree",
-            "urd_engine",
-            "urd_proto",
-            "urd_wal",
-            "version",
-        ],
-    ),
-    (
-        "src/peer/",
-        &["durations", "ids", "limits", "lookup", "random", "runtime", "tcp", "tls", "version"],
-    ),
-    ("src/store/", &["error", "ids", "limits", "tree", "urd_engine", "urd_proto", "version"]),
-    ("src/storage/", &["store", "tree", "urd_engine", "urd_wal"]),
-    ("src/engine/", &["urd_wal"]),
-    ("src/tls/", &["ownership"]),
-    ("src/traces/", &["api", "client", "store", "urd_proto"]),
-    ("src/tree/", &["ids", "limits", "urd_engine", "urd_wal"]),
-    (
-        "src/archive/",
-        &[
-            "ids",
-            "limits",
-            "ownership",
-            "storage",
-            "store",
-            "tls",
-            "tree",
-            "urd_engine",
-            "urd_wal",
-            "version",
-        ],
-    ),
-    ("src/audit/", &["api", "logging", "ownership", "store", "urd_proto"]),
-    ("src/auth/", &[]),
-    (
-        "src/config/",
-        &[
-            "archive",
-            "auth",
-            "client",
-            "error",
-            "identity",
-            "ids",
-            "limits",
-            "logging",
-            "ownership",
-            "runtime",
-            "tls",
-            "traces",
-            "url",
-            "version",
-        ],
-    ),
-    ("src/client/", &["tls", "url", "urd_proto"]),
-    (
-        "src/migrate/",
-        &["client", "etcd", "ids", "limits", "store", "tls", "url", "urd_proto", "version"],
-    ),
-    (
-        "src/metrics/",
-        &[
-            "fair",
-            "api",
-            "archive",
-            "audit",
-            "durations",
-            "go",
-            "identity",
-            "ids",
-            "peer_traffic",
-            "published",
-            "runtime",
-            "store",
-            "tls",
-            "traces",
-            "urd_proto",
-            "version",
-        ],
-    ),
-    ("src/fair/", &["random"]),
-    ("src/etcd/", &["ids", "limits", "rfc3339", "store", "urd_engine", "urd_proto", "urd_wal"]),
-    ("src/dns", &[]),
-    ("src/durations.rs", &[]),
-    ("src/error.rs", &[]),
-    ("src/go.rs", &[]),
-    ("src/identity.rs", &["ids"]),
-    ("src/ids.rs", &[]),
-    ("src/lease_request.rs", &["error", "ids"]),
-    ("src/limits.rs", &[]),
-    ("src/logging/", &["ownership"]),
-    ("src/lookup.rs", &["tls"]),
-    ("src/manual.rs", &["config", "proxy"]),
-    ("src/member_report.rs", &["ids"]),
-    ("src/ownership.rs", &[]),
-    ("src/peer_traffic.rs", &["durations", "ids"]),
-    ("src/profile", &[]),
-    ("src/published.rs", &["ids", "store"]),
-    ("src/random.rs", &[]),
-    ("src/rfc3339.rs", &[]),
-    ("src/runtime/", &["limits", "socket", "urd_wal"]),
-    ("src/socket.rs", &[]),
-    ("src/tcp.rs", &[]),
-    ("src/url.rs", &["limits"]),
-    ("src/version.rs", &["urd_wal"]),
-    ("wal/src/", &[]),
-    ("proto/src/", &[]),
+    ("net", "api fair metrics urd_runtime"),
+    ("metrics", "api audit fair traces urd_member urd_runtime"),
+    ("config", "auth logging traces urd_runtime"),
+    ("audit", "api logging"),
+    ("traces", "api"),
+    ("api", "auth fair migrate profile urd_member"),
+    ("peer", "urd_member urd_runtime"),
+    ("auth", ""),
+    ("fair", ""),
+    ("logging", ""),
+    ("migrate", ""),
+    ("profile", ""),
 ];
 
-/// The crates of the workspace, as code names them.
-const CRATES: &[&str] =
-    &["urd", "urd_engine", "urd_proto", "urd_wal", "urd_tools", "urd_verify", "urd_benches"];
+const UPPER_CRATES: &[&str] = &["urd_member", "urd_runtime", "urd_wal"];
 
 /// Words whose use could make the data of two members differ, or bind the state machine to an operating system.
 const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
@@ -291,7 +84,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
     "src/server/repair/restart.rs",      // the handler of SIGBUS
     "src/engine/direct.rs",              // reads past the page cache, with the kernel's AIO
-    "src/tree/map.rs",                   // the mapped checkpoint of an earlier release
+    "src/store/tree/map.rs",                   // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
     "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
@@ -569,38 +362,20 @@ fn first_names(path: &str) -> Vec<String> {
 }
 
 fn imports_point_down(source: &Source) -> Vec<String> {
-    let Some((home, allowed)) =
-        DIRECTIONS.iter().find(|(prefix, _)| source.path.starts_with(prefix))
-    else {
+    let is_home = |(name, _): &&(&str, &str)| source.path.starts_with(&format!("src/{name}/"));
+    let Some((home, allowed)) = DIRECTIONS.iter().find(is_home).filter(|_| !source.is_test()) else {
         return Vec::new();
     };
-    if source.is_test() {
-        return Vec::new();
-    }
-    let own = home.trim_start_matches("src/").trim_end_matches('/');
-    // The root also exports names that are not modules, such as macros.
-    let modules: BTreeSet<&str> = DIRECTIONS
-        .iter()
-        .filter_map(|(prefix, _)| prefix.strip_prefix("src/"))
-        .map(module_of)
-        .collect();
-    let is_server_crate =
-        source.path.starts_with("src/") && !source.path.starts_with("src/engine/");
     let code = Source { code: source.product_code().to_owned(), ..Source::parse(&source.path, "") };
-    let named = modules_named(&code)
-        .into_iter()
-        .filter(|(_, name)| is_server_crate && modules.contains(&name[..]));
-    let crates = words(&code.code).filter(|(_, word)| CRATES.contains(word));
-    let crates = crates.map(|(line, word)| (line, word.to_owned()));
-    named
-        .chain(crates)
-        .filter(|(_, name)| module_of(own) != name && !allowed.contains(&&name[..]))
+    // The root also exports names that are not modules, such as macros.
+    let is_module = |name: &String| DIRECTIONS.iter().any(|(module, _)| module == name);
+    let modules = modules_named(&code).into_iter().filter(|(_, name)| is_module(name));
+    let crates = words(&code.code).filter(|(_, word)| UPPER_CRATES.contains(word));
+    modules
+        .chain(crates.map(|(line, word)| (line, word.to_owned())))
+        .filter(|(_, name)| name != home && !allowed.split(' ').any(|it| it == name))
         .map(|(line, name)| format!("{}:{line}: {home} may not know {name}", source.path))
         .collect()
-}
-
-fn module_of(path: &str) -> &str {
-    path.trim_end_matches('/').trim_end_matches(".rs")
 }
 
 fn api_versions_do_not_meet(source: &Source) -> Vec<String> {
@@ -618,7 +393,7 @@ fn api_versions_do_not_meet(source: &Source) -> Vec<String> {
 }
 
 fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
-    let is_inside = ["src/engine/", "src/store/", "src/tree/"]
+    let is_inside = ["src/engine/", "src/store/"]
         .iter()
         .any(|prefix| source.path.starts_with(prefix));
     // Checkpoints are written through the disk's seam, and mapped.
@@ -627,8 +402,8 @@ fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
         "src/engine/directory.rs",
         "src/engine/map.rs",
         "src/engine/transfer.rs",
-        "src/tree/import.rs",
-        "src/tree/map.rs",
+        "src/store/tree/import.rs",
+        "src/store/tree/map.rs",
     ]
     .contains(&&source.path[..]);
     if !is_inside || source.is_test() || does_io {
@@ -924,25 +699,11 @@ fn check(rule: impl Fn(&Source) -> Vec<String>, path: &str, good: &str, bad: &st
 #[test]
 fn wrong_directions_are_seen() {
     let rule = imports_point_down;
-    check(rule, "src/store/mvcc.rs", "use crate::tree::Tree;", "use crate::api::Call;");
-    check(rule, "src/store/mvcc.rs", "// see crate::server", "fn f() { crate::server::run() }");
-    check(
-        rule,
-        "src/tree/page.rs",
-        "use crate::ids::PageId;",
-        "use crate::{ids::PageId, store::Store};",
-    );
-    check(rule, "src/tree/mod.rs", "use super::ids;", "use super::store;");
-    check(rule, "src/tree/page.rs", "use super::store;", "use super::super::store::Store;");
-    check(rule, "src/member/raft/driver.rs", "use urd_wal::Log;", "use crate::net::Stream;");
-    check(
-        rule,
-        "src/net/grpc.rs",
-        "use crate::api::{Call, Reply};",
-        "use crate::{\n    api::{Call},\n    member,\n};",
-    );
-    check(rule, "wal/src/log.rs", "use std::io;", "use urd_proto::mvccpb;");
-    check(rule, "src/limits.rs", "use std::time::Duration;", "use crate::ids::Index;");
+    check(rule, "src/api/call.rs", "// see crate::server", "fn f() { crate::server::run() }");
+    check(rule, "src/audit/mod.rs", "use super::api;", "use super::net;");
+    check(rule, "src/auth/jwt.rs", "use super::api;", "use super::super::api::Call;");
+    check(rule, "src/api/call.rs", "use urd_store::View;", "use urd_runtime::Timer;");
+    check(rule, "src/net/grpc.rs", "use crate::api::Call;", "use crate::{\n api::{Call},\n peer,\n};");
     check(
         rule,
         "src/api/v3/kv.rs",
@@ -968,7 +729,7 @@ fn impurity_is_seen() {
     );
     check(
         rule,
-        "src/tree/page.rs",
+        "src/store/tree/page.rs",
         "// an Instant would be wrong here",
         "let now = std::time::Instant::now();",
     );
