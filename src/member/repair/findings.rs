@@ -7,7 +7,7 @@ use urd_wal::{Offline, OpenError, salvage};
 
 use super::log::Tail;
 use super::marker::Marker;
-use super::pieces::Pieces;
+use super::pieces::{Pieces, Wanted};
 use super::{Files, Setback, disk};
 use crate::ids::{Index, Term};
 use crate::member::raft::{entry, replay};
@@ -54,11 +54,12 @@ impl LogState {
         }
     }
 
-    /// The store is a snapshot of the kind that this log needs.
-    pub(super) fn renew(&mut self) {
-        if self.floor().is_none() {
-            *self = Self::Renewed;
-        }
+    /// The snapshots that would do, the cheapest first. That of a leader is better, since it keeps the entries after it.
+    pub(super) fn snapshots(&self) -> Vec<Wanted> {
+        let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
+        // A tail that was never committed may begin after the end of all other logs.
+        let fresh = (!matches!(self, Self::Sound { .. })).then_some(Wanted::FreshSnapshot);
+        self.floor().into_iter().flat_map(of).chain(fresh).collect()
     }
 
     /// The content of a new log, unless the old one stays.

@@ -6,7 +6,7 @@
 //! | damaged | it needs |
 //! |---|---|
 //! | the store | a snapshot that its log continues. Otherwise it builds the store anew, with single records of other members |
-//! | the log, but not its last writes | the missing entries, which it finds backwards from its last one. Otherwise a snapshot |
+//! | the log, but not its last writes | the missing entries, which it finds backwards from its last one. Otherwise a snapshot. Only a *fresh* one helps if the end was never committed |
 //! | the end of the log, or it is not known what | a *fresh* snapshot |
 //!
 //! Members under repair give each other records and entries. So a cluster survives different damage on all members.
@@ -166,11 +166,7 @@ impl<D: Disk> Repair<D> {
         &mut self,
         around: &impl Surroundings<Disk = D>,
     ) -> Result<bool, Setback> {
-        let floor = self.findings.log.floor();
-        // A leader comes first, since it keeps the entries after its snapshot.
-        let rounds = floor.map_or(vec![Wanted::FreshSnapshot], |floor| {
-            [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader }).to_vec()
-        });
+        let rounds = self.findings.log.snapshots();
         for (wanted, peer) in
             rounds.into_iter().flat_map(|it| std::iter::repeat(it).zip(around.peers()))
         {
@@ -186,12 +182,18 @@ impl<D: Disk> Repair<D> {
             };
             let at = message.get_snapshot().get_metadata();
             let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
-            if at.index < floor.unwrap_or(offer.index).0 || floor.is_none() && !is_fresh {
+            let is_wanted = match wanted {
+                Wanted::Snapshot { floor, .. } => at.index >= floor.0,
+                _ => is_fresh && at.index >= offer.index.0,
+            };
+            if !is_wanted {
                 incoming.discard().await;
                 continue;
             }
             self.replace_store(incoming).await?;
-            self.findings.log.renew();
+            if wanted == Wanted::FreshSnapshot {
+                self.findings.log = LogState::Renewed;
+            }
             return Ok(true);
         }
         Ok(false)
