@@ -50,6 +50,34 @@ pub struct MemberReport {
     /// Damage in the member's files that is not repaired yet.
     #[prost(string, tag = "21")]
     pub damage: String,
+    #[prost(message, optional, tag = "22")]
+    pub upkeep: Option<UpkeepReport>,
+}
+
+/// The state of a member's work in the background. Times are seconds of Unix time; 0 means never.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct UpkeepReport {
+    #[prost(bool, tag = "1")]
+    pub is_scrubbing: bool,
+    /// Time of the last scrub that has found no damage.
+    #[prost(uint64, tag = "2")]
+    pub scrubbed: u64,
+    /// Time of the last repair.
+    #[prost(uint64, tag = "3")]
+    pub repaired: u64,
+    #[prost(bool, tag = "4")]
+    pub has_archive: bool,
+    #[prost(bool, tag = "5")]
+    pub is_archive_failing: bool,
+    /// Newest revision that can be restored from the archive.
+    #[prost(int64, tag = "6")]
+    pub archived_revision: i64,
+    /// Time of the newest entry that can be restored.
+    #[prost(uint64, tag = "7")]
+    pub archived: u64,
+    /// Time up to which all changes of a migration's source are copied. Only the leader updates it.
+    #[prost(uint64, tag = "8")]
+    pub caught_up: u64,
 }
 
 /// The newest report of a member, or why there is none.

@@ -25,6 +25,7 @@ pub(crate) mod operations;
 pub mod quota;
 pub mod read;
 pub(crate) mod reply;
+pub mod samples;
 pub(crate) mod scope;
 pub mod scrubs;
 pub(crate) mod service;

@@ -15,6 +15,7 @@ use urd_proto::etcdserverpb::ResponseHeader;
 
 use super::read::Read;
 use super::reply::{Reply, Respond};
+use super::samples::Sample;
 use super::state::ShardState;
 use crate::error::{Error, Unavailable};
 use crate::fair::Share;
@@ -146,6 +147,8 @@ pub trait Upkeep: Tasks {
     fn note_check(&self, endpoint: &'static str, check: &'static str, passes: bool);
     /// The newest reports of all members. There are none until shortly after the first call.
     fn member_reports(&self) -> Arc<Vec<Reported>>;
+    /// The samples of the load after a time in milliseconds of Unix time, the oldest first.
+    fn samples(&self, after: i64) -> Vec<Sample>;
     /// The text of `/metrics`.
     fn metrics(&self) -> String;
     /// Changes the log level of the process. The error lists the levels.

@@ -52,6 +52,11 @@ impl<const N: usize> Histogram<N> {
         self.count.load(Relaxed)
     }
 
+    /// The count of each bucket, without those of the buckets below it.
+    pub(super) fn buckets(&self) -> [u64; N] {
+        self.buckets.each_ref().map(|bucket| bucket.load(Relaxed))
+    }
+
     /// Renders a metric that has only this series.
     pub(super) fn show(&self, page: &mut Page, name: &str, help: &str) {
         page.head(name, help, "histogram");

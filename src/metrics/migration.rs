@@ -28,6 +28,11 @@ impl Metrics {
         self.migration.caught_up.store(seconds, Relaxed);
     }
 
+    /// The time of [`Metrics::migration_caught_up`], in seconds of Unix time; 0 before the first call.
+    pub fn migration_caught_up_time(&self) -> u64 {
+        self.migration.caught_up.load(Relaxed)
+    }
+
     /// Sets the number of held leases.
     pub fn migration_holds(&self, leases: u64) {
         self.migration.held_leases.store(leases, Relaxed);

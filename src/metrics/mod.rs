@@ -35,6 +35,7 @@ use std::sync::Arc;
 pub use self::calls::{Calls, ClientVersion, MethodStatistics, Moment};
 pub use self::clients::NetworkChange;
 use self::page::Page;
+pub use self::stages::StageCounts;
 use crate::api::limits::Limits;
 use crate::api::scrubs::Scrubs;
 use crate::api::v2::Tally;
@@ -86,6 +87,11 @@ impl Metrics {
             store: store::Store::new(shards),
             traces: Arc::default(),
         }
+    }
+
+    /// The state of the archive, which may be off.
+    pub fn archive_status(&self) -> &Status {
+        &self.archive
     }
 
     /// The counters of the audit log.

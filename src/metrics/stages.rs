@@ -23,7 +23,50 @@ impl Default for Stages {
     }
 }
 
+/// The counts of the stages' histograms at one time.
+#[derive(Clone, Copy, Debug)]
+pub struct StageCounts([Counts; 5]);
+
+#[derive(Clone, Copy, Debug)]
+struct Counts {
+    /// Includes the durations above the last bound.
+    all: u64,
+    buckets: [u64; 24],
+}
+
+impl StageCounts {
+    /// Median and 99th percentile of each stage since `before`, in seconds. `None` for a stage without requests.
+    pub fn percentiles_since(&self, before: &Self) -> [Option<[f32; 2]>; 5] {
+        std::array::from_fn(|stage| {
+            let quantile = |part| self.0[stage].quantile_since(&before.0[stage], part);
+            Some([quantile(0.5)?, quantile(0.99)?])
+        })
+    }
+}
+
+impl Counts {
+    /// Interpolates within a bucket, as Prometheus does.
+    fn quantile_since(&self, before: &Self, part: f64) -> Option<f32> {
+        let all = self.all.checked_sub(before.all).filter(|all| *all > 0)?;
+        let (mut rank, mut lower) = (all as f64 * part, 0.0);
+        for ((now, earlier), bound) in self.buckets.iter().zip(before.buckets).zip(BOUNDS) {
+            let (count, upper) = (now.saturating_sub(earlier) as f64, bound.as_secs_f32());
+            if count >= rank {
+                return Some(lower + (upper - lower) * (rank / count) as f32);
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        Some(lower)
+    }
+}
+
 impl Metrics {
+    pub fn stage_counts(&self) -> StageCounts {
+        let counts =
+            |stage: &Histogram<24>| Counts { all: stage.count(), buckets: stage.buckets() };
+        StageCounts(self.stages.0.each_ref().map(counts))
+    }
+
     /// Counts an entry that was applied and published. `took`: how long it spent in each stage but the last.
     pub fn put(&self, took: [Duration; 4], requests: u64) {
         for (stage, took) in self.stages.0.iter().zip(took) {
@@ -52,6 +95,19 @@ impl Stages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn percentiles_are_of_the_requests_between_two_readings() {
+        let metrics = Metrics::new(1);
+        metrics.put([Duration::from_secs(1); 4], 1000);
+        let before = metrics.stage_counts();
+        metrics.put([Duration::from_micros(100); 4], 80);
+        metrics.put([Duration::from_secs(60); 4], 20);
+        let [queue, .., answer] = metrics.stage_counts().percentiles_since(&before);
+        let micros = queue.map(|both| both.map(|seconds| (seconds * 1e6).round() as u32));
+        assert_eq!(micros, Some([104, 1 << 23]));
+        assert_eq!(answer, None);
+    }
 
     #[test]
     fn each_request_of_an_entry_counts() {

@@ -9,10 +9,11 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::sampling;
 use super::shard::{Shared, unix_nanoseconds};
 use crate::ids::MemberId;
 use crate::member::peer_request::Kind;
-use crate::member_report::{MemberReport, Reported};
+use crate::member_report::{MemberReport, Reported, UpkeepReport};
 use crate::peer::Transport;
 use crate::runtime;
 
@@ -35,8 +36,9 @@ impl MemberReports {
     }
 }
 
-/// Starts the task that requests reports.
+/// Starts the tasks that request reports: for the open consoles, and for the samples of the load.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
+    sampling::start(shared, transport);
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {
         loop {
@@ -50,7 +52,8 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     .detach();
 }
 
-async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
+/// Requests the reports of all members now.
+pub async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
     let published = shared.published.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
@@ -96,5 +99,20 @@ pub fn own(shared: &Shared) -> MemberReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_disk_full: published.is_disk_full,
         damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
+        upkeep: Some(upkeep(shared)),
+    }
+}
+
+fn upkeep(shared: &Shared) -> UpkeepReport {
+    let (scrubs, archive) = (shared.metrics.scrubs.get(), shared.metrics.archive_status());
+    UpkeepReport {
+        is_scrubbing: scrubs.is_scrubbing(),
+        scrubbed: scrubs.scrubbed,
+        repaired: scrubs.repaired,
+        has_archive: archive.is_on.load(Relaxed),
+        is_archive_failing: archive.is_failing.load(Relaxed),
+        archived_revision: archive.revision.load(Relaxed),
+        archived: archive.time.load(Relaxed) / 1000,
+        caught_up: shared.metrics.migration_caught_up_time(),
     }
 }

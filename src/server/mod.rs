@@ -73,6 +73,7 @@ mod repair;
 mod resolver;
 mod resources;
 mod response_log;
+mod sampling;
 mod service_manager;
 mod shard;
 mod signal;

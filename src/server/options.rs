@@ -18,6 +18,7 @@ use super::watching::Watching;
 use crate::api::busiest::Busiest;
 use crate::api::cors::Origins;
 use crate::api::limits::Limits;
+use crate::api::samples::Samples;
 use crate::api::slow::SlowLog;
 use crate::auth;
 use crate::client::Client;
@@ -72,6 +73,7 @@ pub fn shared(
         compaction_hashes: CompactionHashes::default(),
         busiest: config.monitoring.console.then(|| Arc::new(Busiest::new(cpus.len()))),
         member_reports: MemberReports::default(),
+        samples: Samples::default(),
         started: shard::unix_nanoseconds(),
         origins: Origins::new(config.cors.clone()),
         allowed_hosts: config.network.allowed_hosts.clone(),

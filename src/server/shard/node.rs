@@ -14,6 +14,7 @@ use super::{Shard, Shared, unix_nanoseconds};
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
 use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond};
+use crate::api::samples::Sample;
 use crate::api::state::ShardState;
 use crate::error::{Error, Rejected, Unavailable};
 use crate::ids::{LeaseId, MemberId, Revision};
@@ -269,6 +270,10 @@ impl Upkeep for Shard {
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         self.shared.member_reports.get()
+    }
+
+    fn samples(&self, after: i64) -> Vec<Sample> {
+        self.shared.samples.after(after)
     }
 
     fn metrics(&self) -> String {

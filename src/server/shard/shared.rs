@@ -9,6 +9,7 @@ use urd_proto::etcdserverpb::Member;
 use crate::api::busiest::Busiest;
 use crate::api::cors::Origins;
 use crate::api::limits::Limits;
+use crate::api::samples::Samples;
 use crate::api::slow::SlowLog;
 use crate::api::v2::hub::Tally;
 use crate::auth::Tokens;
@@ -66,6 +67,8 @@ pub struct Shared {
     pub busiest: Option<Arc<Busiest>>,
     /// Reports of the other members, for the console.
     pub member_reports: MemberReports,
+    /// The load of the last hour, if the console is enabled.
+    pub samples: Samples,
     /// Hashes of the last compacted revisions.
     pub compaction_hashes: CompactionHashes,
 }

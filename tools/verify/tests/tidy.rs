@@ -306,6 +306,7 @@ const FIELDS_MAX: usize = 15;
 const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("src/config/mod.rs: Config", "a field for each flag"),
     ("src/etcd/import/request.rs: Internal", "a message of etcd"),
+    ("src/member_report.rs: MemberReport", "a message between members"),
     ("src/server/shard/shared.rs: Shared", "everything that the shards of a member share"),
     ("src/tls/settings.rs: Settings", "a field for each flag"),
     ("tools/common/src/report.rs: Report", "a document of results"),

@@ -398,6 +398,10 @@ impl Upkeep for Member {
         Arc::default()
     }
 
+    fn samples(&self, _: i64) -> Vec<urd::api::samples::Sample> {
+        Vec::new()
+    }
+
     fn metrics(&self) -> String {
         String::new()
     }

@@ -1,0 +1,64 @@
+//! The load of the last hour, for the plots of the console.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// Time between two samples.
+pub const INTERVAL: Duration = Duration::from_secs(10);
+/// An hour.
+const SAMPLES_MAX: usize = 360;
+
+/// The load since the sample before.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sample {
+    /// End of the interval, in milliseconds of Unix time.
+    pub time: i64,
+    /// gRPC calls a second to this member.
+    pub own_calls: f32,
+    /// gRPC calls a second to all members that have reported theirs.
+    pub calls: f32,
+    /// Requests a second that this member has applied.
+    pub writes: f32,
+    /// Median and 99th percentile of each stage of a put, in seconds. `None` if there was no put.
+    pub stages: [Option<[f32; 2]>; 5],
+}
+
+/// A ring of samples. All shards share it.
+#[derive(Debug, Default)]
+pub struct Samples(Mutex<VecDeque<Sample>>);
+
+impl Samples {
+    /// Adds the newest sample. If the clock was set back, samples of later times are dropped.
+    pub fn push(&self, sample: Sample) {
+        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.retain(|known| known.time < sample.time);
+        if samples.len() == SAMPLES_MAX {
+            samples.pop_front();
+        }
+        samples.push_back(sample);
+    }
+
+    /// The samples after a time in milliseconds of Unix time, the oldest first.
+    pub fn after(&self, time: i64) -> Vec<Sample> {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.iter().filter(|sample| sample.time > time).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_newest_samples_in_order() {
+        let samples = Samples::default();
+        let push = |time| samples.push(Sample { time, ..Sample::default() });
+        let after = |time| samples.after(time).iter().map(|it| it.time).collect::<Vec<_>>();
+        (1..=1000).for_each(push);
+        assert_eq!(after(0), (641..=1000).collect::<Vec<_>>());
+        assert_eq!(after(998), [999, 1000]);
+        push(643);
+        assert_eq!(after(0), [641, 642, 643]);
+    }
+}

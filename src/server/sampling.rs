@@ -1,0 +1,75 @@
+//! Takes the [samples](Sample) of the load while the console is enabled. It only reads counters that exist anyway.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::member_reports;
+use super::shard::{Shared, unix_nanoseconds};
+use crate::api::samples::{INTERVAL, Sample};
+use crate::ids::MemberId;
+use crate::member_report::{MemberReport, Reported};
+use crate::peer::Transport;
+use crate::runtime;
+
+/// Starts the task that takes samples.
+pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
+    let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
+    runtime::spawn_local(async move {
+        let own = shared.identity.member;
+        let mut reports = vec![Reported { member: own, report: Ok(member_reports::own(&shared)) }];
+        let mut stages = shared.metrics.stage_counts();
+        loop {
+            runtime::sleep(INTERVAL).await;
+            let (time, newer_stages) = (unix_nanoseconds(), shared.metrics.stage_counts());
+            let newer = member_reports::collect(&shared, &transport).await;
+            let calls = |member| rate(member, &reports, &newer, |report| report.calls);
+            shared.samples.push(Sample {
+                time: time / 1_000_000,
+                own_calls: calls(own).unwrap_or_default(),
+                calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),
+                writes: rate(own, &reports, &newer, |it| it.requests_applied).unwrap_or_default(),
+                stages: newer_stages.percentiles_since(&stages),
+            });
+            (reports, stages) = (newer, newer_stages);
+        }
+    })
+    .detach();
+}
+
+/// The growth of a member's counter in a second, by that member's clock. `None` if a report is missing, or if the member was
+/// restarted between the reports.
+fn rate(
+    member: MemberId,
+    before: &[Reported],
+    after: &[Reported],
+    counter: fn(&MemberReport) -> u64,
+) -> Option<f32> {
+    let (before, after) = (find(member, before)?, find(member, after)?);
+    let nanoseconds = after.time.checked_sub(before.time).filter(|passed| *passed > 0)?;
+    let growth = counter(after).checked_sub(counter(before))?;
+    (before.started == after.started).then(|| growth as f32 * 1e9 / nanoseconds as f32)
+}
+
+fn find(member: MemberId, reports: &[Reported]) -> Option<&MemberReport> {
+    reports.iter().find(|reported| reported.member == member)?.report.as_ref().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_needs_two_reports_of_one_process() {
+        let member = MemberId(1);
+        let reports = |started, seconds: i64, calls| {
+            let time = seconds * 1_000_000_000;
+            let report = MemberReport { started, time, calls, ..MemberReport::default() };
+            [Reported { member, report: Ok(report) }]
+        };
+        let since = |after: &[Reported]| rate(member, &reports(1, 10, 100), after, |it| it.calls);
+        assert_eq!(since(&reports(1, 20, 600)).map(|rate| rate.round() as u32), Some(50));
+        assert_eq!(since(&reports(2, 20, 600)), None);
+        assert_eq!(since(&reports(1, 10, 600)), None);
+        assert_eq!(since(&[]), None);
+    }
+}
