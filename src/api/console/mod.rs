@@ -1,11 +1,12 @@
 //! `/console`: a web page that shows the cluster, the load and the keys, if `--enable-console` is set.
 //!
 //! The page is static. It gets its data from the JSON gateway, with the rights of the user who logged in, and from
-//! [`status`]. Its files are in `page/`: plain HTML, CSS and JavaScript modules.
+//! [`status`] and [`leases`]. Its files are in `page/`: plain HTML, CSS and JavaScript modules.
 //!
 //! Browsers load nothing from elsewhere ([`POLICY`]). Since the policy also forbids to turn text into HTML, keys and
 //! values cannot run scripts.
 
+mod leases;
 mod status;
 
 use std::rc::Rc;
@@ -15,6 +16,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::http::responses::{method_not_allowed, not_found, with_status, with_type};
 use super::node::{Log, Upkeep};
+use super::v3::{Rank, rank};
 
 /// The address of the page. Its files are below it.
 const PAGE: &str = "/console";
@@ -37,23 +39,34 @@ const FILES: &[(&str, &str, &str)] = &[
     ("icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     script!("address.js"),
     script!("api.js"),
+    script!("bytes.js"),
     script!("dom.js"),
-    script!("format.js"),
-    script!("history.js"),
     script!("edit.js"),
     script!("failure.js"),
+    script!("format.js"),
+    script!("history.js"),
     script!("key.js"),
     script!("keys.js"),
+    script!("kinds.js"),
+    script!("kubernetes.js"),
+    script!("leases.js"),
     script!("lines.js"),
     script!("main.js"),
+    script!("majority.js"),
     script!("members.js"),
     script!("metrics.js"),
     script!("overview.js"),
     script!("permissions.js"),
     script!("plot.js"),
+    script!("protobuf.js"),
+    script!("samples.js"),
+    script!("search.js"),
     script!("session.js"),
+    script!("upkeep.js"),
+    script!("users.js"),
     script!("value.js"),
     script!("watch.js"),
+    script!("yaml.js"),
 ];
 
 /// Whether a path belongs to the console.
@@ -73,11 +86,24 @@ pub(super) async fn serve<N: Log + Upkeep>(
         "" => "",
         "/" => return to_page(),
         "/status" => return secure(status::serve(node, request).await),
+        "/leases" => return secure(leases::serve(node, request).await),
         name => name.trim_start_matches('/'),
     };
     let file = FILES.iter().find(|(known, ..)| *known == name);
     let Some((_, content_type, text)) = file else { return not_found() };
     secure(with_type(StatusCode::OK, content_type, *text))
+}
+
+/// The rank of the user whose token a request has.
+async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
+    let token = request.headers().get(header::AUTHORIZATION);
+    rank(node, token.map(|token| Bytes::copy_from_slice(token.as_bytes()))).await
+}
+
+/// A parameter of a request's query. `None` if it is missing or not a number.
+fn number(request: &Request<Bytes>, name: &str) -> Option<i64> {
+    let mut pairs = request.uri().query()?.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.find(|(known, _)| *known == name)?.1.parse().ok()
 }
 
 /// Redirects `/console/`, where the relative addresses in the page would be wrong. The address is relative, too: a proxy

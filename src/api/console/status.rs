@@ -2,31 +2,34 @@
 //!
 //! Metrics are for everybody, like `/metrics`. While authentication is enabled, the members need a token of any user, as
 //! `MemberList` does. The busiest prefixes show other users' keys, so they are for `root`.
+//!
+//! With `?samples=TIME`, the status has the samples of the load after that time, in milliseconds of Unix time.
 
 use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 
+use super::{number, rank_of};
 use crate::api::busiest::Sampler;
 use crate::api::http::responses;
 use crate::api::node::{Log, State, Upkeep};
+use crate::api::samples::Sample;
 use crate::api::v2;
-use crate::api::v3::{Rank, migration, rank};
+use crate::api::v3::{Rank, migration};
 use crate::ids::MemberId;
-use crate::member_report::{MemberReport, Reported};
+use crate::member_report::{MemberReport, Reported, UpkeepReport};
 
 pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
-    let token = request.headers().get(header::AUTHORIZATION);
-    let token = token.map(|token| Bytes::copy_from_slice(token.as_bytes()));
-    let rank = rank(node, token).await;
+    let rank = rank_of(node, request).await;
+    let samples = number(request, "samples").map(|after| node.samples(after)).unwrap_or_default();
     // The page reports a missing leader itself.
     let refusal = match node.is_leaderless() {
         true => migration::why_incomplete(&**node),
@@ -45,9 +48,36 @@ pub(super) async fn serve<N: Log + Upkeep>(
         "members": if rank >= Rank::User { members(&**node) } else { Value::Null },
         "alarms": if rank >= Rank::User { alarms(&**node) } else { Value::Null },
         "busiest": if rank == Rank::Root { busiest(&**node) } else { Value::Null },
+        "majority": majority(&**node),
+        "samples": samples.iter().map(|it| sample(it, rank)).collect::<Value>(),
         "metrics": brief(&node.metrics()),
     });
     responses::json(StatusCode::OK, status.to_string())
+}
+
+/// The metrics show the leader and the connected peers to everybody, too.
+fn majority<N: Upkeep>(node: &N) -> Value {
+    let (published, traffic) = (node.published(), node.peer_traffic());
+    let voters = || published.view.members().iter().filter(|member| !member.is_learner);
+    let is_connected = |member: &&Member| {
+        let id = MemberId(member.id);
+        id == node.state().identity.member
+            || traffic.iter().any(|peer| peer.member == id && peer.is_active)
+    };
+    json!({
+        "has_leader": published.leader.is_some(),
+        "voters": voters().count(),
+        "connected": voters().filter(is_connected).count(),
+    })
+}
+
+/// Time, calls, writes, and the percentiles of the stages in microseconds. Only users see the calls to other members.
+fn sample(sample: &Sample, rank: Rank) -> Value {
+    let calls = if rank >= Rank::User { sample.calls } else { sample.own_calls };
+    let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
+    let microseconds = |both: [f32; 2]| both.map(|seconds| rounded(seconds * 1e6));
+    let stages = sample.stages.map(|stage| stage.map(microseconds));
+    json!([sample.time, rounded(calls), rounded(sample.writes), stages])
 }
 
 fn members<N: Upkeep>(node: &N) -> Value {
@@ -88,6 +118,21 @@ fn report(report: &MemberReport) -> Value {
         "version": report.version,
         "disk_full": report.is_disk_full,
         "has_leader": report.leader != 0,
+        "damaged": !report.damage.is_empty(),
+        "upkeep": report.upkeep.as_ref().map(upkeep),
+    })
+}
+
+fn upkeep(report: &UpkeepReport) -> Value {
+    json!({
+        "scrubbing": report.is_scrubbing,
+        "scrubbed": report.scrubbed,
+        "repaired": report.repaired,
+        "has_archive": report.has_archive,
+        "archive_failing": report.is_archive_failing,
+        "archived_revision": report.archived_revision,
+        "archived": report.archived,
+        "caught_up": report.caught_up,
     })
 }
 

@@ -256,8 +256,9 @@ pub(in crate::api) async fn rank<N: Log>(node: &Rc<N>, token: Option<Bytes>) -> 
         }
     };
     let known = rank();
-    // This shard has new tokens after a read.
-    if known == Rank::Nobody && linearizable(node).await.is_ok() { rank() } else { known }
+    // This shard has new tokens after a read. Without a leader, the read would only time out.
+    let may_be_new = known == Rank::Nobody && !node.is_leaderless();
+    if may_be_new && linearizable(node).await.is_ok() { rank() } else { known }
 }
 
 /// Adds the user to a reply, and logs rejected requests.

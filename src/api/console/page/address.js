@@ -1,16 +1,18 @@
 // The addresses of the page's parts, such as `#/keys//registry/pods/`.
 
-/** The address of a page, and of a key there. */
-export function to(page, key = "") {
-  const escaped = key.replace(
-    /[^\w/.~:@!$'()*,;=-]/g,
-    (byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`,
-  );
-  return `#/${page}/${escaped}`;
+const escape = (bytes) =>
+  bytes.replace(/[^\w/.~:@!$'()*,;=-]/g, (byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+
+const unescape = (text) => text.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
+
+/** The address of a page, of a key there, and of a search below that key. */
+export function to(page, key = "", wanted = "") {
+  return `#/${page}/${escape(key)}${wanted && `?search=${escape(wanted)}`}`;
 }
 
-/** The page and the key in the current address. */
+/** The page, the key and the search in the current address. */
 export function here() {
   const [, page = "", rest = ""] = /^#\/(\w*)\/?(.*)$/s.exec(location.hash) ?? [];
-  return { page, key: rest.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16))) };
+  const [key, wanted = ""] = rest.split("?search=").map(unescape);
+  return { page, key, wanted };
 }

@@ -1,5 +1,8 @@
-// Talks to the member: the JSON gateway and the console's own route. Keys and values are strings with one character for
+// Talks to the member: the JSON gateway and the console's own routes. Keys and values are strings with one character for
 // each byte, as `atob` returns them.
+
+const CALL_TIMEOUT = 15000;
+const STATUS_TIMEOUT = 5000;
 
 let token = null;
 
@@ -57,15 +60,19 @@ async function failure(response) {
 
 /** Calls a method of the gateway, such as `kv/range`. */
 export async function call(method, request) {
-  const signal = AbortSignal.timeout(15000);
+  const signal = AbortSignal.timeout(CALL_TIMEOUT);
   const response = await send(`v3/${method}`, { method: "POST", body: JSON.stringify(request), signal });
   return read(response);
 }
 
-/** What the gateway does not have: members with their reports, and metrics. */
-export async function status() {
-  const response = await send("console/status", { signal: AbortSignal.timeout(5000) });
-  return read(response);
+/** What the gateway does not have: members with their reports, metrics, and the samples of the load after a time. */
+export async function status(after) {
+  return read(await send(`console/status?samples=${after}`, { signal: AbortSignal.timeout(STATUS_TIMEOUT) }));
+}
+
+/** A page of leases, or the first keys of one. */
+export async function leases(query) {
+  return read(await send(`console/leases?${query}`, { signal: AbortSignal.timeout(CALL_TIMEOUT) }));
 }
 
 /** Yields the responses of a stream until it ends or `signal` aborts it. */
@@ -96,7 +103,8 @@ export async function* stream(method, requests, signal) {
 
 /** The end of the range of all keys that begin with `prefix`. */
 export function prefixEnd(prefix) {
-  const kept = prefix.replace(/\xff+$/, "");
+  let kept = prefix;
+  while (kept.endsWith("\xff")) kept = kept.slice(0, -1);
   if (!kept) return "\0";
   return kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1);
 }

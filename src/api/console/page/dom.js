@@ -34,3 +34,9 @@ export function button(label, onclick, attributes = {}) {
 export function message(kind, ...children) {
   return h("div", { class: `message ${kind}`, role: kind === "info" ? "status" : "alert" }, ...children);
 }
+
+/** A table with a head. Rows go into `body`. */
+export function table(kind, columns) {
+  const [head, body] = [columns.map((column) => h("th", { scope: "col" }, column)), h("tbody")];
+  return { element: h("table", { class: kind }, h("thead", {}, h("tr", {}, head)), body), body };
+}

@@ -1,17 +1,18 @@
 // Changes keys. Each change names the revision that the user has seen, so nobody's change is lost.
 
 import { change } from "./api.js";
+import { encode, fromHex, printable, text, toHex } from "./bytes.js";
 import { button, h, message } from "./dom.js";
 import { explain } from "./failure.js";
 import { number } from "./format.js";
-import { encode, formOf, fromHex, indented, text, toHex, viewer } from "./value.js";
+import { indented, viewer } from "./value.js";
 
 /** Text fields turn all line ends into `\n`, so values with others are edited as hex, unless all of them are alike. */
 function editing(value) {
   const decoded = text(value);
   const hasReturns = decoded?.includes("\r");
   const isUniform = hasReturns && !/\r(?!\n)|(?<!\r)\n/.test(decoded);
-  if (formOf(value) === "hex" || (hasReturns && !isUniform)) {
+  if (printable(value) == null || (hasReturns && !isUniform)) {
     return { label: "Value in hex", shown: toHex(value), read: fromHex, wrong: "These are not pairs of hex digits." };
   }
   const read = (typed) => encode(isUniform ? typed.replace(/\n/g, "\r\n") : typed);

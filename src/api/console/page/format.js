@@ -40,7 +40,27 @@ export function span(seconds) {
     const count = Math.floor(seconds / length);
     if (count >= 1) return `${count} ${unit}${count === 1 ? "" : "s"}`;
   }
-  return `${Math.max(0, Math.floor(seconds))} seconds`;
+  return plural(Math.max(0, Math.floor(seconds)), "second");
+}
+
+/** A time in seconds of Unix time, seen from `now` in milliseconds. */
+export function ago(time, now) {
+  const seconds = now / 1000 - time;
+  // Clocks differ a little.
+  return seconds < -5 ? `in ${span(-seconds)}` : `${span(seconds)} ago`;
+}
+
+/** A TTL in seconds: its two largest units. */
+export function period(seconds) {
+  const parts = [
+    [Math.floor(seconds / 86400), "d"],
+    [Math.floor(seconds / 3600) % 24, "h"],
+    [Math.floor(seconds / 60) % 60, "min"],
+    [seconds % 60, "s"],
+  ];
+  const first = parts.findIndex(([count]) => count > 0);
+  const shown = parts.slice(first, first + 2).filter(([count]) => count > 0);
+  return shown.map(([count, unit]) => `${number(count)} ${unit}`).join(" ") || "0 s";
 }
 
 export const plural = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;

@@ -9,21 +9,50 @@ import { viewer } from "./value.js";
 
 const PAGE_VERSIONS = 10;
 
-/** A version with its value, which shows when it is opened. `newer` is the version after it. */
-function version(kv, newer, onedit) {
+/** What has changed from `kv` to another version. `versions` are those that are listed, the newest first. */
+function comparison(kv, versions) {
+  const choice = h("select", { onchange: show, onfocus: offer });
+  const place = h("div");
+  const others = () => versions.filter((one) => one !== kv && !one.deleted);
+  /** Older versions may have been listed meanwhile. */
+  function offer() {
+    const option = ({ modified }) => h("option", { value: modified }, `revision ${number(modified)}`);
+    choice.append(...others().slice(choice.length).map(option));
+  }
+  function show() {
+    const other = others()[choice.selectedIndex];
+    const [before, after] = other.modified > kv.modified ? [kv, other] : [other, kv];
+    const title = `From revision ${number(before.modified)} to ${number(after.modified)}:`;
+    place.replaceChildren(h("p", { class: "muted" }, title), changes(before.value, after.value));
+  }
+  if (!others().length) return "";
+  offer();
+  choice.selectedIndex = Math.max(
+    0,
+    others().findLastIndex((one) => one.modified > kv.modified),
+  );
+  show();
+  return h("div", { class: "comparison" }, h("label", {}, "Compare with", choice), place);
+}
+
+/** A version with its value, which shows when it is opened. */
+function version(kv, versions, onedit) {
   const about = kv.deleted ? "deleted" : `version ${number(kv.version)}, ${bytes(kv.value.length)}`;
   const title = h("summary", {}, h("span", {}, `Revision ${number(kv.modified)}`), h("span", { class: "note" }, about));
   if (kv.deleted) return h("li", {}, h("div", { class: "gone" }, ...title.childNodes));
   const details = h("details", {}, title);
   details.addEventListener("toggle", () => {
     if (!details.open || details.children.length > 1) return;
-    const difference = newer && !newer.deleted && changes(kv.value, newer.value);
     details.append(
+      comparison(kv, versions),
       viewer(kv.value),
-      difference
-        ? h("div", {}, h("p", { class: "muted" }, `What revision ${number(newer.modified)} changed:`), difference)
+      onedit
+        ? h(
+            "div",
+            {},
+            button("Edit from this version", () => onedit(kv.value)),
+          )
         : "",
-      onedit ? button("Edit from this version", () => onedit(kv.value)) : "",
     );
   });
   return h("li", {}, details);
@@ -33,10 +62,12 @@ function version(kv, newer, onedit) {
 export function history(kv, onedit) {
   const list = h("ol", { class: "versions" });
   const end = h("div", { class: "end" });
+  const versions = kv.modified ? [kv] : [];
   let oldest = kv;
 
   const add = (older) => {
-    list.append(version(older, oldest, onedit));
+    versions.push(older);
+    list.append(version(older, versions, onedit));
     oldest = older;
   };
 

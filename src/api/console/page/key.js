@@ -2,17 +2,21 @@
 
 import { to } from "./address.js";
 import { call, get } from "./api.js";
+import { name } from "./bytes.js";
 import { button, h, message } from "./dom.js";
 import { editor, remover, restore } from "./edit.js";
 import { explain } from "./failure.js";
 import { bytes, number, span } from "./format.js";
 import { history } from "./history.js";
-import { name, viewer } from "./value.js";
+import { leaseName } from "./leases.js";
+import { mayWrite } from "./permissions.js";
+import { viewer } from "./value.js";
 import { follow } from "./watch.js";
 
 async function leaseOf(id, place) {
   const { TTL: left } = await call("lease/timetolive", { ID: id });
-  place.textContent = Number(left) > 0 ? `, lease ends in ${span(Number(left))}` : ", lease has ended";
+  const link = h("a", { href: to("leases", leaseName(id)) }, "lease");
+  place.replaceChildren(", ", link, Number(left) > 0 ? ` ends in ${span(Number(left))}` : " has ended");
 }
 
 /** Shows a key. The returned `close` ends its live updates. */
@@ -23,6 +27,7 @@ export function openKey(container, key) {
   const body = h("div", { class: "body" });
   container.append(title, facts, body);
   let editing = null;
+  let isWritable = false;
   /** Revision of the newest change on the page. */
   let shown = 0;
 
@@ -42,14 +47,14 @@ export function openKey(container, key) {
     shown = kv.modified;
     describe(kv);
     const edit = (value) => (editing = editor(body, kv, reload, value));
-    const older = history(kv, edit);
+    const older = history(kv, isWritable && edit);
     body.replaceChildren(
       h(
         "div",
         { class: "actions" },
-        button("Edit", () => edit(kv.value)),
+        isWritable && button("Edit", () => edit(kv.value)),
         h("a", { class: "button", href: to("watch", key) }, "Watch"),
-        remover(kv, (revision) => showDeleted(revision, kv)),
+        isWritable ? remover(kv, (revision) => showDeleted(revision, kv)) : h("span", { class: "note" }, "Read only"),
       ),
       viewer(kv.value),
       older,
@@ -72,7 +77,7 @@ export function openKey(container, key) {
       message(
         "info",
         h("strong", {}, `Deleted at revision ${number(revision)}.`),
-        kv && h("div", {}, button("Put it back", undo)),
+        kv && isWritable && h("div", {}, button("Put it back", undo)),
       ),
     );
   }
@@ -95,6 +100,7 @@ export function openKey(container, key) {
   async function reload() {
     try {
       const { kv, revision } = await get(key);
+      isWritable = await mayWrite(key);
       if (ended.signal.aborted) return revision;
       if (kv) showValue(kv);
       else showMissing();

@@ -2,13 +2,15 @@
 
 import { to } from "./address.js";
 import { call, prefixEnd, prefixRange, readKv } from "./api.js";
+import { encode, name, text } from "./bytes.js";
 import { button, h, say } from "./dom.js";
 import { creator } from "./edit.js";
 import { explain } from "./failure.js";
 import { number, plural } from "./format.js";
 import { openKey } from "./key.js";
-import { allowed } from "./permissions.js";
-import { encode, name, text } from "./value.js";
+import { allowed, mayWrite } from "./permissions.js";
+import { search } from "./search.js";
+import { follow } from "./session.js";
 
 const PAGE_ENTRIES = 100;
 const REQUEST_KEYS = 100;
@@ -26,8 +28,9 @@ function folderOf(key, prefix) {
 }
 
 /** Yields the entries below `prefix`. It jumps over the keys in a folder, so that a folder of a million keys costs one request.
- * All requests read the revision of the first one, which this member has, so the others need no leader. */
-async function* entries(prefix) {
+ * All requests read the revision of the first one, which this member has, so the others need no leader.
+ * `ontotal` gets the number of all keys below `prefix`. */
+async function* entries(prefix, ontotal) {
   const end = prefixEnd(prefix);
   let from = prefix || "\0";
   let last = null;
@@ -38,10 +41,12 @@ async function* entries(prefix) {
       header,
       kvs = [],
       more,
+      count = 0,
     } = await call("kv/range", { ...request, ...pinned }).catch((error) => {
       if (!error.isCompacted) throw error;
       return call("kv/range", request);
     });
+    if (!pinned.revision) ontotal(Number(count));
     pinned = { revision: header.revision, serializable: true };
     for (const kv of kvs.map(readKv)) {
       const folder = folderOf(kv.key, prefix);
@@ -96,7 +101,8 @@ function item(entry, prefix) {
 function listing(prefix, onshown) {
   const items = h("ul", { class: "entries" });
   const end = h("div", { class: "end" });
-  const found = entries(prefix);
+  const total = h("p", { class: "muted total" });
+  const found = entries(prefix, (count) => say(total, count ? `${plural(count, "key")} in total` : ""));
   const ended = new AbortController();
 
   async function more() {
@@ -126,7 +132,8 @@ function listing(prefix, onshown) {
   let onfailure = more;
   return {
     prefix,
-    element: h("div", {}, items, end),
+    wanted: "",
+    element: h("div", {}, total, items, end),
     begin: (restart) => {
       // A generator that has thrown has ended.
       onfailure = restart;
@@ -136,21 +143,42 @@ function listing(prefix, onshown) {
   };
 }
 
+/** Whether a typed text names a key. A folder of the same name comes first, unless it has no other keys. */
+async function isWholeKey(key) {
+  const count = (range) =>
+    call("kv/range", { ...range, count_only: true }).then(
+      (response) => Number(response.count ?? 0),
+      () => 0,
+    );
+  if (!key || !(await count({ key: btoa(key) }))) return false;
+  return !key.endsWith("/") || (await count(prefixRange(key))) <= 1;
+}
+
+const field = (label, more) =>
+  h("input", { "aria-label": label, placeholder: label, spellcheck: "false", autocapitalize: "none", ...more });
+
 export function open(content, place) {
   const trail = h("nav", { class: "path", "aria-label": "Path" });
-  const typed = h("input", {
-    "aria-label": "Key or prefix",
-    placeholder: "Key or prefix",
-    spellcheck: "false",
-    autocapitalize: "none",
-  });
-  const go = (event) => {
+  const typed = field("Key or prefix");
+  const go = async (event) => {
     event.preventDefault();
-    location.hash = to("keys", encode(typed.value));
+    const [key, from] = [encode(typed.value), location.hash];
+    const page = (await isWholeKey(key)) ? "key" : "keys";
+    if (location.hash === from) location.hash = to(page, key);
   };
-  const list = h("div", { class: "list" });
+  const sought = field("Search in the names below", { type: "search" });
+  const find = (event) => {
+    event.preventDefault();
+    const address = to("keys", shown.prefix, encode(sought.value));
+    if (location.hash === address) showList(shown.prefix, shown.wanted);
+    else location.hash = address;
+  };
+  const creation = button("New key", create, { hidden: true });
+  const unfollow = follow(async () => (creation.hidden = !(await mayWrite())));
+  const list = h("div");
+  const finder = h("form", { class: "go find", role: "search", onsubmit: find }, sought, h("button", {}, "Search"));
   const detail = h("div", { class: "detail" });
-  const browser = h("div", { class: "browser" }, list, detail);
+  const browser = h("div", { class: "browser" }, h("div", { class: "list" }, finder, list), detail);
   content.append(
     h("h1", { class: "hidden" }, "Keys"),
     h(
@@ -158,7 +186,7 @@ export function open(content, place) {
       { class: "tools" },
       trail,
       h("form", { class: "go", onsubmit: go }, typed, h("button", {}, "Open")),
-      button("New key", create),
+      creation,
     ),
     browser,
   );
@@ -172,12 +200,13 @@ export function open(content, place) {
     });
   }
 
-  function showList(prefix) {
+  function showList(prefix, wanted = "") {
     shown?.close();
-    shown = listing(prefix, mark);
+    shown = wanted ? search(prefix, wanted, mark) : listing(prefix, mark);
+    sought.value = text(wanted) ?? "";
     list.replaceChildren(shown.element);
     trail.replaceChildren(...path(prefix));
-    shown.begin(() => showList(prefix));
+    shown.begin(() => showList(prefix, wanted));
   }
 
   function showDetail(view) {
@@ -196,11 +225,14 @@ export function open(content, place) {
     });
   }
 
-  function move({ page, key }) {
+  function move({ page, key, wanted }) {
     const isKey = page === "key";
-    const isListed = () => key.startsWith(shown.prefix) && folderOf(key, shown.prefix) == null;
-    const fits = shown && (isKey ? isListed() : shown.prefix === key);
-    if (!fits) showList(isKey ? parent(key) : key);
+    const isListed = () =>
+      shown.wanted
+        ? [...list.querySelectorAll("a")].some((link) => link.dataset.key === key)
+        : key.startsWith(shown.prefix) && folderOf(key, shown.prefix) == null;
+    const fits = shown && (isKey ? isListed() : shown.prefix === key && shown.wanted === wanted);
+    if (!fits) showList(isKey ? parent(key) : key, isKey ? "" : wanted);
     detail.replaceChildren();
     showDetail(isKey ? { key, ...openKey(detail, key) } : null);
     typed.value = text(key) ?? "";
@@ -215,6 +247,7 @@ export function open(content, place) {
   return {
     move,
     close: () => {
+      unfollow();
       shown.close();
       chosen?.close();
     },

@@ -3,15 +3,20 @@
 import { here } from "./address.js";
 import { button, h, say } from "./dom.js";
 import * as keys from "./keys.js";
+import * as leases from "./leases.js";
+import { showBanner } from "./majority.js";
 import * as overview from "./overview.js";
 import { follow, logout, run, session } from "./session.js";
+import * as users from "./users.js";
 import * as watch from "./watch.js";
 
-const PAGES = { overview, keys, key: keys, watch };
+const PAGES = { overview, keys, key: keys, watch, leases, users };
 const TITLES = new Map([
   [overview, "Overview"],
   [keys, "Keys"],
   [watch, "Watch"],
+  [leases, "Leases"],
+  [users, "Users"],
 ]);
 const V2_OPEN =
   "Authentication is enabled, but --enable-v2=true lets anybody use the v2 API and fill the quota. Remove that setting.";
@@ -22,16 +27,22 @@ function show() {
   // The link that skips the navigation.
   if (location.hash === "#content") return;
   const place = here();
-  const page = PAGES[place.page] ?? overview;
+  const page = Object.hasOwn(PAGES, place.page) ? PAGES[place.page] : overview;
   document.querySelectorAll("[data-page]").forEach((link) => {
     if (PAGES[link.dataset.page] === page) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   });
-  document.title = `${TITLES.get(page)} · Urd`;
   if (open?.page === page) return open.view.move?.(place);
   open?.view.close();
   content.replaceChildren();
   open = { page, view: page.open(content, place) };
+  showTitle();
+}
+
+/** A missing leader also shows in the title of the tab. */
+function showTitle() {
+  const alarm = showBanner(document.getElementById("banner"), session.error ? null : session.status);
+  document.title = `${alarm ?? TITLES.get(open.page)} · Urd`;
 }
 
 function showUser() {
@@ -72,4 +83,5 @@ addEventListener("hashchange", show);
 show();
 follow(showUser);
 follow(showNotice);
+follow(showTitle);
 run();

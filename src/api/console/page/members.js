@@ -2,6 +2,8 @@
 
 import { h, say } from "./dom.js";
 import { bytes, duration, number, rate } from "./format.js";
+import { isLost } from "./majority.js";
+import { isRepairing } from "./upkeep.js";
 
 const ALARMS = {
   NOSPACE:
@@ -17,14 +19,16 @@ export function problems(status) {
   const { members, alarms } = status;
   const name = (id) => members.find((member) => member.id === id)?.name || id;
   const found = status.refusal ? [`Requests are refused: ${status.refusal}.`] : [];
-  if (!members.some((member) => member.leader)) {
-    found.push("There is no leader. Writes wait until a majority of the members is connected.");
-  }
+  // The banner explains a lost majority.
+  if (!status.majority.has_leader && !isLost(status)) found.push("There is no leader.");
   for (const { member, alarm } of alarms) found.push(`${name(member)} ${ALARMS[alarm] ?? `has the alarm ${alarm}.`}`);
   for (const member of members) {
     const title = member.name || member.id;
     if (member.connected === false) found.push(`${title} cannot be reached.`);
+    else if (isRepairing(member)) found.push(`${title} repairs its files, and serves no clients meanwhile.`);
+    else if (member.report?.damaged) found.push(`${title} has damaged files.`);
     else if (member.report?.disk_full) found.push(`The disk of ${title} is full.`);
+    if (member.report?.upkeep?.archive_failing) found.push(`${title} cannot write its archive.`);
   }
   return found;
 }
@@ -32,7 +36,7 @@ export function problems(status) {
 export function headline(status) {
   const found = problems(status);
   const { members } = status;
-  if (!found.length)
+  if (!found.length && !isLost(status))
     return members.length === 1 ? "The member is healthy" : `All ${members.length} members are healthy`;
   const reached = members.filter((member) => member.connected !== false).length;
   if (reached < members.length) return `${reached} of ${members.length} members respond`;
@@ -52,7 +56,7 @@ const COLUMNS = {
   Role: (member) => {
     if (member.leader) return "Leader";
     if (member.learner) return "Learner";
-    return member.connected === false ? "–" : "Follower";
+    return member.connected === false || member.report?.has_leader === false ? "–" : "Follower";
   },
   Behind: lag,
   "Requests/s": (member) => rate(member.rates?.calls),
@@ -70,6 +74,8 @@ function consoleOf(member) {
 /** The kind of the dot before a member's name, and what the name does not say. */
 function state(member) {
   if (member.connected === false) return ["bad", "unreachable"];
+  if (isRepairing(member)) return ["warn", "repairs its files"];
+  if (member.report?.damaged) return ["bad", "damaged files"];
   if (!member.error) return ["good", ""];
   const isOlder = /unknown kind|no such question/.test(member.error);
   return isOlder ? ["good", "earlier version, no report"] : ["warn", member.error];

@@ -1,13 +1,15 @@
 // The first page: members, requests, the stages of a put, and the space that data take.
 
 import { to } from "./address.js";
-import { h, say } from "./dom.js";
+import { name } from "./bytes.js";
+import { button, h, say } from "./dom.js";
 import { explain, loginForm } from "./failure.js";
 import { bytes, duration, number, plural, rate, span } from "./format.js";
 import { headline, memberTable, problems } from "./members.js";
 import { Plot, shownSpan } from "./plot.js";
-import { STAGES, follow, refresh, session } from "./session.js";
-import { name } from "./value.js";
+import { HOUR, RECENT, STAGES } from "./samples.js";
+import { follow, refresh, session } from "./session.js";
+import { upkeep } from "./upkeep.js";
 
 const EXPLAINED = {
   queue: "waits for its turn",
@@ -24,7 +26,21 @@ const figure = (label, name) => {
   return { value, element: h("span", { class: `figure ${name}` }, value, h("span", {}, label)) };
 };
 
-function load(onpoint) {
+/** Buttons for the seconds that the plots show. */
+function spans(onchoose) {
+  const choice = (label, seconds) => {
+    const choose = () => {
+      buttons.forEach((one) => one.setAttribute("aria-pressed", one === element));
+      onchoose(seconds);
+    };
+    const element = button(label, choose, { "aria-pressed": String(seconds === HOUR) });
+    return element;
+  };
+  const buttons = [choice("1 hour", HOUR), choice("5 minutes", RECENT)];
+  return h("div", { class: "choices", role: "group", "aria-label": "Time that the plots show" }, buttons);
+}
+
+function load(onpoint, choices) {
   const calls = figure("requests/s", "calls");
   const writes = figure("writes/s", "writes");
   const drawn = new Plot({
@@ -36,7 +52,11 @@ function load(onpoint) {
     label: (value) => (value < 10 ? String(value) : number(value)),
     onpoint,
   });
-  const element = section("Requests", h("div", { class: "figures" }, calls.element, writes.element), drawn.element);
+  const element = section(
+    "Requests",
+    h("div", { class: "figures" }, calls.element, writes.element, choices),
+    drawn.element,
+  );
   const update = (samples, sample) => {
     drawn.draw(samples);
     say(calls.value, rate(sample?.calls));
@@ -224,7 +244,13 @@ export function open(content) {
     pointed = sample;
     update();
   };
-  const [requests, stages, data, most] = [load(point), latencies(point), space(), busiest()];
+  let seconds = HOUR;
+  const choices = spans((chosen) => {
+    seconds = chosen;
+    update();
+  });
+  const [requests, stages, data, most] = [load(point, choices), latencies(point), space(), busiest()];
+  const background = upkeep();
   const time = h("p", { class: "muted time" }, "\u00a0");
   const figures = h(
     "div",
@@ -232,7 +258,7 @@ export function open(content) {
     h("div", {}, requests.element, stages.element, time),
     h("div", {}, data.element, most.element),
   );
-  content.append(h("div", { class: "lead" }, title, detail, list), place, figures);
+  content.append(h("div", { class: "lead" }, title, detail, list), place, background.element, figures);
 
   function cluster(status) {
     if (!status.members) {
@@ -258,21 +284,25 @@ export function open(content) {
   }
 
   function update() {
-    const { status, metrics, samples, error } = session;
-    figures.hidden = !status;
+    const { status, metrics, error } = session;
+    const samples = session.samples.last(seconds);
+    figures.hidden = background.element.hidden = !status;
+    for (const part of [members.element, background.element, figures]) part.classList.toggle("stale", Boolean(error));
     place.hidden = !status && !error;
     if (!status) {
       if (error) place.replaceChildren(explain(error, refresh));
       return;
     }
     cluster(status);
+    if (error) say(title, "The state of the cluster is unknown");
+    background.update({ status, metrics });
     const sample = pointed ?? samples.at(-1);
     for (const part of [requests, stages]) {
       part.update(samples, sample);
       part.mark(pointed);
     }
     const minutes = Math.round(shownSpan(samples) / 60);
-    const past = minutes === 1 ? "The last minute" : `The last ${minutes} minutes`;
+    const past = { 1: "The last minute", 60: "The last hour" }[minutes] ?? `The last ${minutes} minutes`;
     say(
       time,
       pointed

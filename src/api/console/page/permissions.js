@@ -1,36 +1,63 @@
-// The prefixes that a user's roles allow to read.
+// What the roles of the user allow. The member checks each request itself: this only decides what the page offers.
 
 import { to } from "./address.js";
 import { call } from "./api.js";
+import { name } from "./bytes.js";
 import { h } from "./dom.js";
 import { session } from "./session.js";
-import { name } from "./value.js";
 
-async function readable(user) {
-  const { roles = [] } = await call("auth/user/get", { name: user });
-  const granted = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
-  const permissions = granted.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
-  return permissions.map(({ key = "", range_end: end }) => ({ key: atob(key), isRange: Boolean(end) }));
+/** The names of a user's roles. */
+export const rolesOf = async (user) => (await call("auth/user/get", { name: user })).roles ?? [];
+
+/** The permissions of a role. `end` is empty for a single key, and `\0` for all keys from `key` on. */
+export async function permissionsOf(role) {
+  const { perm = [] } = await call("auth/role/get", { role });
+  return perm.map(({ key = "", range_end: end = "", permType: type = "READ" }) => ({
+    key: atob(key),
+    end: atob(end),
+    reads: type !== "WRITE",
+    writes: type !== "READ",
+  }));
+}
+
+let known = null;
+
+/** The permissions of the user who is logged in. They are read again when users or roles have changed. */
+function own() {
+  const version = JSON.stringify([session.user, session.metrics?.sum("etcd_debugging_auth_revision")]);
+  if (known?.version !== version) {
+    const read = rolesOf(session.user).then((roles) => Promise.all(roles.map(permissionsOf)));
+    known = { version, permissions: read.then((granted) => granted.flat()) };
+    known.permissions.catch(() => (known = null));
+  }
+  return known.permissions;
+}
+
+/** Whether the user may change `key`; without one, any key. True if the permissions cannot be read. */
+export async function mayWrite(key) {
+  const { status, user } = session;
+  if (!status?.authentication || status.root) return true;
+  if (!user) return false;
+  const covers = ({ key: begin, end }) =>
+    key == null || (end ? key >= begin && (end === "\0" || key < end) : key === begin);
+  return own().then(
+    (permissions) => permissions.some((permission) => permission.writes && covers(permission)),
+    () => true,
+  );
 }
 
 /** Links to what the user may read, once they are known. */
 export function allowed() {
   const list = h("ul", { class: "entries" });
-  if (session.user) {
-    readable(session.user).then(
-      (found) => {
-        const link = ({ key, isRange }) =>
-          h(
-            "a",
-            { class: isRange ? "folder" : "leaf", href: to(isRange ? "keys" : "key", key) },
-            h("span", {}, name(key)),
-            h("span", { class: "note" }, "allowed by your roles"),
-          );
-        list.append(...found.map((permission) => h("li", {}, link(permission))));
-        // Without the list, the message above it still says what is wrong.
-      },
-      () => {},
+  const link = ({ key, end }) =>
+    h(
+      "a",
+      { class: end ? "folder" : "leaf", href: to(end ? "keys" : "key", key) },
+      h("span", {}, name(key)),
+      h("span", { class: "note" }, "allowed by your roles"),
     );
-  }
+  const show = (found) => list.append(...found.filter(({ reads }) => reads).map((one) => h("li", {}, link(one))));
+  // Without the list, the message above it still says what is wrong.
+  if (session.user) own().then(show, () => {});
   return list;
 }

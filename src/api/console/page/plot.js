@@ -2,15 +2,13 @@
 
 import { h, say, svg } from "./dom.js";
 
-/** How far back samples are kept. */
-export const SHOWN_SECONDS = 300;
 const WIDTH = 300;
 const HEIGHT = 100;
 
 /** Seconds that plots show: as many as there are samples for, but at least a minute. */
 export function shownSpan(samples) {
   const known = samples.length ? (samples.at(-1).time - samples[0].time) / 1000 : 0;
-  return Math.min(SHOWN_SECONDS, Math.max(60, known));
+  return Math.max(60, known);
 }
 
 /** The next number of the form 1, 2 or 5 times a power of ten. */

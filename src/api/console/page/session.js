@@ -3,12 +3,9 @@
 import { Failure, call, setToken, status } from "./api.js";
 import { newest as newestEntry } from "./members.js";
 import { Metrics, quantiles } from "./metrics.js";
-import { SHOWN_SECONDS } from "./plot.js";
+import { STAGES, Samples } from "./samples.js";
 
 const INTERVAL = 2000;
-
-/** The stages of a put, in their order. */
-export const STAGES = ["queue", "log", "replicate", "apply", "answer"];
 
 const listeners = new Set();
 /** Counts logins and logouts. A status that was requested before the last one is for another user. */
@@ -20,8 +17,8 @@ export const session = {
   /** Why there is no newer status. */
   error: null,
   metrics: null,
-  /** What the plots show, the oldest first. */
-  samples: [],
+  /** What the plots show. */
+  samples: new Samples(),
   user: null,
 };
 
@@ -38,14 +35,15 @@ export async function login(name, password) {
   const response = await call("auth/authenticate", { name, password });
   setToken(response.token);
   identity += 1;
-  session.user = name;
+  // A user sees the calls to all members, and a guest only those to this one.
+  Object.assign(session, { user: name, samples: new Samples() });
   await refresh();
 }
 
 export function logout() {
   setToken(null);
   identity += 1;
-  Object.assign(session, { user: null, status: null });
+  Object.assign(session, { user: null, status: null, samples: new Samples() });
   refresh();
 }
 
@@ -96,12 +94,10 @@ function take(newest) {
     newest.entriesPerSecond = entries / ((time - session.status.time) / 1000);
   }
   const metrics = new Metrics(newest.metrics);
-  if (before && time > before.time) {
-    // After a long pause, such as a sleep of the machine, the plot has a gap.
-    if (time - before.time > 5 * INTERVAL) session.samples.push({ time: before.time + 1, stages: {} });
-    session.samples.push(sampleOf(time, before, metrics, newest));
-    session.samples = session.samples.filter((sample) => sample.time > time - SHOWN_SECONDS * 1000);
-  }
+  // After a pause, such as a hidden tab, the plots have the member's samples instead.
+  if (before && time - before.time > 5 * INTERVAL) session.samples.fine = [];
+  else if (before && time > before.time) session.samples.fine.push(sampleOf(time, before, metrics, newest));
+  session.samples.update(newest);
   before = { time, metrics };
   Object.assign(session, { status: newest, error: null, metrics });
   if (!newest.user) session.user = null;
@@ -111,7 +107,7 @@ function take(newest) {
 export async function refresh() {
   const requester = identity;
   try {
-    const newest = await status();
+    const newest = await status(session.samples.known);
     if (requester !== identity) return;
     take(newest);
   } catch (error) {

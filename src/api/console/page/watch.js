@@ -2,10 +2,11 @@
 
 import { to } from "./address.js";
 import { Failure, call, prefixRange, readKv, stream } from "./api.js";
+import { encode, name, text } from "./bytes.js";
 import { button, h, message, say } from "./dom.js";
 import { explain } from "./failure.js";
 import { bytes, number, plural } from "./format.js";
-import { encode, name, text } from "./value.js";
+import { kindOf } from "./kubernetes.js";
 
 const SHOWN_EVENTS = 200;
 const PREVIEW_CHARACTERS = 160;
@@ -53,6 +54,8 @@ export async function* follow(range, start, signal, onbreak = () => {}) {
 }
 
 function preview(value) {
+  const kind = kindOf(value);
+  if (kind) return `${kind}, ${bytes(value.length)}`;
   const decoded = text(value.slice(0, 4 * PREVIEW_CHARACTERS));
   if (decoded == null) return bytes(value.length);
   return name(encode(decoded.replace(/\s+/g, " ").slice(0, PREVIEW_CHARACTERS)));

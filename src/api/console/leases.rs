@@ -1,0 +1,93 @@
+//! `/console/leases`: a page of the leases, or one lease with its first keys.
+//!
+//! The API returns all leases, or all keys of a lease, in one response. These responses are bounded instead. They show the
+//! keys of all users, so they are for `root`.
+//!
+//! | query | response |
+//! |---|---|
+//! | none, or `from=ID` | `leases` from that id on, and the id that the `next` page begins with |
+//! | `id=ID` | the first `keys` of that lease, and whether it has `more` |
+
+use std::rc::Rc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::{number, rank_of};
+use crate::api::http::responses;
+use crate::api::node::Log;
+use crate::api::status::Code;
+use crate::api::v3::{Rank, migration};
+use crate::ids::LeaseId;
+use crate::store::View;
+
+const PAGE_LEASES: usize = 50;
+/// The keys of a lease are counted up to this number.
+const COUNTED_KEYS_MAX: usize = 1000;
+/// Bytes of keys in the response for one lease.
+const LISTED_BYTES_MAX: usize = 32 * 1024;
+/// Longer keys are cut.
+const KEY_BYTES_MAX: usize = 1024;
+
+pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
+    // Without the gateway, HTTP must not show keys.
+    if !node.state().limits.gateway {
+        return responses::not_found();
+    }
+    if let Some(reason) = migration::why_incomplete(&**node) {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, Code::FailedPrecondition, reason);
+    }
+    match rank_of(node, request).await {
+        Rank::Root => {}
+        Rank::User => {
+            return refuse(StatusCode::FORBIDDEN, Code::PermissionDenied, "permission denied");
+        }
+        Rank::Nobody => {
+            return refuse(StatusCode::UNAUTHORIZED, Code::Unauthenticated, "invalid auth token");
+        }
+    }
+    let (id, from) = (number(request, "id"), number(request, "from"));
+    let view = node.published().view.clone();
+    let read = move || match id {
+        Some(id) => keys(&view, LeaseId(id)).to_string(),
+        None => page(&view, LeaseId(from.unwrap_or(i64::MIN))).to_string(),
+    };
+    responses::json(StatusCode::OK, node.compute(read).await)
+}
+
+/// An error in the form of the gateway.
+fn refuse(status: StatusCode, code: Code, message: &str) -> Response<Bytes> {
+    responses::json(status, json!({"code": code as u8, "message": message}).to_string())
+}
+
+/// Ids and TTLs are strings, as in the gateway: JavaScript's numbers have 53 bits.
+fn page(view: &View, from: LeaseId) -> Value {
+    let mut leases = Vec::new();
+    let next = view.for_each_lease(from, PAGE_LEASES, |id, lease| {
+        let mut first = None;
+        view.for_each_attached(id, &[], 1, |bytes| first = Some(key(bytes)));
+        let count = view.count_attached(id, COUNTED_KEYS_MAX + 1);
+        leases.push(json!({
+            "id": id.0.to_string(),
+            "granted_ttl": lease.ttl.to_string(),
+            "count": count.min(COUNTED_KEYS_MAX),
+            "more": count > COUNTED_KEYS_MAX,
+            "first": first,
+        }));
+    });
+    json!({"leases": leases, "next": next.map(|id| id.0.to_string())})
+}
+
+fn keys(view: &View, id: LeaseId) -> Value {
+    let mut keys = Vec::new();
+    let next = view.for_each_attached(id, &[], LISTED_BYTES_MAX, |bytes| keys.push(key(bytes)));
+    json!({"keys": keys, "more": next.is_some()})
+}
+
+fn key(bytes: &[u8]) -> Value {
+    let shown = bytes.get(..KEY_BYTES_MAX).unwrap_or(bytes);
+    json!({"key": BASE64.encode(shown), "cut": shown.len() < bytes.len()})
+}

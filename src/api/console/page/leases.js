@@ -1,0 +1,135 @@
+// The page of leases: a list, or one lease with its keys. Ids are shown in hex, as `urdctl` has them.
+
+import { to } from "./address.js";
+import { call, leases } from "./api.js";
+import { name } from "./bytes.js";
+import { button, h, message, say, table } from "./dom.js";
+import { explain } from "./failure.js";
+import { number, period, plural } from "./format.js";
+
+const ONLY_ROOT = "Only a user with the role root sees";
+
+/** An id of the API, which is a signed decimal number, in hex. */
+export const leaseName = (id) => BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
+
+/** The id of the API for hex digits. `null` if they are not an id. */
+const parse = (hex) => (/^[0-9a-f]{1,16}$/i.test(hex) ? BigInt.asIntN(64, BigInt(`0x${hex}`)).toString() : null);
+
+const timeToLive = (id) => call("lease/timetolive", { ID: id });
+const remaining = ({ TTL: left = 0 }) => (Number(left) < 0 ? "ended" : period(Number(left)));
+
+/** A key that was cut leads to the keys that begin like it. */
+function keyLink({ key: encoded, cut }, attributes) {
+  const key = atob(encoded);
+  return h("a", { href: to(cut ? "keys" : "key", key), ...attributes }, h("span", {}, name(key), cut ? "…" : ""));
+}
+
+function row({ id, granted_ttl: granted, count, more, first }) {
+  const left = h("td", { "data-label": "Remaining" }, "…");
+  // Only the leader knows it.
+  timeToLive(id).then(
+    (response) => say(left, remaining(response)),
+    () => say(left, "unknown"),
+  );
+  return h(
+    "tr",
+    {},
+    h("th", { scope: "row" }, h("a", { class: "mono", href: to("leases", leaseName(id)) }, leaseName(id))),
+    h("td", { "data-label": "TTL" }, period(Number(granted))),
+    left,
+    h("td", { "data-label": "Keys" }, `${more ? "over " : ""}${number(count)}`),
+    h("td", { class: "first" }, first && keyLink(first, { class: "mono" })),
+  );
+}
+
+function list() {
+  const { element, body } = table("leases", ["Lease", "TTL", "Remaining", "Keys", "First key"]);
+  const end = h("div", { class: "end" });
+  async function more(query) {
+    end.replaceChildren(h("p", { class: "muted" }, "Reading …"));
+    try {
+      const { leases: found, next } = await leases(query);
+      body.append(...found.map(row));
+      element.hidden = !body.children.length;
+      const all = h(
+        "p",
+        { class: "muted" },
+        element.hidden ? "There are no leases." : plural(body.children.length, "lease"),
+      );
+      end.replaceChildren(next == null ? all : button("Show more", () => more(`from=${next}`)));
+    } catch (error) {
+      const denied = message(
+        "info",
+        `${ONLY_ROOT} all leases. You can open a lease by its id, or from one of its keys.`,
+      );
+      end.replaceChildren(error.code === 7 ? denied : explain(error, () => more(query)));
+    }
+  }
+  element.hidden = true;
+  more("");
+  return h("div", {}, element, end);
+}
+
+async function keysOf(id) {
+  try {
+    const { keys, more } = await leases(`id=${id}`);
+    const rest = `urdctl lease timetolive --keys ${leaseName(id)}`;
+    return h(
+      "section",
+      {},
+      h("p", { class: "muted total" }, `${more ? "The first " : ""}${plural(keys.length, "key")}`),
+      h(
+        "ul",
+        { class: "entries" },
+        keys.map((key) => h("li", {}, keyLink(key))),
+      ),
+      more && h("p", { class: "muted end" }, h("span", {}, h("code", {}, rest), " lists all of them.")),
+    );
+  } catch (error) {
+    if (error.code !== 7) throw error;
+    return message("info", `${ONLY_ROOT} the keys of a lease here.`);
+  }
+}
+
+function one(id) {
+  const place = h("div", { class: "sections" });
+  async function show() {
+    place.replaceChildren(h("p", { class: "muted" }, "Reading …"));
+    try {
+      const response = await timeToLive(id);
+      if (Number(response.TTL) < 0)
+        return place.replaceChildren(message("info", "This lease has ended, or never existed."));
+      const facts = `Ends in ${remaining(response)} unless it is renewed. Its TTL is ${period(Number(response.grantedTTL))}.`;
+      const title = h("h2", { class: "mono key" }, leaseName(id));
+      place.replaceChildren(h("div", {}, title, h("p", { class: "muted" }, facts)), await keysOf(id));
+    } catch (error) {
+      place.replaceChildren(explain(error, show));
+    }
+  }
+  show();
+  return place;
+}
+
+export function open(content, begin) {
+  const label = "Lease id in hex";
+  const typed = h("input", { "aria-label": label, placeholder: label, spellcheck: "false", autocapitalize: "none" });
+  const place = h("div");
+  const submit = (event) => {
+    event.preventDefault();
+    const key = typed.value.trim();
+    if (location.hash === to("leases", key)) move({ key });
+    else location.hash = to("leases", key);
+  };
+  function move({ key }) {
+    typed.value = key;
+    const id = parse(key);
+    place.replaceChildren(id ? one(id) : key ? message("warn", "The id of a lease has up to 16 hex digits.") : list());
+  }
+  content.append(
+    h("h1", {}, "Leases"),
+    h("form", { class: "go wide", onsubmit: submit }, typed, h("button", {}, "Open")),
+    place,
+  );
+  move(begin);
+  return { move, close() {} };
+}

@@ -1,0 +1,33 @@
+// The banner on every page while the member has no leader.
+
+import { h } from "./dom.js";
+
+/** Whether too few voting members are connected to elect a leader. */
+export const isLost = ({ majority }) => !majority.has_leader && 2 * majority.connected <= majority.voters;
+
+function parts(status) {
+  const { has_leader: hasLeader, voters, connected } = status.majority;
+  if (hasLeader) return [];
+  if (!isLost(status))
+    return ["There is no leader", "Writes and linearizable reads wait until the members have elected one."];
+  const missing = (status.members ?? []).filter((member) => member.connected === false && !member.learner);
+  const names = missing.map((member) => member.name || member.id).join(", ");
+  return [
+    "The majority is lost",
+    `Only ${connected} of ${voters} voting members ${connected === 1 ? "is" : "are"} connected here, and a leader needs ` +
+      `${Math.floor(voters / 2) + 1}. This member serves no writes and no linearizable reads.`,
+    `Start ${names || "the missing members"}, or repair the network. If the others run, they may still have a majority.`,
+  ];
+}
+
+/** Fills or hides the banner. Returns its title, if it has one. */
+export function showBanner(banner, status) {
+  const [title, ...texts] = status ? parts(status) : [];
+  banner.hidden = !title;
+  banner.classList.toggle("lost", Boolean(title) && isLost(status));
+  // Screen readers read an alert again whenever it is replaced.
+  if (banner.textContent !== [title, ...texts].join("")) {
+    banner.replaceChildren(...(title ? [h("strong", {}, title), ...texts.map((text) => h("p", {}, text))] : []));
+  }
+  return title;
+}

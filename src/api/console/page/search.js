@@ -1,0 +1,86 @@
+// Finds the keys below a prefix whose names contain a text. The API has no such filter, so the page reads the names, with the
+// rights of the user. Each step is bounded, and the user asks for the next one.
+
+import { to } from "./address.js";
+import { call, prefixEnd } from "./api.js";
+import { name } from "./bytes.js";
+import { button, h, say } from "./dom.js";
+import { explain } from "./failure.js";
+import { number, plural } from "./format.js";
+import { allowed } from "./permissions.js";
+
+/** A step ends when it reaches one of these. */
+const STEP_MATCHES = 100;
+const STEP_KEYS = 250_000;
+const STEP_BYTES = 32_000_000;
+/** Requests begin small, and grow as long as their names fit into `REQUEST_BYTES`. */
+const REQUEST_KEYS_MIN = 20;
+const REQUEST_KEYS_MAX = 5000;
+const REQUEST_BYTES = 1_000_000;
+
+/** Only ASCII has a case here: the other bytes are parts of characters. */
+const folded = (bytes) => bytes.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
+
+function item(key, begin, at, length) {
+  const parts = [
+    name(key.slice(begin, at)),
+    h("mark", {}, name(key.slice(at, at + length))),
+    name(key.slice(at + length)),
+  ];
+  return h("li", {}, h("a", { href: to("key", key), class: "leaf", "data-key": key }, h("span", {}, parts)));
+}
+
+/** A list of the keys that have `wanted` after `prefix`. It has the interface of a listing in `keys.js`. */
+export function search(prefix, wanted, onshown) {
+  const progress = h("p", { class: "muted total", role: "status" });
+  const items = h("ul", { class: "entries" });
+  const end = h("div", { class: "end" });
+  const needle = folded(wanted);
+  let [from, limit, searched, total] = [prefix || "\0", REQUEST_KEYS_MIN, 0, 0];
+  let [isStopped, isClosed] = [false, false];
+
+  /** Reads the next names, and lists the matches until `step` is used up. Returns whether there are more names. */
+  async function next(step) {
+    const range = { key: btoa(from), range_end: btoa(prefixEnd(prefix)) };
+    const response = await call("kv/range", { ...range, limit, keys_only: true, serializable: true });
+    const keys = (response.kvs ?? []).map(({ key }) => atob(key));
+    const bytes = keys.reduce((sum, key) => sum + key.length, 0);
+    total = searched + Number(response.count ?? 0);
+    limit = Math.min(REQUEST_KEYS_MAX, 4 * limit, Math.ceil((keys.length * REQUEST_BYTES) / (bytes || 1))) || 1;
+    step.bytes -= bytes;
+    for (const key of keys) {
+      if (step.matches === 0) return true;
+      const at = folded(key).indexOf(needle, prefix.length);
+      if (at >= 0) {
+        items.append(item(key, prefix.lastIndexOf("/") + 1, at, needle.length));
+        step.matches -= 1;
+      }
+      from = key + "\0";
+      searched += 1;
+      step.keys -= 1;
+    }
+    return Boolean(response.more);
+  }
+
+  async function more() {
+    const step = { matches: STEP_MATCHES, keys: STEP_KEYS, bytes: STEP_BYTES };
+    isStopped = false;
+    end.replaceChildren(button("Stop", () => (isStopped = true)));
+    try {
+      let hasMore = true;
+      while (hasMore && !isStopped && !isClosed && Object.values(step).every((left) => left > 0)) {
+        hasMore = await next(step);
+        const scope = hasMore ? `the first ${number(searched)} of ${plural(total, "key")}` : plural(searched, "key");
+        say(progress, `${number(items.children.length)} found in ${scope}`);
+        onshown();
+      }
+      end.replaceChildren(hasMore ? button("Search further", more) : "");
+    } catch (error) {
+      if (!searched) say(progress, "");
+      end.replaceChildren(explain(error, more), error.code === 7 ? allowed() : "");
+    }
+  }
+
+  say(progress, "Searching …");
+  return { prefix, wanted, element: h("div", {}, progress, items, end), begin: more, close: () => (isClosed = true) };
+}

@@ -1,0 +1,120 @@
+// The overview's row about work in the background: migration, newest backup, scrub and repair.
+
+import { h, say } from "./dom.js";
+import { ago, number, plural, span } from "./format.js";
+
+/** A standby that lags longer needs attention. */
+const LAG_SECONDS_MAX = 60;
+
+/** The members' reports. A guest has only the metrics of this member. */
+function reports({ members }, metrics) {
+  const reported = (members ?? []).filter(({ report }) => report?.upkeep);
+  if (reported.length) return reported.map(({ name, report }) => ({ name, damaged: report.damaged, ...report.upkeep }));
+  const value = (name) => metrics.sum(`urd_${name}`);
+  return [
+    {
+      name: "this member",
+      damaged: value("damaged") > 0,
+      scrubbed: value("scrub_last_time_seconds"),
+      repaired: value("repair_last_time_seconds"),
+      has_archive: value("archive_failing") != null,
+      archive_failing: value("archive_failing") > 0,
+      archived_revision: value("archive_revision"),
+      archived: value("archive_newest_entry_time_seconds"),
+      caught_up: value("migration_caught_up_time_seconds"),
+    },
+  ];
+}
+
+const names = (members) => members.map(({ name }) => name).join(", ");
+const highest = (members, field) => members.reduce((best, one) => (one[field] > best[field] ? one : best));
+
+/** Whether a member responds to its peers that it is repairing its files. It serves no clients meanwhile. */
+export const isRepairing = (member) => /repairs its files/.test(member.error ?? "");
+
+// Each of these returns the kind of its dot, a few words, and a detail.
+
+function migration({ members, metrics, now }) {
+  const value = (name) => metrics.sum(`urd_migration_${name}`);
+  const phase = value("phase");
+  if (phase == null) {
+    const held = value("held_leases");
+    if (held == null) return null;
+    return ["warn", "Switched", `${held ? plural(held, "lease") : "Leases"} may still be renewed at the source.`];
+  }
+  if (phase === 0) return ["warn", "Copying", "Requests are refused until the copy is complete."];
+  if (phase === 3) return ["bad", "Aborted", "Start a new cluster with empty data directories."];
+  const copied = `Revision ${number(value("revision"))} of ${number(Math.max(value("revision"), value("source_revision")))}`;
+  if (phase === 2) return ["warn", "Switching", `${copied}.`];
+  const { caught_up: time } = highest(members, "caught_up");
+  if (!time) return ["", "Following", `${copied}.`];
+  const lag = now / 1000 - time;
+  if (lag > LAG_SECONDS_MAX) return ["bad", `Lags by ${span(lag)}`, `${copied}. See urdctl migrate status.`];
+  return ["good", "Following", `${copied}, caught up ${ago(time, now)}.`];
+}
+
+function backup({ members, metrics, now }) {
+  const archiving = members.filter((member) => member.has_archive);
+  if (!archiving.length) return ["", "No archive", "Snapshots that clients save are not known here."];
+  const failing = archiving.filter((member) => member.archive_failing);
+  const { archived, archived_revision: revision } = highest(archiving, "archived");
+  const lacks = metrics.sum("etcd_debugging_mvcc_current_revision") - revision;
+  const restores = archived ? `Restores revision ${number(revision)}, written ${ago(archived, now)}.` : "";
+  if (failing.length) return ["bad", "Failing", `See the log of ${names(failing)}. ${restores}`];
+  if (!archived) return ["warn", "None yet", "The archive has no restorable revision."];
+  return ["good", lacks > 0 ? ago(archived, now) : "Up to date", restores];
+}
+
+function scrub({ members, now }) {
+  const running = members.filter((member) => member.scrubbing);
+  const never = members.filter((member) => !member.scrubbed);
+  const oldest = members.reduce((best, one) => (one.scrubbed < best.scrubbed ? one : best));
+  if (running.length) return ["good", "Running", `On ${names(running)}.`];
+  if (never.length === members.length) return ["", "None yet", "urdctl scrub starts one now."];
+  if (never.length) return ["", "Not on all members", `None yet on ${names(never)}.`];
+  const detail = members.length > 1 ? `The oldest, on ${oldest.name}, found no damage.` : "It found no damage.";
+  return ["good", ago(oldest.scrubbed, now), detail];
+}
+
+function repair({ status, members, now }) {
+  const repairing = (status.members ?? []).filter(isRepairing);
+  const damaged = members.filter((member) => member.damaged);
+  if (repairing.length) return ["warn", "Running", `On ${names(repairing)}, from the other members.`];
+  if (damaged.length) return ["bad", "Damage found", `See the log of ${names(damaged)}.`];
+  const last = highest(members, "repaired");
+  if (last.repaired) return ["good", ago(last.repaired, now), `The files of ${last.name} were repaired.`];
+  return ["good", "None needed", "No damage is known."];
+}
+
+const PARTS = { Migration: migration, "Newest backup": backup, Scrub: scrub, Repair: repair };
+
+function tile(title, describe) {
+  const [dot, state, detail] = [h("span"), h("b"), h("p", { class: "note" })];
+  const element = h("section", {}, h("h2", {}, title), h("p", {}, dot, state), detail);
+  const update = (known) => {
+    const [kind, words, more] = describe(known) ?? [];
+    element.hidden = !words;
+    if (!words) return;
+    dot.className = `dot ${kind}`;
+    element.className = kind;
+    say(state, words);
+    say(detail, more);
+  };
+  return { element, update };
+}
+
+export function upkeep() {
+  const tiles = Object.entries(PARTS).map(([title, describe]) => tile(title, describe));
+  const update = ({ status, metrics }) => {
+    const known = { status, metrics, members: reports(status, metrics), now: status.time };
+    tiles.forEach((one) => one.update(known));
+  };
+  return {
+    element: h(
+      "div",
+      { class: "upkeep" },
+      tiles.map((one) => one.element),
+    ),
+    update,
+  };
+}
