@@ -72,9 +72,9 @@ pub struct UpkeepReport {
     /// Newest revision that can be restored from the archive.
     #[prost(int64, tag = "6")]
     pub archived_revision: i64,
-    /// Time of the newest entry that can be restored.
+    /// Age of the newest moment that can be restored, in seconds.
     #[prost(uint64, tag = "7")]
-    pub archived: u64,
+    pub archive_age: u64,
     /// Time up to which all changes of a migration's source are copied. Only the leader updates it.
     #[prost(uint64, tag = "8")]
     pub caught_up: u64,

@@ -35,7 +35,6 @@ use std::sync::Arc;
 pub use self::calls::{Calls, ClientVersion, MethodStatistics, Moment};
 pub use self::clients::NetworkChange;
 use self::page::Page;
-pub use self::stages::StageCounts;
 use crate::api::limits::Limits;
 use crate::api::scrubs::Scrubs;
 use crate::api::v2::Tally;

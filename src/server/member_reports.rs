@@ -112,7 +112,7 @@ fn upkeep(shared: &Shared) -> UpkeepReport {
         has_archive: archive.is_on.load(Relaxed),
         is_archive_failing: archive.is_failing.load(Relaxed),
         archived_revision: archive.revision.load(Relaxed),
-        archived: archive.time.load(Relaxed) / 1000,
+        archive_age: archive.age().as_secs(),
         caught_up: shared.metrics.migration_caught_up_time(),
     }
 }

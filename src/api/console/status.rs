@@ -131,7 +131,7 @@ fn upkeep(report: &UpkeepReport) -> Value {
         "has_archive": report.has_archive,
         "archive_failing": report.is_archive_failing,
         "archived_revision": report.archived_revision,
-        "archived": report.archived,
+        "archive_age": report.archive_age,
         "caught_up": report.caught_up,
     })
 }

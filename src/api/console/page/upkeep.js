@@ -5,6 +5,8 @@ import { ago, number, plural, span } from "./format.js";
 
 /** A standby that lags longer needs attention. */
 const LAG_SECONDS_MAX = 60;
+/** As in the alert on `urd_archive_age_seconds`. */
+const BACKUP_SECONDS_MAX = 900;
 
 /** The members' reports. A guest has only the metrics of this member. */
 function reports({ members }, metrics) {
@@ -20,7 +22,7 @@ function reports({ members }, metrics) {
       has_archive: value("archive_failing") != null,
       archive_failing: value("archive_failing") > 0,
       archived_revision: value("archive_revision"),
-      archived: value("archive_newest_entry_time_seconds"),
+      archive_age: value("archive_age_seconds"),
       caught_up: value("migration_caught_up_time_seconds"),
     },
   ];
@@ -53,16 +55,21 @@ function migration({ members, metrics, now }) {
   return ["good", "Following", `${copied}, caught up ${ago(time, now)}.`];
 }
 
-function backup({ members, metrics, now }) {
+function backup({ members }) {
   const archiving = members.filter((member) => member.has_archive);
   if (!archiving.length) return ["", "No archive", "Snapshots that clients save are not known here."];
   const failing = archiving.filter((member) => member.archive_failing);
-  const { archived, archived_revision: revision } = highest(archiving, "archived");
-  const lacks = metrics.sum("etcd_debugging_mvcc_current_revision") - revision;
-  const restores = archived ? `Restores revision ${number(revision)}, written ${ago(archived, now)}.` : "";
-  if (failing.length) return ["bad", "Failing", `See the log of ${names(failing)}. ${restores}`];
-  if (!archived) return ["warn", "None yet", "The archive has no restorable revision."];
-  return ["good", lacks > 0 ? ago(archived, now) : "Up to date", restores];
+  const { archived_revision: revision } = highest(archiving, "archived_revision");
+  // A member that lags behind the others takes the archive for newer than it is.
+  const complete = archiving.filter((member) => member.archived_revision === revision);
+  const { archive_age: age } = highest(complete, "archive_age");
+  const old = `${span(age)} old`;
+  if (failing.length) {
+    return ["bad", "Failing", `See the log of ${names(failing)}.${revision ? ` The archive is ${old}.` : ""}`];
+  }
+  if (!revision) return ["warn", "None yet", "Nothing can be restored from the archive."];
+  const kind = age > BACKUP_SECONDS_MAX ? "bad" : "good";
+  return [kind, age < 1 ? "Up to date" : old, `The archive has revision ${number(revision)}.`];
 }
 
 function scrub({ members, now }) {

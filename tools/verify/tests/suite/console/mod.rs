@@ -3,6 +3,8 @@
 //! With `--ignored`, the test `pictures` writes the pictures of `docs/console.md`.
 
 mod browser;
+mod cluster;
+mod objects;
 mod page;
 mod pictures;
 
@@ -33,7 +35,7 @@ fn call(endpoint: &str, method: &str, token: &str, request: &Value) -> Value {
     serde_json::from_str(&answer.body).expect("the gateway writes JSON")
 }
 
-fn put(endpoint: &str, key: &str, value: &str) {
+fn put(endpoint: &str, key: &str, value: impl AsRef<[u8]>) {
     let request = json!({"key": BASE64.encode(key), "value": BASE64.encode(value)});
     call(endpoint, "kv/put", "", &request);
 }
@@ -61,12 +63,37 @@ fn enable_authentication(endpoint: &str) {
     call("auth/enable", json!({}));
 }
 
-fn status(endpoint: &str, token: &str) -> Value {
+fn token(endpoint: &str, name: &str) -> String {
+    let request = json!({"name": name, "password": "secret"});
+    let token = call(endpoint, "auth/authenticate", "", &request)["token"].clone();
+    token.as_str().expect("a login has a token").to_owned()
+}
+
+/// Grants a lease of an hour, and attaches at most 128 keys to it.
+fn grant(endpoint: &str, id: i64, keys: &[String]) {
+    call(endpoint, "lease/grant", "", &json!({"ID": id.to_string(), "TTL": 3600}));
+    attach(endpoint, id, keys);
+}
+
+fn attach(endpoint: &str, id: i64, keys: &[String]) {
+    let put = |key| json!({"request_put": {"key": BASE64.encode(key), "lease": id.to_string()}});
+    call(endpoint, "kv/txn", "", &json!({"success": keys.iter().map(put).collect::<Value>()}));
+}
+
+fn get(endpoint: &str, path: &str, token: &str) -> Answer {
     let headers = &[("Authorization", token)][usize::from(token.is_empty())..];
-    let request = Request { method: "GET", path: "/console/status", headers, body: b"" };
-    let answer = http::exchange(endpoint, TIMEOUT, &request).expect("read the status");
+    let request = Request { method: "GET", path, headers, body: b"" };
+    http::exchange(endpoint, TIMEOUT, &request).expect("read a route of the console")
+}
+
+fn get_json(endpoint: &str, path: &str, token: &str) -> Value {
+    let answer = get(endpoint, path, token);
     assert_eq!(answer.status, 200, "{}", answer.body);
-    serde_json::from_str(&answer.body).expect("the status is JSON")
+    serde_json::from_str(&answer.body).expect("the response is JSON")
+}
+
+fn status(endpoint: &str, token: &str) -> Value {
+    get_json(endpoint, "/console/status", token)
 }
 
 #[test]
@@ -75,7 +102,7 @@ fn the_console_is_off_by_default() {
         return;
     }
     let server = Server::start_fresh(Program::Subject);
-    for path in ["/console", "/console/main.js", "/console/status"] {
+    for path in ["/console", "/console/main.js", "/console/status", "/console/leases"] {
         let answer = http::get(&server.endpoint(), path).expect("read a page");
         assert_eq!(answer.status, 404, "{path}");
     }
@@ -104,6 +131,7 @@ fn the_page_loads_nothing_from_elsewhere() {
     let posted = http::request(&server.endpoint(), "POST", "/console").expect("post to a page");
     assert_eq!(posted.status, 405);
     assert_eq!(status(&server.endpoint(), "")["gateway"], false);
+    assert_eq!(get("/console/leases").status, 404, "without the gateway, HTTP shows no keys");
 }
 
 #[test]
@@ -131,11 +159,42 @@ fn the_status_shows_what_a_user_may_see() {
     };
     assert_eq!(seen(""), (Value::Null, false));
     assert_eq!(seen("wrong"), (Value::Null, false));
-    let login = |name: &str| {
-        let request = json!({"name": name, "password": "secret"});
-        let token = call(&endpoint, "auth/authenticate", "", &request)["token"].clone();
-        token.as_str().expect("a login has a token").to_owned()
-    };
+    let login = |name: &str| token(&endpoint, name);
     assert_eq!(seen(&login("alice")), (json!("member"), false));
     assert_eq!(seen(&login("root")), (json!("member"), true));
+}
+
+#[test]
+fn leases_come_in_bounded_pages_for_root() {
+    if only_urd("etcd has no console") {
+        return;
+    }
+    let server = start(&[]);
+    let endpoint = server.endpoint();
+    let leases = |query: &str| get_json(&endpoint, &format!("/console/leases?{query}"), "");
+    let lengths = |list: &Value| list.as_array().map_or(0, Vec::len);
+    grant(&endpoint, i64::MAX, &["k".repeat(100_000)]);
+    (1..=50).for_each(|id| grant(&endpoint, id, &[]));
+    let keys: Vec<String> = (0..1100).map(|number| format!("/events/{number:040}")).collect();
+    keys.chunks(128).for_each(|some| attach(&endpoint, 1, some));
+
+    let first = leases("from=nonsense");
+    assert_eq!((lengths(&first["leases"]), &first["next"]), (50, &json!(i64::MAX.to_string())));
+    let key = json!({"key": BASE64.encode(&keys[0]), "cut": false});
+    let busy = json!({"id": "1", "granted_ttl": "3600", "count": 1000, "more": true, "first": key});
+    assert_eq!(first["leases"][0], busy);
+    let last = leases(&format!("from={}", i64::MAX));
+    let cut = json!({"key": BASE64.encode("k".repeat(1024)), "cut": true});
+    assert_eq!((&last["leases"][0]["first"], &last["next"]), (&cut, &Value::Null));
+    let one = leases("id=1");
+    assert_eq!((lengths(&one["keys"]), &one["more"]), (512, &json!(true)));
+    assert_eq!(leases("id=-7"), json!({"keys": [], "more": false}));
+
+    enable_authentication(&endpoint);
+    let tokens =
+        ["", "wrong", &token(&endpoint, "alice"), &token(&endpoint, "root")].map(str::to_owned);
+    for path in ["/console/leases", "/console/leases?id=1"] {
+        let statuses = tokens.each_ref().map(|token| get(&endpoint, path, token).status);
+        assert_eq!(statuses, [401, 401, 403, 200], "{path}");
+    }
 }

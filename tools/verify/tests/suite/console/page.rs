@@ -1,13 +1,16 @@
 //! The page in headless Chromium. One browser and one member serve all steps, since both take long to start.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use super::browser::{Browser, installed};
-use super::{call, enable_authentication, put, put_all, start};
-use crate::harness::only_urd;
+use super::objects::{self, POD};
+use super::{TIMEOUT, call, enable_authentication, get_json, grant, put, put_all, start, token};
+use crate::harness::{only_urd, wait_for};
 
 /// A key and a value that would run a script if the page turned text into HTML.
-const HOSTILE: &str = "<img src=x onerror=\"window.broken = true\">";
+pub(super) const HOSTILE: &str = "<img src=x onerror=\"window.broken = true\">";
 
 #[test]
 fn people_can_use_the_console() {
@@ -29,7 +32,11 @@ fn people_can_use_the_console() {
     browse(&browser, &page);
     edit(&browser, &endpoint, &page);
     watch(&browser, &endpoint, &page);
+    search(&browser, &page);
+    objects::check(&browser, &endpoint, &page);
+    leases(&browser, &endpoint, &page);
     phone(&browser, &page);
+    past(&browser, &endpoint, &page);
     assert_eq!(browser.errors(), Vec::<String>::new());
     assert_eq!(browser.value("window.broken"), Value::Null, "a script in a key ran");
     login(&browser, &endpoint, &page);
@@ -52,7 +59,9 @@ fn overview(browser: &Browser, endpoint: &str) {
 fn browse(browser: &Browser, page: &str) {
     browser.click("Keys");
     browser.wait_for_text("250 keys");
+    browser.wait_for_text("253 keys in total");
     browser.click("/many/");
+    browser.wait_for_text("250 keys in total");
     let entries = "document.querySelectorAll('.entries li').length";
     browser.wait(&format!("{entries} === 100"));
     browser.click("Show more");
@@ -100,11 +109,72 @@ fn watch(browser: &Browser, endpoint: &str, page: &str) {
     browser.wait_for_text("again");
 }
 
+fn search(browser: &Browser, page: &str) {
+    browser.open(&format!("{page}#/keys/"));
+    browser.wait_for_text("253 keys in total");
+    let find = |text: &str, result: &str| {
+        browser.fill("[type=search]", text);
+        browser.press("Enter");
+        browser.wait_for_text(result);
+    };
+    find("ANY/", "100 found in the first 103 of 253 keys");
+    browser.click("Search further");
+    browser.wait_for_text("200 found in the first 203 of 253 keys");
+    find("<img", "1 found in 253 keys");
+    find("y/24", "10 found in 253 keys");
+    browser.click("/many/249");
+    browser.wait_for_text("version 1, 1 B");
+    browser.wait_for_text("10 found in 253 keys");
+
+    browser.fill("[aria-label='Key or prefix']", "/app/config");
+    browser.press("Enter");
+    browser.wait_for_text("\"level\": \"debug\"");
+    browser.fill("[aria-label='Key or prefix']", "/many/24");
+    browser.press("Enter");
+    browser.wait_for_text("10 keys in total");
+}
+
+fn leases(browser: &Browser, endpoint: &str, page: &str) {
+    browser.click("Leases");
+    browser.wait_for_text("There are no leases.");
+    grant(endpoint, i64::MAX, &["/app/lock".to_owned(), format!("/locks/{HOSTILE}")]);
+    browser.open(&format!("{page}#/key//app/lock"));
+    browser.click("lease");
+    browser.wait_for_text("Its TTL is 1 h.");
+    browser.wait_for_text(&format!("/locks/{HOSTILE}"));
+    browser.click("Leases");
+    browser
+        .wait("/7fffffffffffffff\\s+1 h\\s+\\d+ (min|h).*\\s2\\s/.test(document.body.innerText)");
+}
+
+/// A new page plots the time before it was opened.
+fn past(browser: &Browser, endpoint: &str, page: &str) {
+    let samples = |after: &Value| {
+        get_json(endpoint, &format!("/console/status?samples={after}"), "")["samples"].take()
+    };
+    let first = wait_for("a sample", TIMEOUT, || samples(&json!(0)).get(0).cloned());
+    assert_ne!(samples(&first[0]).get(0), Some(&first), "a sample is sent once");
+    browser.open("about:blank");
+    browser.open(page);
+    browser.wait_for_text("The member is healthy");
+    let oldest = "session.samples.last(3600)[0].time";
+    let oldest = format!("import('./console/session.js').then(({{session}}) => {oldest})");
+    assert_eq!(browser.value(&oldest), first[0]);
+}
+
 fn phone(browser: &Browser, page: &str) {
     browser.look((360, 740), true);
-    for place in ["", "#/keys/", "#/key//app/config", "#/watch/"] {
+    for (place, text) in [
+        ("#/", "Newest backup"),
+        ("#/keys/", "in total"),
+        ("#/key//app/config", "level"),
+        (&format!("#/key/{POD}"), "containerPort"),
+        ("#/watch/", "Live"),
+        ("#/leases/", "1 lease"),
+        ("#/users/", "Authentication is disabled"),
+    ] {
         browser.open(&format!("{page}{place}"));
-        browser.wait("document.querySelector('main').innerText.length > 20");
+        browser.wait_for_text(text);
         let wide = browser.value("document.documentElement.scrollWidth");
         assert_eq!(wide, 360, "{place:?} needs no scrolling to the side");
     }
@@ -127,9 +197,40 @@ fn login(browser: &Browser, endpoint: &str, page: &str) {
     browser.wait_for_text("You have no permission for these keys.");
     browser.value("location.hash = '#/key//app/config'");
     browser.wait_for_text("\"level\": \"debug\"");
+    reader(browser, endpoint);
     browser.click("Log out");
     browser.wait("!document.body.innerText.includes('debug')");
-    let token = json!({"name": "root", "password": "secret"});
-    let token = call(endpoint, "auth/authenticate", "", &token)["token"].clone();
-    call(endpoint, "auth/disable", token.as_str().unwrap_or_default(), &json!({}));
+    browser.click("Users");
+    browser.fill("[name=username]", "root");
+    browser.fill("[name=password]", "secret");
+    browser.press("Enter");
+    for text in ["2 users", "alice\tapp", "read and write all keys"] {
+        browser.wait_for_text(text);
+    }
+    call(endpoint, "auth/disable", &token(endpoint, "root"), &json!({}));
+}
+
+/// The page offers `alice` only the changes that her roles allow.
+fn reader(browser: &Browser, endpoint: &str) {
+    let offers = || {
+        let buttons =
+            "[...document.querySelectorAll('button')].filter((it) => it.checkVisibility())";
+        browser.value(&format!("{buttons}.some((it) => /Edit|Delete|New key/.test(it.innerText))"))
+    };
+    browser.wait_for_text("Read only");
+    assert_eq!(offers(), false);
+    browser.click("Leases");
+    browser.wait_for_text("Only a user with the role root sees all leases.");
+    browser.click("Users");
+    browser.wait_for_text("read keys that begin with /app/");
+    browser.wait_for_text("1 user");
+
+    let permission = json!({"permType": "READWRITE", "key": BASE64.encode("/app/config")});
+    let request = json!({"name": "app", "perm": permission});
+    call(endpoint, "auth/role/grant", &token(endpoint, "root"), &request);
+    browser.value("location.hash = '#/key//app/other'");
+    browser.wait_for_text("New key");
+    browser.wait_for_text("Read only");
+    browser.click("config");
+    browser.wait_for_text("Edit");
 }

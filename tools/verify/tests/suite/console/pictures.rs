@@ -9,6 +9,7 @@ use serde_json::json;
 use urd_tools::process::Child;
 
 use super::browser::{Browser, installed};
+use super::objects::{POD, pod};
 use super::{put, put_all};
 use crate::harness::{Cluster, Program, built};
 
@@ -58,12 +59,12 @@ fn pictures() {
     save(&browser, "overview-dark");
     browser.look((360, 760), true);
     save(&browser, "overview-phone");
-    browser.look((1280, 720), false);
-    browser.open(&format!("{page}#/key//registry/configmaps/checkout/feature-flags"));
+    browser.look((1280, 1200), false);
+    browser.open(&format!("{page}#/key/{POD}"));
     browser.click("Show older versions");
     browser.wait("Boolean(document.querySelector('summary'))");
     browser.value("document.querySelector('summary').click()");
-    browser.wait_for_text("changed:");
+    browser.wait_for_text("From revision");
     save(&browser, "key-light");
 }
 
@@ -79,9 +80,10 @@ fn fill(endpoint: &str) {
         let objects: Vec<_> = (begin..begin + OBJECTS_PER_REQUEST).map(object).collect();
         put_all(endpoint, &objects);
     }
-    for limit in [50, 60, 80] {
-        let value = format!(r#"{{"new-checkout":{},"limits":{{"cart":{limit}}}}}"#, limit > 50);
-        put(endpoint, "/registry/configmaps/checkout/feature-flags", &value);
+    for (image, phase) in
+        [("cart:1.4", "Pending"), ("cart:1.4", "Running"), ("cart:1.5", "Running")]
+    {
+        put(endpoint, POD, pod(image, phase));
     }
 }
 
