@@ -1,4 +1,4 @@
-//! Asks the other members for [reports](MemberReport) while somebody looks at the console.
+//! Asks the other members for [reports](MemberReport) while somebody looks at the console, and for each sample of the load.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -44,16 +44,15 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
         loop {
             runtime::sleep(INTERVAL).await;
             if shared.member_reports.is_wanted.swap(false, Relaxed) {
-                let reports = collect(&shared, &transport).await;
-                shared.member_reports.known.store(Arc::new(reports));
+                refresh(&shared, &transport).await;
             }
         }
     })
     .detach();
 }
 
-/// Requests the reports of all members now.
-pub async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
+/// Requests the reports of all members now, and makes them the known ones.
+pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
     let published = shared.published.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
@@ -70,6 +69,8 @@ pub async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported
     for request in requests {
         reports.push(request.await);
     }
+    let reports = Arc::new(reports);
+    shared.member_reports.known.store(Arc::clone(&reports));
     reports
 }
 

@@ -1,4 +1,6 @@
-//! Takes the [samples](Sample) of the load while the console is enabled. It only reads counters that exist anyway.
+//! Takes the [samples](Sample) of the load while the console is enabled.
+//!
+//! Each sample reads counters, and asks each other member for its report.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,12 +18,13 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {
         let own = shared.identity.member;
-        let mut reports = vec![Reported { member: own, report: Ok(member_reports::own(&shared)) }];
+        let mut reports =
+            Arc::new(vec![Reported { member: own, report: Ok(member_reports::own(&shared)) }]);
         let mut stages = shared.metrics.stage_counts();
         loop {
             runtime::sleep(INTERVAL).await;
             let (time, newer_stages) = (unix_nanoseconds(), shared.metrics.stage_counts());
-            let newer = member_reports::collect(&shared, &transport).await;
+            let newer = member_reports::refresh(&shared, &transport).await;
             let calls = |member| rate(member, &reports, &newer, |report| report.calls);
             shared.samples.push(Sample {
                 time: time / 1_000_000,
