@@ -16,7 +16,7 @@ function parts(status) {
     "The majority is lost",
     `Only ${connected} of ${voters} voting members ${connected === 1 ? "is" : "are"} connected here, and a leader needs ` +
       `${Math.floor(voters / 2) + 1}. This member serves no writes and no linearizable reads.`,
-    `Start ${names || "the missing members"}, or repair the network. If the others run, they may still have a majority.`,
+    `Start the missing members${names && ` (${names})`} or repair the network. If they run, they may still have a majority.`,
   ];
 }
 

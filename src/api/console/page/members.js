@@ -117,7 +117,7 @@ export function memberTable() {
   let rows = new Map();
   let shown = "";
   const update = (status) => {
-    const members = [...status.members].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+    const { members } = status;
     const identity = JSON.stringify(members.map(({ id, name, client_urls }) => [id, name, client_urls]));
     if (identity !== shown) {
       rows = new Map(members.map((member) => [member.id, row(member, member.id === status.member)]));

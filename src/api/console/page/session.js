@@ -88,6 +88,7 @@ let before = null;
 
 function take(newest) {
   const time = newest.time;
+  newest.members?.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   for (const member of newest.members ?? []) member.rates = ratesOf(member, session.status);
   if (newest.members && session.status?.members) {
     const entries = newestEntry(newest.members) - newestEntry(session.status.members);

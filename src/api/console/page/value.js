@@ -65,7 +65,7 @@ export function viewer(bytes) {
     const [, whole] = forms[form];
     const part = whole.slice(0, limit);
     shown.textContent = bytes.length === 0 ? "(empty)" : form === "hex" ? dump(part) : part;
-    shown.classList.toggle("hex", form === "hex");
+    shown.classList.toggle("unwrapped", form !== "json" && form !== "text");
     more.hidden = whole.length <= limit;
     choices.querySelectorAll("button").forEach((one) => one.setAttribute("aria-pressed", one.dataset.form === form));
   };

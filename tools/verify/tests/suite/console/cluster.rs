@@ -55,7 +55,7 @@ fn the_overview_shows_upkeep_and_a_lost_majority() {
     cluster.kill(&second);
     cluster.kill(&third);
     browser.wait_for_text("The majority is lost");
-    browser.wait_for_text(&format!("Start {second}, {third}, or repair the network."));
+    browser.wait_for_text(&format!("Start the missing members ({second}, {third})"));
     browser.click("Leases");
     browser.wait_for_text("Only 1 of 3 voting members is connected here");
     assert_eq!(browser.value("document.title"), "The majority is lost · Urd");
@@ -67,7 +67,7 @@ fn the_overview_shows_upkeep_and_a_lost_majority() {
     enable_authentication(&endpoint);
     cluster.kill(&third);
     browser.click("Overview");
-    browser.wait_for_text("Start the missing members");
+    browser.wait_for_text("Start the missing members or repair the network.");
 }
 
 fn standby(browser: &Browser, source: &str) {

@@ -27,6 +27,7 @@ fn people_can_use_the_console() {
     let many: Vec<_> = (0..250).map(|number| (format!("/many/{number:03}"), "x".into())).collect();
     many.chunks(125).for_each(|some| put_all(&endpoint, some));
 
+    browser.look((1280, 800), false);
     browser.open(&page);
     overview(&browser, &endpoint);
     browse(&browser, &page);
