@@ -27,6 +27,7 @@ pub mod peer_traffic;
 pub mod quota;
 pub mod read;
 pub(crate) mod reply;
+pub mod samples;
 pub(crate) mod scope;
 pub mod scrubs;
 pub(crate) mod service;

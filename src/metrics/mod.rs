@@ -87,6 +87,11 @@ impl Metrics {
         }
     }
 
+    /// The state of the archive, which may be off.
+    pub fn archive_status(&self) -> &Status {
+        &self.archive
+    }
+
     /// The counters of the audit log.
     pub fn audit(&self) -> Arc<audit::Status> {
         Arc::clone(&self.observers.audit)

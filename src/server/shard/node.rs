@@ -26,6 +26,7 @@ use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, 
 use crate::api::peer_traffic::PeerTraffic;
 use crate::api::read::Read;
 use crate::api::reply::{Reply, Respond};
+use crate::api::samples::Sample;
 use crate::api::state::ShardState;
 use crate::logging;
 use crate::server::mesh::uplink::Uplink;
@@ -269,6 +270,10 @@ impl Upkeep for Shard {
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         self.shared.member_reports.get()
+    }
+
+    fn samples(&self, after: i64) -> Vec<Sample> {
+        self.shared.samples.after(after)
     }
 
     fn metrics(&self) -> String {

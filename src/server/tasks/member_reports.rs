@@ -1,4 +1,4 @@
-//! Asks the other members for [reports](MemberReport) while somebody looks at the console.
+//! Asks the other members for [reports](MemberReport) while somebody looks at the console, and for each sample of the load.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use urd_base::ids::MemberId;
 use urd_member::peer_request::Kind;
 use urd_runtime as runtime;
 
-use crate::api::member_report::{MemberReport, Reported};
+use super::sampling;
+use crate::api::member_report::{MemberReport, Reported, UpkeepReport};
 use crate::peer::Transport;
 use crate::server::shard::{Shared, unix_nanoseconds};
 
@@ -35,22 +36,23 @@ impl MemberReports {
     }
 }
 
-/// Starts the task that requests reports.
+/// Starts the tasks that request reports: for the open consoles, and for the samples of the load.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
+    sampling::start(shared, transport);
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {
         loop {
             runtime::sleep(INTERVAL).await;
             if shared.member_reports.is_wanted.swap(false, Relaxed) {
-                let reports = collect(&shared, &transport).await;
-                shared.member_reports.known.store(Arc::new(reports));
+                refresh(&shared, &transport).await;
             }
         }
     })
     .detach();
 }
 
-async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
+/// Requests the reports of all members now, and makes them the known ones.
+pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
     let published = shared.published.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
@@ -67,6 +69,8 @@ async fn collect(shared: &Shared, transport: &Rc<Transport>) -> Vec<Reported> {
     for request in requests {
         reports.push(request.await);
     }
+    let reports = Arc::new(reports);
+    shared.member_reports.known.store(Arc::clone(&reports));
     reports
 }
 
@@ -96,5 +100,20 @@ pub fn own(shared: &Shared) -> MemberReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_disk_full: published.is_disk_full,
         damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
+        upkeep: Some(upkeep(shared)),
+    }
+}
+
+fn upkeep(shared: &Shared) -> UpkeepReport {
+    let (scrubs, archive) = (shared.metrics.scrubs.get(), shared.metrics.archive_status());
+    UpkeepReport {
+        is_scrubbing: scrubs.is_scrubbing(),
+        scrubbed: scrubs.scrubbed,
+        repaired: scrubs.repaired,
+        has_archive: archive.is_on.load(Relaxed),
+        is_archive_failing: archive.is_failing.load(Relaxed),
+        archived_revision: archive.revision.load(Relaxed),
+        archive_age: archive.age().as_secs(),
+        caught_up: shared.metrics.migration_caught_up_time(),
     }
 }

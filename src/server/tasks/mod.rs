@@ -9,3 +9,4 @@ pub(super) mod observers;
 pub(super) mod peer_traffic;
 pub(super) mod publish;
 pub(super) mod response_log;
+pub(super) mod sampling;

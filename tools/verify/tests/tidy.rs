@@ -84,7 +84,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
     "src/server/repair/restart.rs",      // the handler of SIGBUS
     "src/engine/direct.rs",              // reads past the page cache, with the kernel's AIO
-    "src/store/tree/map.rs",                   // the mapped checkpoint of an earlier release
+    "src/store/tree/map.rs",             // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
     "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
@@ -101,6 +101,7 @@ const FIELDS_MAX: usize = 15;
 const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("src/config/mod.rs: Config", "a field for each flag"),
     ("src/etcd/import/request.rs: Internal", "a message of etcd"),
+    ("src/api/member_report.rs: MemberReport", "a message between members"),
     ("src/server/shard/shared.rs: Shared", "everything that the shards of a member share"),
     ("src/tls/settings.rs: Settings", "a field for each flag"),
     ("tools/common/src/report.rs: Report", "a document of results"),
@@ -363,7 +364,8 @@ fn first_names(path: &str) -> Vec<String> {
 
 fn imports_point_down(source: &Source) -> Vec<String> {
     let is_home = |(name, _): &&(&str, &str)| source.path.starts_with(&format!("src/{name}/"));
-    let Some((home, allowed)) = DIRECTIONS.iter().find(is_home).filter(|_| !source.is_test()) else {
+    let Some((home, allowed)) = DIRECTIONS.iter().find(is_home).filter(|_| !source.is_test())
+    else {
         return Vec::new();
     };
     let code = Source { code: source.product_code().to_owned(), ..Source::parse(&source.path, "") };
@@ -393,9 +395,8 @@ fn api_versions_do_not_meet(source: &Source) -> Vec<String> {
 }
 
 fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
-    let is_inside = ["src/engine/", "src/store/"]
-        .iter()
-        .any(|prefix| source.path.starts_with(prefix));
+    let is_inside =
+        ["src/engine/", "src/store/"].iter().any(|prefix| source.path.starts_with(prefix));
     // Checkpoints are written through the disk's seam, and mapped.
     let does_io = [
         "src/engine/direct.rs",
@@ -703,7 +704,12 @@ fn wrong_directions_are_seen() {
     check(rule, "src/audit/mod.rs", "use super::api;", "use super::net;");
     check(rule, "src/auth/jwt.rs", "use super::api;", "use super::super::api::Call;");
     check(rule, "src/api/call.rs", "use urd_store::View;", "use urd_runtime::Timer;");
-    check(rule, "src/net/grpc.rs", "use crate::api::Call;", "use crate::{\n api::{Call},\n peer,\n};");
+    check(
+        rule,
+        "src/net/grpc.rs",
+        "use crate::api::Call;",
+        "use crate::{\n api::{Call},\n peer,\n};",
+    );
     check(
         rule,
         "src/api/v3/kv.rs",
