@@ -1,4 +1,4 @@
-//! Bounds and timeouts of the whole program. Relations between them are checked at compile time.
+//! Bounds that users can meet, and those that several modules share. Relations between them are checked at compile time.
 //!
 //! A bound that users may need to change is a flag (see `config`), and its default is defined here.
 
@@ -32,11 +32,6 @@ pub const TXN_OPS_DEFAULT: usize = 128;
 /// All writes wait meanwhile, for some seconds. Members decide by it when they apply an entry: changing it needs a cluster
 /// version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
-/// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
-pub const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
-/// Bytes that a transaction reserves for each item: its decoded form, that of its response, and the
-/// unused capacity of their lists.
-pub const REQUEST_ITEM_BYTES: usize = 512;
 /// Operations and compares of a transaction whose keys the gRPC proxy changes.
 pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
 /// A write without valid credentials that has more bytes is refused before the log. The store refuses smaller ones.
@@ -46,77 +41,38 @@ pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
 /// Maximum of `--max-concurrent-streams`.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 16 * 1024;
 
-/// How often a request that needs a newer cluster version checks the version before it fails.
-pub const VERSION_CHECKS: u32 = 100;
-/// Time between two of these checks.
-pub const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
 /// Size at which a batch, which becomes one raft entry, is closed. A larger request is a batch by itself.
 pub const BATCH_BYTES: usize = MIB;
 pub const BATCH_REQUESTS_MAX: usize = 4096;
 /// Proposals of one shard without an outcome. Further ones are refused with "too many requests"; etcd does so at 5,000.
 pub const PROPOSALS_PER_SHARD_MAX: usize = 65_536;
-/// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
-/// find room.
-pub const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
 /// Bytes of these proposals, from all connections of the shard.
 pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 256 * MIB;
 /// Bytes of requests that a member has forwarded to etcd during a migration and that have no response yet.
 pub const FORWARDED_BYTES_MAX: usize = 256 * MIB;
-/// Bytes that each of these requests counts in addition to its message.
-pub const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
-/// Bytes of a request's values that are compressed, which takes up to three milliseconds. Other values stay as they are.
-pub const COMPRESSED_BYTES_PER_REQUEST: usize = MIB;
 /// Concurrent writes to the log.
 pub const LOG_WRITES_IN_FLIGHT: usize = 8;
 /// Raft ticks without a log write after which a sync marker is written. As long as an election by default: less would
 /// double the writes of clients that put once in a while.
 pub const SYNC_MARKER_TICKS: u64 = 10;
 
-/// The log shard blocks during the write of a lone request if writes typically take less than this.
-pub const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
-/// If writes take longer, the shard still blocks for one write in this interval, to measure whether that is faster.
-pub const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// Bytes of entries up to which a follower's log shard blocks during their write.
-pub const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
-
 /// While a log write is in progress, a batch of so many requests starts another one. A smaller batch waits and grows.
 pub const BATCH_REQUESTS_WORTH_A_WRITE: usize = 128;
 /// The same in bytes.
 pub const BATCH_BYTES_WORTH_A_WRITE: usize = 64 * 1024;
-/// Bytes of committed entries that raft-rs hands over at once.
-pub const APPLY_BYTES_PER_READY: usize = 4 * MIB;
 /// Work that one pass spends on applying entries, in the units of `store::work`: a full batch of puts, 2,000 deleted keys, or
 /// 65,000 compared ones.
 pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
-/// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
-pub const UNAPPLIED_BYTES_MAX: usize = 64 * MIB;
-/// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
-pub const STEP_BYTES_PER_PASS: usize = 8 * MIB;
 
-/// Bytes of pages that are prefetched for one request before it is applied.
-pub const PREFETCH_BYTES_PER_COMMAND: usize = MIB;
-/// Bytes of the log that a replay reads at once.
-pub const REPLAY_BYTES: usize = 4 * MIB;
 /// Applied entries kept in memory for lagging members. A member that needs older ones is sent a snapshot.
 pub const WINDOW_ENTRIES_MAX: usize = 8192;
 /// Bytes of these entries.
 pub const WINDOW_BYTES_MAX: usize = 64 * MIB;
-/// Applied entries kept in memory by the only member of a cluster.
-pub const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
-/// Bytes of these entries.
-pub const WINDOW_BYTES_MAX_ALONE: usize = MIB;
 /// Bytes of entries kept in memory while a member is sent a snapshot. It needs them after the snapshot.
 pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
-/// Append messages to one member that it has not acknowledged.
-pub const APPENDS_IN_FLIGHT: usize = 64;
 
 /// Default of `--quota-backend-bytes`: etcd's 2 GiB.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-/// Log bytes after which a checkpoint begins. A restart replays so many, and those of one checkpoint that was under way.
-pub const CHECKPOINT_LOG_BYTES: usize = 24 * MIB;
-/// Time after which a checkpoint begins even if it is small.
-pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Memory of unwritten changes after which a checkpoint begins.
 pub const CHECKPOINT_HEAP_BYTES: u64 = 64 * MIB as u64;
 /// Memory of unwritten changes after which a checkpoint begins: a sixteenth of the limit, at most [`CHECKPOINT_HEAP_BYTES`].
@@ -124,21 +80,15 @@ pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
     let bytes = memory_limit / 16;
     if bytes < CHECKPOINT_HEAP_BYTES { bytes } else { CHECKPOINT_HEAP_BYTES }
 }
-/// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
-pub const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// Pause after a checkpoint that failed because the disk was full.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 
 /// Maximum TTL of a lease in seconds: etcd's.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
-/// Lease timers that one pass examines.
-pub const LEASE_TIMERS_PER_PASS: usize = 4096;
 /// Expired leases that one entry revokes. A put at the same time waits until they are applied.
 pub const LEASES_PER_EXPIRY: usize = 512;
 /// Keys attached to the leases of such an entry. A lease with more keys gets an entry by itself.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
-/// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is longer.
-pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Average number of checkpoints of all leases in a second: with many leases, the interval is longer.
 pub const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
@@ -157,15 +107,9 @@ pub const V2_HISTORY_EVENTS_DEFAULT: u64 = 1000;
 pub const V2_HISTORY_EVENTS_MAX: u64 = 10_000_000;
 /// Bytes of the v2 events that are kept. It holds in addition to their number.
 pub const V2_HISTORY_BYTES_MAX: u64 = 256 * MIB as u64;
-/// v2 nodes that a read lists before its shard does other work.
-pub const V2_NODES_PER_SLICE: usize = 256;
-/// A v2 listing with more bytes is written as JSON on another thread.
-pub const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;
 /// Expired v2 nodes that one entry removes. A write at the same time waits until they are removed.
 pub const V2_NODES_PER_EXPIRY: u64 = 1024;
 
-/// Initial capacity of the buffer for a range's response.
-pub const RANGE_FIRST_BYTES: usize = 512;
 /// Bytes of a range that are encoded at once when it is read. The rest waits for a turn.
 pub const RANGE_AT_ONCE_BYTES: usize = 64 * 1024;
 /// Bytes of a range that are encoded before the shard does other work. Also the size of a streamed range's messages.
@@ -175,50 +119,29 @@ pub const LARGE_RESPONSES_PER_SHARD_MAX: usize = 4;
 /// Maximum size of a response. etcd's clients accept messages up to the largest signed 32-bit number.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize - MIB;
 
-/// Queued messages to one peer on one connection. raft-rs has up to 256 unacknowledged appends to a peer.
-pub const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 /// Bytes of these messages. Their entries are shared with the window and need no extra memory.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// Maximum size of a frame with a raft message: one entry of the maximum size, or as many as raft puts in one message.
 pub const PEER_MESSAGE_BYTES_MAX: usize =
     REQUEST_BYTES_MAX + REQUEST_OVERHEAD_BYTES + 2 * BATCH_BYTES;
-/// Maximum size of a frame on the connection for messages without entries.
-pub const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 /// Entries in one message. raft limits the bytes of a message, and an entry takes at least four.
 pub const PEER_ENTRIES_PER_MESSAGE_MAX: usize = BATCH_BYTES / 4;
-/// Delay of a message that only carries the commit index. If an entry follows within this time, the entry's message
-/// carries it instead.
-pub const NOTICE_DELAY: Duration = Duration::from_micros(200);
-/// Bytes of messages that are combined into one write.
-pub const PEER_GATHER_BYTES: usize = 256 * 1024;
 /// Bytes of a request to a peer, and of its response.
 pub const PEER_REQUEST_BYTES_MAX: usize = 4 * MIB;
-/// Bytes of the first frame on a connection from a peer.
-pub const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Bytes of a request from a process that is not a member.
 pub const UNKNOWN_PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Unanswered requests of one member.
 pub const PEER_REQUESTS_MAX: usize = 1024;
 /// Bytes of one frame of a snapshot.
 pub const PEER_SNAPSHOT_CHUNK_BYTES: usize = MIB;
-/// Bytes of a snapshot's first frame, which describes it.
-pub const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = MIB;
-/// Connections to the peer port whose other side is not identified yet, or is not a member.
-pub const UNKNOWN_PEERS_MAX: usize = 64;
 /// Timeout for connecting to a peer, and for the first frame on a connection from one.
 pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Concurrent TLS handshakes on the peer port.
-pub const PEER_HANDSHAKES_MAX: usize = 1024;
-/// How long a shutdown waits until the messages queued for a peer are sent.
-pub const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection for entries, requests or snapshots is closed if it transfers no data for this long.
 pub const PEER_STALL_MAX: Duration = Duration::from_secs(15);
 /// How long the sender and the receiver of a snapshot wait for data of the other side.
 pub const PEER_SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 /// How long both ends of a snapshot try to continue it after its connection broke.
 pub const PEER_SNAPSHOT_RESUME_MAX: Duration = Duration::from_secs(60);
-/// How long the sender of a snapshot waits until the receiver has installed it.
-pub const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause before the first attempt to reconnect to a peer. It doubles after each failure.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
 /// Longest pause between attempts to reconnect.
@@ -234,8 +157,6 @@ pub const fn is_log_shard_dedicated(shards: usize) -> bool {
 /// Size of a log segment.
 pub const SEGMENT_BYTES: u32 = 64 << 20;
 
-/// Records that one step of a snapshot for a client reads before the thread does other work.
-pub const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 /// A large response is cancelled if its client takes nothing for this long. Until then it holds the files of its view.
 pub const RESPONSE_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 /// A snapshot is cancelled if its client does not read the last piece within this time. Until then it holds its files.
@@ -247,35 +168,22 @@ pub const HASH_SLICE_BYTES: usize = 256 * 1024;
 pub const PEER_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a start waits until another process unlocks the data directory. A killed process takes a while to end.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a start waits for an address that is in use.
-pub const BIND_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a start waits until a new executor runs its first task. An executor that fell asleep before it never does.
-pub const EXECUTOR_START_TIMEOUT: Duration = Duration::from_secs(2);
 /// Peer URLs of one member.
-pub const MEMBER_URLS_MAX: usize = 32;
+pub(crate) const MEMBER_URLS_MAX: usize = 32;
 /// Bytes of one peer URL.
-pub const MEMBER_URL_BYTES_MAX: usize = 1024;
-/// Bytes of the list of members that a joining member accepts from another one.
-pub const MEMBER_LIST_BYTES_MAX: usize = 4 * MIB;
+pub(crate) const MEMBER_URL_BYTES_MAX: usize = 1024;
 /// How long members must have been connected before the leader changes the membership: etcd's.
 pub const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// Part of the leader's log that a learner must have to be promoted: etcd's.
 pub const LEARNER_READY_PERCENT: u64 = 90;
 /// How long a shutdown waits for requests in progress.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader that shuts down waits until another member leads. Two election timeouts if that is less.
-pub const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a shutdown waits for a checkpoint. The sum of this, the two limits above and the time for closing sockets is
-/// below 30 s, after which Kubernetes kills a process.
-pub const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// A shutdown writes a checkpoint if the log since the last one has at least so many bytes. The next start replays fewer
 /// in a tenth of a second.
 pub const LAST_CHECKPOINT_LOG_BYTES: usize = 4 * MIB;
 
 /// Bytes of entries in the archiver's queue. Further entries are not archived, and the archive needs a new base.
 pub const ARCHIVE_QUEUE_BYTES_MAX: usize = 64 * MIB;
-/// Bytes in its queue at which the archiver writes before the end of the interval.
-pub const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 * MIB;
 /// The archiver makes a new base if the log since the last one has so many bytes, and at least as many as that base.
 pub const ARCHIVE_BASE_LOG_BYTES: u64 = 64 * MIB as u64;
 /// After an error, such as a full disk, the archiver waits for three of its intervals, and at least for this time.
@@ -284,12 +192,6 @@ pub const ARCHIVE_RETRY_MIN: Duration = Duration::from_secs(1);
 pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);
 /// How often the archiver removes files that are older than `--archive-retention`.
 pub const ARCHIVE_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a shutdown waits until the last entries are archived.
-pub const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
-/// processor for one preemption interval. This timer wakes it.
-pub const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeout of a request without a deadline of the client: as in etcd, 5 s and two election timeouts.
 pub const fn request_timeout(election_timeout: Duration) -> Duration {

@@ -208,7 +208,7 @@ impl Reader {
     }
 
     /// Whether the kernel reads only the pages that are used or requested.
-    pub fn expects_scattered_reads(&self) -> bool {
+    pub(crate) fn expects_scattered_reads(&self) -> bool {
         self.expects_scattered_reads.load(Relaxed)
     }
 

@@ -283,8 +283,8 @@ mod tests {
         let mut held: Vec<(Held, usize)> =
             (0..10).map(|_| (Held::new(Arc::clone(&memory)), 0)).collect();
         for _ in 0..10_000 {
-            let nth = random.next() as usize % held.len();
-            let bytes = random.next() as usize % (4 * CHANGE_BYTES_MIN);
+            let nth = random.draw() as usize % held.len();
+            let bytes = random.draw() as usize % (4 * CHANGE_BYTES_MIN);
             held[nth].0.set(bytes);
             held[nth].1 = bytes;
             let sum: usize = held.iter().map(|(_, bytes)| bytes).sum();

@@ -172,7 +172,7 @@ mod tests {
     fn no_connection_overtakes_another_twice() {
         for seed in 0..200 {
             let mut random = SplitMix64::new(seed);
-            let mut below = move |bound: u64| random.next() % bound;
+            let mut below = move |bound: u64| random.draw() % bound;
             let mut rounds = Rounds::default();
             let mut waiting: BTreeMap<(u64, u64), VecDeque<usize>> = BTreeMap::new();
             // Turns of others since the last turn of each waiting connection.

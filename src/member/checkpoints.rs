@@ -11,6 +11,10 @@ use urd_store::Statistics;
 
 use super::raft::LogSize;
 
+/// Time after which a checkpoint begins even if it is small.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+/// Log bytes after which a checkpoint begins. A restart replays so many, and those of one checkpoint that was under way.
+const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
 /// Replaced files of this size are deleted after [`OBSOLETE_INTERVAL`].
 const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,11 +42,10 @@ impl Checkpoints {
     /// After a checkpoint that found no space the next one comes early, so that the member notices when there is space again.
     pub(super) fn is_due(&mut self, now: Instant, since: LogSize, sizes: &Statistics) -> bool {
         let elapsed = now.duration_since(*self.begun.get_or_insert(now));
-        let is_due = since.bytes >= limits::CHECKPOINT_LOG_BYTES
+        let is_due = since.bytes >= CHECKPOINT_LOG_BYTES
             || since.entries >= self.entries
             || sizes.unwritten_bytes >= self.heap_bytes
-            || since.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES
-                && elapsed >= limits::CHECKPOINT_INTERVAL
+            || since.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES && elapsed >= CHECKPOINT_INTERVAL
             || sizes.obsolete_bytes >= OBSOLETE_BYTES && elapsed >= OBSOLETE_INTERVAL;
         self.not_before.map_or(is_due, |not_before| now >= not_before)
     }

@@ -2,18 +2,21 @@
 //!
 //! When an entry is committed, raft informs the followers. A follower needs that to apply the entry, which mostly nobody waits
 //! for: the client has its response from the leader. So such a message is held back, and dropped if entries for the same
-//! member leave within [`limits::NOTICE_DELAY`]. It is not held back if somebody waits for it: a follower that forwarded an
+//! member leave within [`NOTICE_DELAY`]. It is not held back if somebody waits for it: a follower that forwarded an
 //! entry or requested a read index, a change of the members, or a transfer of leadership.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::Index;
-use urd_base::limits;
 
 use super::Member;
 use super::world::World;
+
+/// Delay of a message that only carries the commit index. If an entry follows within this time, the entry's message
+/// carries it instead.
+const NOTICE_DELAY: Duration = Duration::from_micros(200);
 
 /// See the module's page.
 #[derive(Default)]
@@ -63,13 +66,13 @@ impl CommitNotices {
     /// When the held messages have to leave.
     pub(super) fn release_at(&self) -> Option<Instant> {
         let since = self.since.filter(|_| !self.held.is_empty());
-        since.map(|since| since + limits::NOTICE_DELAY)
+        since.map(|since| since + NOTICE_DELAY)
     }
 
     /// The held messages, if their time has come.
     fn release(&mut self, now: Instant) -> Vec<Message> {
         match self.since {
-            Some(since) if now.duration_since(since) >= limits::NOTICE_DELAY => self.release_all(),
+            Some(since) if now.duration_since(since) >= NOTICE_DELAY => self.release_all(),
             _ => Vec::new(),
         }
     }
@@ -128,10 +131,7 @@ mod tests {
         assert_eq!(notices.release(now), []);
         let later = notices.release_at().unwrap();
         assert_eq!(sent(&notices.release(later)), [(3, 6)]);
-        assert_eq!(
-            (notices.release_at(), notices.release(later + limits::NOTICE_DELAY)),
-            (None, vec![])
-        );
+        assert_eq!((notices.release_at(), notices.release(later + NOTICE_DELAY)), (None, vec![]));
     }
 
     #[test]

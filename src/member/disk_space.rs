@@ -11,14 +11,16 @@
 //! full. Otherwise leadership would change for ever where all disks are full.
 
 use std::fmt::Display;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use urd_base::ids::Term;
-use urd_base::limits::FULL_DISK_RETRY;
 use urd_wal::Prepared;
 
 use super::Member;
 use super::world::{Event, World};
+
+/// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
+const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 
 /// See the module's page.
 #[derive(Default)]

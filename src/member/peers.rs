@@ -8,12 +8,14 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
-use urd_base::limits;
 
 use super::peer_request::{PeerRequest, PeerResponse};
 use super::reads::Purpose;
 use super::world::{PeerEvent, RequestId, Ticket, World};
 use super::{Failure, Member};
+
+/// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
+const STEP_BYTES_PER_PASS: usize = 8 << 20;
 
 /// See the module's page.
 #[derive(Default)]
@@ -77,7 +79,7 @@ impl<W: World> Member<W> {
             // The disk is full, so no segment will come. The leader has to send the entries again.
             return Ok(None);
         }
-        let is_pass_full = *entries > 0 && more_bytes > limits::STEP_BYTES_PER_PASS;
+        let is_pass_full = *entries > 0 && more_bytes > STEP_BYTES_PER_PASS;
         if !has_room || is_pass_full || self.driver.is_apply_lagging() {
             return Ok(Some(message));
         }

@@ -23,6 +23,8 @@ use super::raft::Prepared;
 use super::raft::replay::decode_batch;
 use super::world::{Measurement, World};
 
+/// Bytes of pages that are prefetched for one request before it is applied.
+const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 /// Threads that read the pages of one entry, at most.
 const PARTS_MAX: usize = 16;
 /// Puts for one thread. It requests their pages together, which costs less than to wake a thread for each page.
@@ -226,7 +228,7 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     let from = if are_puts { Medium::DiskUncached } else { Medium::Disk };
     let look_ups = view.look_up(&batch, part.clone(), from);
     for command in &batch.commands()[part] {
-        store::prefetch(view, command, limits::PREFETCH_BYTES_PER_COMMAND);
+        store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
     }
     Prepared { batch, look_ups }
 }

@@ -16,6 +16,9 @@ use urd_store::command::BatchBuilder;
 use super::world::{Key, World};
 use super::{Bounds, Member};
 
+/// Bytes of entries up to which a follower's log shard blocks during their write.
+const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
+
 /// Requests of an entry that have the same owner.
 pub struct Part {
     pub(super) owner: Owner,
@@ -252,7 +255,7 @@ impl<W: World> Member<W> {
     /// Whether a few entries of the leader are all there is to do, and their write will be short. Then the thread waits for the
     /// write, so that the acknowledgement leaves without a detour through io_uring and the executor.
     pub(super) fn is_lone_append(&self) -> bool {
-        (1..=limits::LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
+        (1..=LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
             && self.proposals.is_empty()
             && !self.driver.leads()
             && self.may_wait_for_a_write()

@@ -2,13 +2,19 @@
 //! spares the next start most of the log. Each step has a time limit. Together they stay below the 30 s that Kubernetes gives
 //! a process.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use urd_base::limits;
 use urd_engine::Kind;
 
 use super::Member;
 use super::world::World;
+
+/// How long a shutdown waits for a checkpoint. The sum of this, the two limits above and the time for closing sockets is
+/// below 30 s, after which Kubernetes kills a process.
+const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long a leader that shuts down waits until another member leads. Two election timeouts if that is less.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +107,7 @@ impl<W: World> Member<W> {
     fn has_transferred(&mut self) -> bool {
         let Some(successor) = self.driver.successor(|id| self.priority_of(id)) else { return true };
         let now = self.world.now();
-        let patience = (2 * self.settings.election_timeout).min(limits::LEADER_TRANSFER_TIMEOUT);
+        let patience = (2 * self.settings.election_timeout).min(LEADER_TRANSFER_TIMEOUT);
         let until = *self.stopping.transfer_until.get_or_insert(now + patience);
         if !self.driver.is_transferring() && now < until {
             tracing::info!(%successor, "transferring leadership");
@@ -118,8 +124,7 @@ impl<W: World> Member<W> {
             return true;
         }
         let now = self.world.now();
-        let until =
-            *self.stopping.checkpoint_until.get_or_insert(now + limits::LAST_CHECKPOINT_TIMEOUT);
+        let until = *self.stopping.checkpoint_until.get_or_insert(now + LAST_CHECKPOINT_TIMEOUT);
         let is_under_way = self.upkeep.wants_checkpoint || self.driver.is_checkpointing();
         let log_bytes = self.driver.log_since_checkpoint().bytes;
         if !is_under_way && log_bytes < limits::LAST_CHECKPOINT_LOG_BYTES {

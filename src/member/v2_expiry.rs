@@ -44,7 +44,7 @@ impl V2Expiry {
     }
 
     /// Whether [`V2Expiry::propose`] would propose something, at `unix` nanoseconds.
-    pub fn wants_to_propose(&self, now: Instant, unix: i64) -> bool {
+    pub(crate) fn wants_to_propose(&self, now: Instant, unix: i64) -> bool {
         let waits = self.propose_from.is_some_and(|from| now < from);
         !self.under_way && !waits && self.first.is_some_and(|first| first <= unix)
     }

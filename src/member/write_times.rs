@@ -8,9 +8,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use urd_base::limits;
 use urd_wal::Waiting;
 
+/// If writes take longer, the shard still blocks for one write in this interval, to measure whether that is faster.
+const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
+/// The log shard blocks during the write of a lone request if writes typically take less than this.
+const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
 /// Writes that are remembered: more than can be under way while an entry waits for its own.
 const WRITES_KEPT: usize = 16;
 
@@ -33,9 +36,9 @@ impl WriteTimes {
     /// Whether the thread should wait for the next write. Now and then it should, only to measure how long that takes.
     pub(super) fn is_worth_the_thread(&self, now: Instant) -> bool {
         let (thread, task) = (self.thread.0, self.task.0);
-        thread < limits::LONE_WRITE_TIME_MAX
+        thread < LONE_WRITE_TIME_MAX
             || 2 * thread < task
-            || now.duration_since(self.waited) >= limits::LONE_WRITE_TRIAL_INTERVAL
+            || now.duration_since(self.waited) >= LONE_WRITE_TRIAL_INTERVAL
     }
 
     /// Notes the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
@@ -71,7 +74,7 @@ struct Typical(Duration);
 
 impl Typical {
     fn new() -> Self {
-        Self(2 * limits::LONE_WRITE_TIME_MAX)
+        Self(2 * LONE_WRITE_TIME_MAX)
     }
 
     /// Raises or lowers the estimate by an eighth, towards `took`.

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use urd_base::ids::Revision;
-use urd_base::limits::{FORWARDED_BYTES_MAX, FORWARDED_REQUEST_OVERHEAD_BYTES};
+use urd_base::limits::FORWARDED_BYTES_MAX;
 use urd_client::Client;
 use urd_store::View;
 use urd_store::mirror::Phase;
 
+/// Bytes that each of these requests counts in addition to its message.
+const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// How long an error of the follower counts as current. It tries again within 5 s, and an attempt may take 7 s.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 

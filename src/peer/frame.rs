@@ -405,8 +405,8 @@ mod tests {
     fn random_bytes_never_panic() {
         let mut random = urd_base::random::SplitMix64::new(7);
         for _ in 0..20_000 {
-            let length = usize::try_from(random.next() % 64).unwrap();
-            let bytes: Vec<u8> = (0..length).map(|_| random.next().to_le_bytes()[0]).collect();
+            let length = usize::try_from(random.draw() % 64).unwrap();
+            let bytes: Vec<u8> = (0..length).map(|_| random.draw().to_le_bytes()[0]).collect();
             let mut deframer = Deframer::default();
             deframer.extend(&bytes);
             while let Ok(Some(_)) = deframer.next(1 << 16) {}

@@ -21,6 +21,13 @@ use super::shared::Shared;
 use super::snapshot_reader;
 use super::statistics::add;
 
+/// Connections to the peer port whose other side is not identified yet, or is not a member.
+const UNKNOWN_PEERS_MAX: usize = 64;
+/// Bytes of the first frame on a connection from a peer.
+const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
+/// Maximum size of a frame on the connection for messages without entries.
+const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
+
 /// Serves a connection until it ends. With an `objection` the connection is refused, with that text.
 pub(super) async fn serve(
     shared: Rc<Shared>,
@@ -31,7 +38,7 @@ pub(super) async fn serve(
     let address = stream.inner().peer_addr();
     let address =
         address.map_or_else(|_| "a unix socket".to_owned(), |address| address.to_string());
-    let (mut reader, writer) = halves(stream, limits::PEER_HELLO_BYTES_MAX);
+    let (mut reader, writer) = halves(stream, PEER_HELLO_BYTES_MAX);
     let checked = match reader.hello(shared.options.handshake_timeout).await {
         Ok(Some(hello)) => match objection {
             Some(text) => Err((RefusalReason::NotAllowed, text)),
@@ -128,7 +135,7 @@ impl Shared {
                 let text = "only members may open this kind of connection".to_owned();
                 return Err((RefusalReason::NotAllowed, text));
             }
-            if self.non_members.get() >= limits::UNKNOWN_PEERS_MAX {
+            if self.non_members.get() >= UNKNOWN_PEERS_MAX {
                 let text = "too many connections of processes that are not members".to_owned();
                 return Err((RefusalReason::Busy, text));
             }
@@ -198,7 +205,7 @@ async fn take_messages(
     writer: &Writer,
 ) -> Result<(), Broken> {
     reader.body_max = match purpose {
-        Purpose::Control => limits::PEER_CONTROL_BYTES_MAX,
+        Purpose::Control => PEER_CONTROL_BYTES_MAX,
         _ => limits::PEER_MESSAGE_BYTES_MAX,
     };
     let mut out = Vec::new();

@@ -20,6 +20,9 @@ use super::remote::Remote;
 use super::shared::Shared;
 use super::statistics::add;
 
+/// Bytes of messages that are combined into one write.
+const PEER_GATHER_BYTES: usize = 256 * 1024;
+
 /// Why a connection could not be made, or ended.
 pub(super) enum Ended {
     Refused(Refusal),
@@ -243,7 +246,7 @@ impl Remote {
             self.check_version(shared)?;
             out.clear();
             let mut messages = 0;
-            while out.len() < limits::PEER_GATHER_BYTES
+            while out.len() < PEER_GATHER_BYTES
                 && let Some(message) = queue.pop()
             {
                 queue.is_writing.set(true);
@@ -271,7 +274,7 @@ impl Remote {
             queue.is_writing.set(false);
             add(&self.statistics.sent_bytes, out.len() as u64);
             add(&self.statistics.sent_messages, messages);
-            if out.capacity() > 4 * limits::PEER_GATHER_BYTES {
+            if out.capacity() > 4 * PEER_GATHER_BYTES {
                 out = Vec::new();
             }
         }
@@ -281,7 +284,7 @@ impl Remote {
         let mut out = Vec::new();
         loop {
             out.clear();
-            while out.len() < limits::PEER_GATHER_BYTES
+            while out.len() < PEER_GATHER_BYTES
                 && let Some(request) = self.requests.pop()
             {
                 frame::put(&mut out, Kind::Request, |out| request.encode(out));

@@ -23,6 +23,11 @@ use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
 
+/// How long a shutdown waits until the messages queued for a peer are sent.
+const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Queued messages to one peer on one connection. raft-rs has up to 256 unacknowledged appends to a peer.
+const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
+
 /// This member's identity, and the limits of its connections.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -72,10 +77,10 @@ impl Options {
             ping_interval: election_timeout / 4,
             silence_max: election_timeout * 2,
             stall_max: limits::PEER_STALL_MAX,
-            queue_messages_max: limits::PEER_QUEUE_MESSAGES_MAX,
+            queue_messages_max: PEER_QUEUE_MESSAGES_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
             handshake_timeout: limits::PEER_HANDSHAKE_TIMEOUT,
-            flush_timeout: limits::PEER_FLUSH_TIMEOUT,
+            flush_timeout: PEER_FLUSH_TIMEOUT,
             identity: None,
         }
     }

@@ -18,6 +18,9 @@ use super::remote::Remote;
 use super::shared::Shared;
 use super::statistics::{Statistics, Transfer, add};
 
+/// Bytes of a snapshot's first frame, which describes it.
+const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
+
 /// A connection for a snapshot.
 struct Link {
     reader: Reader,
@@ -37,7 +40,7 @@ pub(super) async fn accept(
     mut reader: Reader,
     writer: Writer,
 ) -> Result<(), Broken> {
-    reader.body_max = limits::PEER_SNAPSHOT_HEADER_BYTES_MAX;
+    reader.body_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
     let (kind, body) = reader.frame_within(shared.options.handshake_timeout).await?;
     reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
     match (kind, body.split_first_chunk()) {

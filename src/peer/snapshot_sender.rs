@@ -18,6 +18,9 @@ use super::shared::Shared;
 use super::snapshot_reader::not_resumed;
 use super::statistics::{Transfer, add};
 
+/// How long the sender of a snapshot waits until the receiver has installed it.
+const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A transfer under way.
 struct Sender<'a> {
     shared: &'a Shared,
@@ -126,7 +129,7 @@ pub(super) async fn send(
             .await?;
         sender.acknowledged += 1;
     }
-    sender.exchange((Kind::End, &[]), Kind::Outcome, limits::PEER_INSTALL_TIMEOUT).await?;
+    sender.exchange((Kind::End, &[]), Kind::Outcome, PEER_INSTALL_TIMEOUT).await?;
     transfer.succeeded();
     Ok(())
 }

@@ -569,7 +569,7 @@ fn damaged_frames_end_the_connection() {
                 cluster: ClusterId(9),
                 from: MemberId(2),
                 to: MemberId(1),
-                purpose: if random.next().is_multiple_of(2) {
+                purpose: if random.draw().is_multiple_of(2) {
                     Purpose::Bulk
                 } else {
                     Purpose::Request
@@ -580,12 +580,12 @@ fn damaged_frames_end_the_connection() {
             frame::put(&mut out, Kind::Message, |out| {
                 protobuf::Message::write_to_vec(&append(2, 1, 4, 500), out).unwrap();
             });
-            let at = usize::try_from(random.next() % out.len() as u64).unwrap();
+            let at = usize::try_from(random.draw() % out.len() as u64).unwrap();
             // The checksum does not cover all of the head, and with a greater length the rest is awaited.
             if at < frame::HEAD_BYTES {
                 continue;
             }
-            out[at] ^= 1 << (random.next() % 8);
+            out[at] ^= 1 << (random.draw() % 8);
             writer.write(&out, PATIENCE).await.unwrap();
             assert!(reader.frame_within(PATIENCE).await.is_err());
         }

@@ -4,7 +4,6 @@
 //! they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
 
 use bytes::Bytes;
-use urd_base::limits;
 use urd_engine::Reader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -13,6 +12,8 @@ use super::compression;
 use super::keys::COMPRESSED_KEY;
 use super::value::{Form, Value};
 
+/// Bytes of a request's values that are compressed, which takes up to three milliseconds. Other values stay as they are.
+const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
 /// Shorter values are not compressed. They would gain little for the time that each read takes.
 pub const VALUE_BYTES_MIN: usize = 1536;
 /// A compressed value has at most two thirds of the length. Letters and digits without a pattern, such as passwords and data in
@@ -24,7 +25,7 @@ const SHRINKAGE_MAX: usize = 32;
 
 /// The same put with a compressed value. `None` if that saves too little.
 pub fn put(request: &PutRequest) -> Option<PutRequest> {
-    let mut budget = limits::COMPRESSED_BYTES_PER_REQUEST;
+    let mut budget = COMPRESSED_BYTES_PER_REQUEST;
     let value = compressed(&request.value, &mut budget)?;
     Some(PutRequest { value, ..request.clone() })
 }
@@ -37,7 +38,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
         return None;
     }
     let (mut request, mut budget, mut saves) =
-        (request.clone(), limits::COMPRESSED_BYTES_PER_REQUEST, false);
+        (request.clone(), COMPRESSED_BYTES_PER_REQUEST, false);
     change_puts(&mut request, &mut |put| {
         let value = compressed(&put.value, &mut budget);
         saves |= value.is_some();

@@ -62,7 +62,6 @@ mod range_scan;
 mod record;
 mod scan;
 mod sorted;
-#[expect(clippy::module_inception, reason = "the file is named after the type it exports")]
 mod store;
 mod tables;
 mod trees;

@@ -26,7 +26,7 @@ use super::keys;
 
 /// The index at which the log of a new cluster begins, after the first members.
 pub const FIRST_INDEX: Index = Index(1);
-pub const FIRST_TERM: Term = Term(1);
+pub(crate) const FIRST_TERM: Term = Term(1);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Members {

@@ -95,7 +95,7 @@ impl FromTree {
     }
 
     /// About the space that the engine's files take at most, with those that a merge replaces.
-    pub fn bytes_needed(&self) -> u64 {
+    pub(crate) fn bytes_needed(&self) -> u64 {
         let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
             Some(&REV) => 3 * value.len() + 80,
             Some(&KV) => value.len(),
@@ -164,7 +164,7 @@ impl FromTree {
 
 impl View {
     /// Builds a tree with the same data. `write` gets its pages in order, from [`Build::BEGIN`] on.
-    pub fn build_tree<E>(
+    pub(crate) fn build_tree<E>(
         &self,
         mut write: impl FnMut(Vec<u8>) -> Result<(), E>,
     ) -> Result<Built, E> {

@@ -26,6 +26,10 @@ use crate::api::reply::response_to;
 use crate::api::status::REQUEST_TOO_LARGE;
 use crate::fair::{Held, Share};
 
+/// A v2 listing with more bytes is written as JSON on another thread.
+const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;
+/// v2 nodes that a read lists before its shard does other work.
+const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
 /// Answers a request for the key `named`. Permissions apply to this text with its final slash.
@@ -93,7 +97,7 @@ async fn read<N: Log>(
     let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
     count.fetch_add(1, Relaxed);
     let (read, bytes) = read?;
-    if bytes <= limits::V2_JSON_ASIDE_BYTES {
+    if bytes <= V2_JSON_ASIDE_BYTES {
         return Ok(event(&published, &read, false));
     }
     let index = read.index;
@@ -116,7 +120,7 @@ async fn list<N: Tasks>(
         let found;
         (listing, found) = node
             .aside(move || {
-                let found = listing.step(limits::V2_NODES_PER_SLICE);
+                let found = listing.step(V2_NODES_PER_SLICE);
                 (listing, found)
             })
             .await;

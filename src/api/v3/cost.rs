@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use urd_base::error::{Rejected, Unavailable};
-use urd_base::limits::{LIGHT_REQUEST_ITEMS_MAX, PROXIED_TXN_ITEMS_MAX, REQUEST_ITEM_BYTES};
+use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
@@ -22,6 +22,11 @@ use crate::api::observed::{End, Observed, Observer};
 use crate::api::status::{Code, Status};
 use crate::fair::{Decoded, Memory};
 
+/// Bytes that a transaction reserves for each item: its decoded form, that of its response, and the
+/// unused capacity of their lists.
+const REQUEST_ITEM_BYTES: usize = 512;
+/// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
+const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
 /// A transaction with no more items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 /// An item takes two bytes or more, so a message of this size is not heavy.

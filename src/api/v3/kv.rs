@@ -38,6 +38,9 @@ use crate::api::slow::Details;
 use crate::api::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use crate::fair::{Credit, Held, Level};
 
+/// Initial capacity of the buffer for a range's response.
+const RANGE_FIRST_BYTES: usize = 512;
+
 /// The checks of a request that come before those of its credentials.
 pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Result<(), Status> {
     match method {
@@ -284,7 +287,7 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
 /// The first slice of a range.
 #[inline]
 fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), Rejected> {
-    let mut encoded = Encoded::with_capacity(limits::RANGE_FIRST_BYTES);
+    let mut encoded = Encoded::with_capacity(RANGE_FIRST_BYTES);
     let begun = RangeScan::begin(view, request, limits::RANGE_AT_ONCE_BYTES, encoded.buffer())?;
     Ok((begun, encoded))
 }

@@ -23,6 +23,7 @@ pub mod watch;
 
 use std::future::Future;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures_lite::future::or;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
@@ -30,7 +31,6 @@ use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 pub(super) use self::access::{Rank, identify, is_root, rank};
 
 use urd_base::error::Unavailable;
-use urd_base::limits;
 use urd_base::version::Feature;
 
 use super::call::Call;
@@ -39,6 +39,11 @@ use super::node::{Leader, Node, Tasks, Upkeep};
 use super::read::Read;
 use super::reply::Reply;
 use super::status::{Code, Status};
+
+/// Time between two of these checks.
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a request that needs a newer cluster version checks the version before it fails.
+const VERSION_CHECKS: u32 = 100;
 
 /// Starts a call. The response goes to `call.reply`, now or later.
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
@@ -219,11 +224,11 @@ fn end_without_leader<N: Leader>(
 /// Waits until all members understand a feature, since a new cluster agrees on its version after the first election.
 /// `what` names the feature in the error, in the plural.
 async fn await_feature<N: Tasks>(node: &Rc<N>, feature: Feature, what: &str) -> Result<(), Status> {
-    for _ in 0..limits::VERSION_CHECKS {
+    for _ in 0..VERSION_CHECKS {
         if node.published().view.members().version().has(feature) {
             return Ok(());
         }
-        node.sleep(limits::VERSION_CHECK_INTERVAL).await;
+        node.sleep(VERSION_CHECK_INTERVAL).await;
     }
     let published = node.published();
     if published.leader.is_none() {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_base::error::Unavailable;
-use urd_base::limits::{SNAPSHOT_STALL_MAX, SNAPSHOT_STEP_RECORDS};
+use urd_base::limits::SNAPSHOT_STALL_MAX;
 use urd_formats::etcd::export::{Export, Plan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_store::mirror::Phase;
@@ -23,6 +23,8 @@ use crate::api::reply::{Cancelled, Reply, ReplyStream};
 use crate::api::status::{CANCELLED, Code, Status};
 use crate::fair::Share;
 
+/// Records that one step of a snapshot for a client reads before the thread does other work.
+const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 /// `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
 /// Room for the other fields of a `SnapshotResponse`.

@@ -9,7 +9,6 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
-use urd_base::limits::ARCHIVE_END_TIMEOUT;
 use urd_store::View;
 
 use super::bucket::{self, Seen, Uploader};
@@ -21,6 +20,8 @@ use super::status::Status;
 use super::time::Time;
 use super::writer::Writer;
 
+/// How long a shutdown waits until the last entries are archived.
+const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause between two parts of a base.
 const REST_MAX: Duration = Duration::from_millis(50);
 

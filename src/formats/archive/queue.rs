@@ -9,12 +9,14 @@ use std::thread::Thread;
 
 use bytes::Bytes;
 use urd_base::ids::{Index, Revision, Term};
-use urd_base::limits::{ARCHIVE_QUEUE_BYTES_MAX, ARCHIVE_QUEUE_WAKE_BYTES};
+use urd_base::limits::ARCHIVE_QUEUE_BYTES_MAX;
 
 use super::catalogue::Moment;
 use super::file::{Record, UNKNOWN};
 use super::time::Time;
 
+/// Bytes in its queue at which the archiver writes before the end of the interval.
+const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
 /// Room that an entry takes in the queue, in addition to its batch.
 const ENTRY_BYTES: usize = 128;
 

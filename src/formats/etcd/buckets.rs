@@ -31,7 +31,7 @@ pub const AUTH_USERS: &str = "authUsers";
 pub const AUTH_ROLES: &str = "authRoles";
 pub const ALARM: &str = "alarm";
 pub const MEMBERS: &str = "members";
-pub const MEMBERS_REMOVED: &str = "members_removed";
+pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
 /// The cluster version.
 pub const CLUSTER: &str = "cluster";
 /// Positions of the database: last entry, compactions, format.
@@ -41,7 +41,7 @@ pub const URD: &str = "urd";
 
 /// Keys in the bucket `auth`.
 pub mod auth {
-    pub const ENABLED: &[u8] = b"authEnabled";
+    pub(crate) const ENABLED: &[u8] = b"authEnabled";
     pub const REVISION: &[u8] = b"authRevision";
 }
 
@@ -56,15 +56,15 @@ pub mod cluster {
 /// Keys in the bucket `meta`.
 pub mod meta {
     /// A [`ChangeKey`](super::ChangeKey) of the revision up to which a compaction has begun.
-    pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
+    pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     /// A [`ChangeKey`](super::ChangeKey) of the revision up to which a compaction has removed everything.
-    pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
+    pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
     /// A [`number`](super::number): the last raft entry that is in the database.
-    pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
+    pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
     /// A [`number`](super::number): that entry's term. Since etcd 3.5.
     pub const TERM: &[u8] = b"term";
     /// raft's `ConfState` as JSON. Since etcd 3.5.
-    pub const CONF_STATE: &[u8] = b"confState";
+    pub(crate) const CONF_STATE: &[u8] = b"confState";
     /// The version of the format, as `3.6.0`. Since etcd 3.6.
     pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 }

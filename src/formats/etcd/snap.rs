@@ -88,7 +88,7 @@ impl Snapshot {
     }
 
     /// Like [`Snapshot::encode`], for a cluster that may have learners.
-    pub fn encode_with(self, conf_state: ConfState) -> Vec<u8> {
+    pub(crate) fn encode_with(self, conf_state: ConfState) -> Vec<u8> {
         let Position { index, term } = self.position;
         let metadata = Metadata { conf_state, index, term };
         let message = Bytes::from(RaftSnapshot { data: self.data, metadata }.encode_to_vec());

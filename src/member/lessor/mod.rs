@@ -53,6 +53,10 @@ use urd_store::lease::LeaseChange;
 use self::wheel::{Timer, Wheel};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
+/// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is longer.
+const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Lease timers that one pass examines.
+const LEASE_TIMERS_PER_PASS: usize = 4096;
 /// The wheel's unit. A lease may end this much too late, plus the time until the next pass; never too early.
 const TICK: Duration = Duration::from_millis(100);
 /// How long to wait after a failed entry.
@@ -157,7 +161,7 @@ impl<A> Lessor<A> {
     }
 
     /// This member does not lead any more.
-    pub fn demote(&mut self, now: Instant) {
+    pub(crate) fn demote(&mut self, now: Instant) {
         let mut answers = std::mem::take(&mut self.answers);
         let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
         answers.extend(waiting.map(|asker| (asker, Err(Unavailable::LeaderChanged))));
@@ -242,12 +246,12 @@ impl<A> Lessor<A> {
     }
 
     /// Responses since the last call.
-    pub fn take_answers(&mut self) -> Vec<(A, LeaseResponse)> {
+    pub(crate) fn take_answers(&mut self) -> Vec<(A, LeaseResponse)> {
         std::mem::take(&mut self.answers)
     }
 
     /// Number of renewals since the last call.
-    pub fn take_renewed(&mut self) -> u64 {
+    pub(crate) fn take_renewed(&mut self) -> u64 {
         std::mem::take(&mut self.renewed)
     }
 
@@ -271,7 +275,7 @@ impl<A> Lessor<A> {
     fn checkpoint_interval(&self, id: LeaseId) -> Duration {
         let ttl = self.leases.get(&id).map_or(Duration::ZERO, |lease| lease.ttl);
         let crowd = self.leases.len() / limits::LEASE_CHECKPOINTS_PER_SECOND;
-        limits::LEASE_CHECKPOINT_INTERVAL.max(ttl / 10).max(Duration::from_secs(crowd as u64))
+        LEASE_CHECKPOINT_INTERVAL.max(ttl / 10).max(Duration::from_secs(crowd as u64))
     }
 
     /// Advances the clock. Returns whether more timers are due.
@@ -279,7 +283,7 @@ impl<A> Lessor<A> {
         let tick = now.saturating_duration_since(self.origin).as_nanos() / TICK.as_nanos();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
         let mut due = Vec::new();
-        let more = self.wheel.advance(tick, limits::LEASE_TIMERS_PER_PASS, &mut due);
+        let more = self.wheel.advance(tick, LEASE_TIMERS_PER_PASS, &mut due);
         for id in due {
             let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
             lease.timer = None;
@@ -294,7 +298,7 @@ impl<A> Lessor<A> {
     }
 
     /// Checkpoints all leases, because this member is stopping.
-    pub fn checkpoint_all(&mut self) {
+    pub(crate) fn checkpoint_all(&mut self) {
         self.checkpoint = self.leases.keys().copied().collect();
     }
 
@@ -309,7 +313,7 @@ impl<A> Lessor<A> {
     }
 
     /// Whether [`Lessor::propose`] would propose something.
-    pub fn wants_to_propose(&self, now: Instant) -> bool {
+    pub(crate) fn wants_to_propose(&self, now: Instant) -> bool {
         let waits = self.propose_from.is_some_and(|from| now < from);
         let has_work =
             !(self.expired.is_empty() && self.clear.is_empty() && self.checkpoint.is_empty());

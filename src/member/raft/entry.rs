@@ -27,7 +27,7 @@ pub const HEAD_BYTES: usize = 13;
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Size of an encoded hard state.
-pub const HARD_STATE_BYTES: usize = 24;
+pub(crate) const HARD_STATE_BYTES: usize = 24;
 
 /// An entry or hard state in the log that this version cannot decode: it has a newer format, or it is damaged although its
 /// checksum is correct.

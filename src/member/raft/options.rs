@@ -3,6 +3,11 @@
 use urd_base::ids::MemberId;
 use urd_base::limits;
 
+/// Append messages to one member that it has not acknowledged.
+const APPENDS_IN_FLIGHT: usize = 64;
+/// Bytes of committed entries that raft-rs hands over at once.
+const APPLY_BYTES_PER_READY: usize = 4 << 20;
+
 /// Identity, timeouts and limits of a member.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -42,8 +47,8 @@ impl Default for Flow {
     fn default() -> Self {
         Self {
             message_bytes: limits::BATCH_BYTES as u64,
-            appends_in_flight: limits::APPENDS_IN_FLIGHT,
-            apply_bytes: limits::APPLY_BYTES_PER_READY as u64,
+            appends_in_flight: APPENDS_IN_FLIGHT,
+            apply_bytes: APPLY_BYTES_PER_READY as u64,
         }
     }
 }

@@ -9,7 +9,6 @@ use std::thread;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use urd_base::ids::{Index, MemberId, Revision, Term};
-use urd_base::limits;
 use urd_store::command::Batch;
 use urd_store::members::FIRST_INDEX;
 use urd_store::{Outcome, Store, View};
@@ -20,6 +19,8 @@ use super::entry;
 use super::fatal::{Fatal, InvalidEntry};
 use super::pending::ProposalId;
 
+/// Bytes of the log that a replay reads at once.
+const REPLAY_BYTES: usize = 4 << 20;
 /// Bytes of the entries whose pages are requested together. Those of small puts take some 20 MB.
 const LOT_BYTES: usize = 512 << 10;
 
@@ -252,7 +253,7 @@ fn check_kind(is_conf_change: bool, requests: usize, changes: usize) -> Result<(
     if is_valid { Ok(()) } else { Err(InvalidEntry::Misplaced) }
 }
 
-/// Calls `each` with the entries `low..=high`. Reads [`limits::REPLAY_BYTES`] at a time.
+/// Calls `each` with the entries `low..=high`. Reads [`REPLAY_BYTES`] at a time.
 ///
 /// # Errors
 /// An entry is missing or malformed, or `each` fails.
@@ -264,7 +265,7 @@ pub fn for_each_entry<D: ReadDisk, E: From<Fatal>>(
 ) -> Result<(), E> {
     let mut next = low;
     while next <= high {
-        let records = entries.read(next, high + 1, limits::REPLAY_BYTES).map_err(Fatal::from)?;
+        let records = entries.read(next, high + 1, REPLAY_BYTES).map_err(Fatal::from)?;
         if records.is_empty() {
             return Err(E::from(Fatal::Gap {
                 first: entries.first(),

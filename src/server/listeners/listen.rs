@@ -1,8 +1,8 @@
 //! Opens the ports and unix sockets that the flags name.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use urd_base::limits;
 use urd_runtime::tcp::Sharing;
 
 use super::certificates::Certificates;
@@ -11,6 +11,9 @@ use crate::config::{Config, ListenAddress, ListenUrl};
 use crate::net::{BindError, Bound, ListenerOptions};
 use crate::server::error::RunError;
 use crate::server::system::stop::Stop;
+
+/// How long a start waits for an address that is in use.
+const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An open port or socket, and how to serve its connections.
 pub type Listening = (Bound, ListenerOptions);
@@ -92,7 +95,7 @@ fn bind(
         ListenAddress::Tcp(tcp) => Bound::bind_shared(*tcp, sharing(*tcp, config)),
         ListenAddress::Unix(path) => Bound::bind_unix(path),
     };
-    let bound = stop.retry(limits::BIND_TIMEOUT, || match bind() {
+    let bound = stop.retry(BIND_TIMEOUT, || match bind() {
         Err(error) if error.is_in_use() => None,
         bound => Some(bound),
     })?;

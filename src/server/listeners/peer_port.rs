@@ -19,6 +19,8 @@ use super::listen::Listening;
 use crate::net::{self, ListenerOptions};
 use crate::peer::{self, PROTOCOL, Stream, Transport};
 
+/// Concurrent TLS handshakes on the peer port.
+const PEER_HANDSHAKES_MAX: usize = 1024;
 /// First bytes that show the protocol.
 const PROTOCOL_BYTES: usize = 4;
 /// Pause before looking again if fewer bytes have arrived. Clients hardly ever send fewer in their first packet.
@@ -88,7 +90,7 @@ impl PeerPort {
     }
 
     async fn serve_encrypted(&self, stream: TcpStream, identity: &Identity) {
-        if self.handshakes.get() >= limits::PEER_HANDSHAKES_MAX {
+        if self.handshakes.get() >= PEER_HANDSHAKES_MAX {
             tracing::debug!(
                 "too many TLS handshakes on the peer port: closing the newest connection"
             );

@@ -57,6 +57,9 @@ use crate::auth::{Authenticator, SimpleToken};
 use crate::fair::Turns;
 use crate::metrics::Calls;
 
+/// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
+/// find room.
+const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
 /// Interval at which requests are checked for timeouts.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -276,7 +279,7 @@ impl Shard {
     fn append(&self, bytes: usize, waiter: Waiter, append: impl FnOnce(&mut BatchBuilder)) {
         let mut batches = self.batches.borrow_mut();
         // A busy shard takes only the requests of connections with few.
-        let has_many = || waiter.under_way() > limits::REQUESTS_OF_A_BUSY_CONNECTION_MAX;
+        let has_many = || waiter.under_way() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
         if batches.is_full() || batches.is_busy() && has_many() {
             drop(batches);
             self.shared.metrics.memory().count_refused();

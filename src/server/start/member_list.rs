@@ -13,13 +13,14 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::limits;
 use urd_base::url::{self, Scheme, Url};
 use urd_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
 use urd_store::members::Members;
 
 use crate::peer::{Address, Endpoint, Peer};
 
+/// Bytes of the list of members that a joining member accepts from another one.
+const MEMBER_LIST_BYTES_MAX: usize = 4 << 20;
 const FORMAT: u8 = 1;
 pub const REQUEST: &[u8] = &[FORMAT];
 
@@ -56,7 +57,7 @@ impl MemberList {
     /// It is too long, incomplete, of another format, or not valid for a cluster.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedList> {
         let malformed = |what: String| Err(MalformedList(what));
-        if bytes.len() > limits::MEMBER_LIST_BYTES_MAX {
+        if bytes.len() > MEMBER_LIST_BYTES_MAX {
             return malformed(format!("{} bytes are too many", bytes.len()));
         }
         let message = match bytes.split_first() {

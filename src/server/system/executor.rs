@@ -5,13 +5,18 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use urd_base::limits;
 use urd_runtime::{self as runtime, Executor};
 
 use super::stop::{POLL_INTERVAL, Stop};
 use crate::server::error::RunError;
+
+/// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
+/// processor for one preemption interval. This timer wakes it.
+const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a start waits until a new executor runs its first task. An executor that fell asleep before it never does.
+const EXECUTOR_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number in the name of the next executor's thread.
 static NUMBER: AtomicUsize = AtomicUsize::new(1);
@@ -21,7 +26,7 @@ static NUMBER: AtomicUsize = AtomicUsize::new(1);
 /// glommio's executor falls asleep with a runnable task if its thread has to wait for a processor, just before that task, for as
 /// long as its preemption timer runs (100 ms): `run_task_queues` then runs nothing because it should yield, and
 /// glommio takes that for an empty queue. Any timer or message wakes the executor, but there is none at the start. So an
-/// executor that does not begin within [`limits::EXECUTOR_START_TIMEOUT`] is left asleep, and another one is started.
+/// executor that does not begin within [`EXECUTOR_START_TIMEOUT`] is left asleep, and another one is started.
 ///
 /// # Errors
 /// The system refuses the thread or its executor, or a signal arrived.
@@ -64,7 +69,7 @@ where
         };
         let thread_name = format!("{name}-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         threads.push(thread::Builder::new().name(thread_name).spawn(run).map_err(failed)?);
-        let give_up = Instant::now() + limits::EXECUTOR_START_TIMEOUT;
+        let give_up = Instant::now() + EXECUTOR_START_TIMEOUT;
         while Instant::now() < give_up {
             stop.check()?;
             if let Ok(report) = reported.recv_timeout(POLL_INTERVAL) {
@@ -84,6 +89,6 @@ pub fn join(thread: JoinHandle<()>) -> Result<(), RunError> {
 async fn wake_regularly(on_wake: impl Fn()) {
     loop {
         on_wake();
-        runtime::sleep(limits::WAKE_INTERVAL).await;
+        runtime::sleep(WAKE_INTERVAL).await;
     }
 }

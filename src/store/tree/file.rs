@@ -44,7 +44,7 @@ pub enum Format {
 
 impl Format {
     /// The newest format that this program reads.
-    pub const NEWEST: Self = Self::V3;
+    pub(crate) const NEWEST: Self = Self::V3;
     const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
 
     pub(super) fn from_number(number: u32) -> Option<Self> {

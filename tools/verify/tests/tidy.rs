@@ -18,7 +18,6 @@
 //! A small lexer separates comments and strings from code ([`Source::parse`]). It does not expand macros: a module that only a
 //! macro's tokens name counts as named.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -125,6 +125,6 @@ impl Request {
 }
 
 /// The path of a member's record in etcd's store: `attributes` or `raftAttributes`.
-pub fn member_path(id: u64, record: &str) -> String {
+pub(crate) fn member_path(id: u64, record: &str) -> String {
     format!("{CLUSTER}/members/{id:x}/{record}")
 }

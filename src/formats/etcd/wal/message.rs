@@ -92,9 +92,9 @@ pub struct ConfChange {
 
 impl ConfChange {
     pub const ADD: u64 = 0;
-    pub const REMOVE: u64 = 1;
-    pub const UPDATE: u64 = 2;
-    pub const ADD_LEARNER: u64 = 3;
+    pub(crate) const REMOVE: u64 = 1;
+    pub(crate) const UPDATE: u64 = 2;
+    pub(crate) const ADD_LEARNER: u64 = 3;
 }
 
 #[cfg(test)]

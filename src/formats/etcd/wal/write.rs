@@ -66,7 +66,7 @@ impl Writer {
     }
 
     /// Like [`Writer::snapshot`], for a cluster that may have learners.
-    pub fn snapshot_of(&mut self, position: Position, conf_state: &ConfState) {
+    pub(crate) fn snapshot_of(&mut self, position: Position, conf_state: &ConfState) {
         /// etcd has the members in this field since 3.5.
         const CONF_STATE: u32 = 3;
         let mut data = position.encode_to_vec();

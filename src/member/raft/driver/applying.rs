@@ -12,7 +12,6 @@ use std::task::Poll;
 
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, Term};
-use urd_base::limits;
 use urd_store::command::Batch;
 use urd_store::members::Members;
 use urd_store::{LookUp, Outcome};
@@ -22,6 +21,8 @@ use super::super::fatal::Fatal;
 use super::super::replay;
 use super::{Driver, Output};
 
+/// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
+const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// The work of the first turn: some 25 puts.
 const FIRST_TURN: usize = 16 << 10;
 const TURN_GROWTH: usize = 3;
@@ -155,7 +156,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Whether so many committed entries wait that this member should take no more.
     pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.queue.bytes >= limits::UNAPPLIED_BYTES_MAX
+        self.queue.bytes >= UNAPPLIED_BYTES_MAX
     }
 
     pub(super) fn can_apply(&self) -> bool {

@@ -36,7 +36,7 @@ impl ElectionTimeout {
             self.role = role;
             let timeout = raft.election_timeout();
             let least = if is_disk_slow || self.is_reluctant { timeout / 2 } else { 0 };
-            let extra = self.random.next() % (timeout - least) as u64;
+            let extra = self.random.draw() % (timeout - least) as u64;
             self.ticks = timeout + least + extra as usize;
         }
         raft.set_randomized_election_timeout(self.ticks);

@@ -13,6 +13,11 @@ use super::super::fatal::Fatal;
 use super::checkpoints::LogSize;
 use super::{Driver, Output};
 
+/// Bytes of these entries.
+const WINDOW_BYTES_MAX_ALONE: usize = 1 << 20;
+/// Applied entries kept in memory by the only member of a cluster.
+const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
+
 /// Decides how many applied entries stay in memory.
 pub(super) struct Retention {
     /// The usual limit.
@@ -97,7 +102,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(super) fn shrink_window(&mut self) {
         let applied = self.published().applied().min(self.applied());
         let (entries, bytes) = match self.is_alone() {
-            true => (limits::WINDOW_ENTRIES_MAX_ALONE, limits::WINDOW_BYTES_MAX_ALONE),
+            true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
             false => (self.retention.entries, limits::WINDOW_BYTES_MAX),
         };
         self.retention.update(self.node.raft.prs(), self.state.published().applied());

@@ -24,7 +24,7 @@ struct Run {
 
 impl Run {
     fn below(&mut self, bound: u64) -> u64 {
-        self.random.next() % bound
+        self.random.draw() % bound
     }
 
     /// A random process that is running, or not.

@@ -2,7 +2,7 @@
 //!
 //! The conversion must fail, or give the store that was written. Without a valid
 //! meta page the tree is empty. With corrected checksums the pages can have other contents, and there must only be no panic.
-//! The offsets are from `src/tree/FORMAT.md`.
+//! The offsets are from `src/store/tree/FORMAT.md`.
 
 use futures_lite::future::block_on;
 use urd_base::ids::Index;

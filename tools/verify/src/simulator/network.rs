@@ -7,7 +7,7 @@ use fastrand::Rng;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use urd::peer::probe::Received;
-use urd::peer::{self, probe};
+use urd::peer::probe;
 use urd_base::ids::MemberId;
 
 use super::settings::{Links, Time};
