@@ -113,7 +113,7 @@ impl Remote {
             }
             add(&self.statistics.failures, 1);
             self.lose_connection(shared, purpose, ended);
-            let jitter = self.random.borrow_mut().next() % 100;
+            let jitter = self.random.borrow_mut().draw() % 100;
             runtime::sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0)).await;
             retry = (retry * 2).min(limits::PEER_RETRY_MAX);
         }

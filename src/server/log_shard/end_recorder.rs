@@ -1,4 +1,5 @@
-//! Keeps the file [`log_end`](crate::server::data_dir::log_end) up to date, on a separate thread, so that no request waits for it.
+//! Keeps the file [`log_end`](crate::server::data_dir::log_end) up to date, on a separate thread, so that no request waits for
+//! it.
 
 use std::fs::File;
 use std::io;

@@ -93,7 +93,7 @@ impl Shard {
     /// Creates a shard whose tasks [`Shard::start`] starts.
     pub fn new(id: usize, shared: Arc<Shared>, uplink: Uplink) -> Rc<Self> {
         // Each shard begins at another place of the sequence.
-        let seed = SplitMix64::new(shared.start.wrapping_add(id as u64)).next();
+        let seed = SplitMix64::new(shared.start.wrapping_add(id as u64)).draw();
         Rc::new(Self {
             id,
             state: state(id, &shared),

@@ -184,7 +184,7 @@ impl Leader for Shard {
     }
 
     fn choose_lease(&self) -> LeaseId {
-        let id = self.leases.ids.borrow_mut().next() & i64::MAX as u64;
+        let id = self.leases.ids.borrow_mut().draw() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)
     }
 

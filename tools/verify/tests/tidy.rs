@@ -99,10 +99,10 @@ const FIELDS_MAX: usize = 15;
 /// Structs that may have more fields, and why. Those with the flags of a program may, too.
 const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("src/config/mod.rs: Config", "a field for each flag"),
-    ("src/etcd/import/request.rs: Internal", "a message of etcd"),
+    ("src/formats/etcd/import/request.rs: Internal", "a message of etcd"),
     ("src/api/member_report.rs: MemberReport", "a message between members"),
     ("src/server/shard/shared.rs: Shared", "everything that the shards of a member share"),
-    ("src/tls/settings.rs: Settings", "a field for each flag"),
+    ("src/client/tls/settings.rs: Settings", "a field for each flag"),
     ("tools/common/src/report.rs: Report", "a document of results"),
     ("tools/verify/src/simulator/cluster.rs: Cluster", "everything in a simulated cluster"),
     ("tools/verify/src/simulator/member.rs: Member", "a field for each fault of a member"),
@@ -402,6 +402,7 @@ fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
         "src/engine/directory.rs",
         "src/engine/map.rs",
         "src/engine/transfer.rs",
+        "src/store/storage/downgrade.rs",
         "src/store/tree/import.rs",
         "src/store/tree/map.rs",
     ]

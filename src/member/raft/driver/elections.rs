@@ -24,7 +24,7 @@ impl ElectionTimeout {
     pub(super) fn new(options: &Options) -> Self {
         let Options { member, start_id, is_reluctant, .. } = *options;
         // Members must not draw the same timeouts, even if their ids and starts are similar.
-        let random = SplitMix64::new(SplitMix64::new(member.0).next() ^ start_id);
+        let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
         Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
     }
 

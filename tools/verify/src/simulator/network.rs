@@ -6,8 +6,8 @@ use std::fmt::Display;
 use fastrand::Rng;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use urd::peer::probe::Received;
 use urd::peer::probe;
+use urd::peer::probe::Received;
 use urd_base::ids::MemberId;
 
 use super::settings::{Links, Time};
