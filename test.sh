@@ -79,6 +79,7 @@ install_components() {
 }
 
 check_dependencies() {
+    local PATH=$PATH:$(realpath -m "${CARGO_TARGET_DIR:-target}")/conda/bin
     if cargo deny --version >/dev/null 2>&1; then
         # Not the advisories: they need the network, and change without a commit.
         cargo deny --all-features check bans licenses sources

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Installs Helm and SeaweedFS from conda-forge into target/conda, if one is missing and micromamba is there. The tests look there.
+# Installs Helm, SeaweedFS and cargo-deny from conda-forge into target/conda, if one is missing and micromamba is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}")/conda
 export PATH=$PATH:$prefix/bin
-if command -v helm && command -v weed; then
+if command -v helm && command -v weed && command -v cargo-deny; then
     exit
 elif command -v micromamba > /dev/null; then
-    micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge kubernetes-helm seaweedfs
+    micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge kubernetes-helm seaweedfs cargo-deny
 else
-    echo 'micromamba is not installed: the tests that need a missing helm or weed will be ignored'
+    echo 'micromamba is not installed: the tests that need a missing program will be ignored'
 fi

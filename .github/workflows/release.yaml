@@ -42,6 +42,17 @@ jobs:
           sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" RUSTUP_TOOLCHAIN="$RUSTUP_TOOLCHAIN" \
             CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 AWS_LC_SYS_NO_JITTER_ENTROPY=1 CI=false ./test.sh
 
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo install --locked cargo-deny
+      - run: cargo deny check advisories
+
   build:
     strategy:
       fail-fast: false

@@ -6,9 +6,9 @@
 //! that members exchange: frames, entries, records of the store and files. A program understands all versions of its
 //! [`Range`].
 //!
-//! - **On a connection** two members use the highest version that both understand ([`Transport`](urd::peer::Transport)).
+//! - **On a connection** two members use the highest version that both understand (`Transport`).
 //! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
-//!   ([`Members::version`](urd_store::members::Members::version)). The leader proposes an entry that raises it once all
+//!   (`Members::version`). The leader proposes an entry that raises it once all
 //!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the
 //!   cluster rejects members that do not understand it: they would stop at the first unknown entry.
 //!
@@ -37,7 +37,7 @@
 //!    the store. Until that is true, work without the feature, or reject the client's request with an error that names the
 //!    version. Code that applies entries must use the members of the store, so that all members decide alike.
 //! 4. For frames and requests to one peer, check
-//!    [`Transport::highest_version`](urd::peer::Transport::highest_version) instead. Every version responds to
+//!    `Transport::highest_version` instead. Every version responds to
 //!    unknown requests with an error.
 //! 5. An older program can open a directory with a new table. If that is harmful, for example because it would ignore users
 //!    and roles, change the format of the checkpoint too: an older program rejects an unknown format.
@@ -89,17 +89,17 @@ pub enum Feature {
     /// Applying a transaction fails if its compares read too many keys.
     LimitedCompares,
     /// In a migration: changes that are larger than an entry, the mark of copied users, and the
-    /// [hold](urd_store::mirror::Hold) on etcd's leases.
+    /// hold on etcd's leases.
     MigrationHold,
-    /// Transactions in entries that nest [so deeply](urd_proto::txn::DEEP) that prost alone does not decode them.
+    /// Transactions in entries that nest so deeply that prost alone does not decode them.
     DeepTransactions,
     /// The mark of a guest in a write of the v2 API, by which the store rejects it after v3's authentication was enabled.
     GuestsOfV2,
     /// The mark of an entry from etcd's log. A cluster that has taken over etcd's data begins with this version.
     EntriesOfEtcd,
-    /// Snapshots for other members that consist of the files of the [engine](urd_engine).
+    /// Snapshots for other members that consist of the files of the engine.
     FileSnapshots,
-    /// The entry that ends a migration whose source is [lost](urd_store::mirror::Failover).
+    /// The entry that ends a migration whose source is lost.
     Failover,
 }
 

@@ -292,7 +292,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Placement, "cpus", Text, "",
         "Processors to use, such as 0-3,5; all if empty. Run busy programs on other processors."),
     used(Placement, "io", Choice(&["auto", "uring", "epoll"]), "auto",
-        "Interface to the kernel. auto takes io_uring where it is allowed, else epoll, which is slower."),
+        "Interface to the kernel. auto takes io_uring where it is allowed, else epoll."),
     used(Placement, "memory-limit", Text, "",
         "Memory that the member may use, such as 2GiB; if empty, the limit of its control group or all."),
 

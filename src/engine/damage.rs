@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use thiserror::Error;
 
 pub(crate) const REMEDY: &str =
-    "restore the member from a backup, or remove its data and add it anew";
+    "a running member of a cluster repairs that; otherwise restore the member from a backup";
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{file}: damaged at offset {offset}: {what}")]

@@ -37,7 +37,7 @@ pub enum Kind {
     Hash = 3,
     /// For the members of the cluster. A process that is about to join may send it.
     Members = 4,
-    /// For a [`MemberReport`](urd::api::member_report::MemberReport).
+    /// For a `MemberReport`.
     Report = 5,
     /// For what a member under [repair](super::repair) lacks.
     Repair = 6,

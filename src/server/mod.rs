@@ -1,8 +1,8 @@
 //! Runs a member: starts one executor for each processor, connects them, and ends them in order.
 //!
-//! Each executor runs a *shard*, which serves connections (`shard`, `frontend`). One of them is the *log shard*: it also runs the
-//! [`member`](urd_member) (`log_shard`, `world`), and accepts the connections of all shards (`placement`). The shards exchange
-//! messages with it (`mesh`).
+//! Each executor runs a [`shard`], which serves connections. One of them is the [`log_shard`]: it also runs the
+//! [member](urd_member), and accepts the connections of all shards ([`listeners`]). The shards exchange messages with it through
+//! the [`mesh`]. Beside the requests run [`tasks`], the comparison of [`hashes`], and the scrubber of [`repair`].
 //!
 //! # Start
 //!

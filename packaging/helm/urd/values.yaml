@@ -71,7 +71,7 @@ podSecurityContext:
   runAsGroup: 65532
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
-  # This profile forbids io_uring, so members use epoll. With Unconfined they use io_uring, which is faster.
+  # This profile forbids io_uring, so members use epoll. With Unconfined they use io_uring.
   seccompProfile: { type: RuntimeDefault }
 
 # Name of the StatefulSet and prefix of all other names. If empty, the release's name, with -urd unless it contains urd.

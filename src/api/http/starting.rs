@@ -16,6 +16,8 @@ use crate::api::service::Service;
 
 /// The reason in a failed probe of a member that does not accept clients yet.
 pub const STARTING: &str = "the member is starting";
+/// The reason while the member repairs its files.
+pub const REPAIRING: &str = "the member repairs its files";
 
 const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
@@ -24,7 +26,9 @@ etcd_server_has_leader 0
 # HELP etcd_server_is_leader 1 if this member leads, otherwise 0.
 # TYPE etcd_server_is_leader gauge
 etcd_server_is_leader 0
-";
+# HELP urd_damaged Whether this member knows of damage in its files that is not repaired yet.
+# TYPE urd_damaged gauge
+urd_damaged ";
 
 /// The service of `--listen-metrics-urls` until the data are open.
 pub struct Starting {
@@ -52,7 +56,8 @@ fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
     match request.uri().path() {
         path if !is_monitoring(path) => not_found(),
         "/metrics" => {
-            with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", METRICS)
+            let page = format!("{METRICS}{}\n", u8::from(reason == REPAIRING));
+            with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }
         // Manifests from before `/livez` have this as their liveness probe.
         "/health" if parameters.any(|parameter| parameter == "serializable=true") => {

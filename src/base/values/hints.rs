@@ -28,6 +28,7 @@ pub(crate) fn for_number(text: &str) -> String {
         return format!("write the bytes as a number: {bytes}");
     }
     match plain_number(text) {
+        Some(number) if number.to_string() == text => "write a number without a sign".to_owned(),
         Some(number) => format!("write {number}"),
         None => "write a whole number".to_owned(),
     }

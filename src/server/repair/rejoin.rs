@@ -64,7 +64,7 @@ pub fn ask(
         Member { name: config.name.clone(), peer_ur_ls: url::texts(urls), ..Member::default() };
     loop {
         match with_urls(list.members.iter(), urls) {
-            Some(known) if is_started(known) && known.name == config.name => {}
+            Some(known) if member_list::has_run(known) && known.name == config.name => {}
             Some(known) if !is_started(known) && known.id != first.0 => {
                 let id = MemberId(known.id);
                 return Ok(Some((list, id)));
@@ -150,7 +150,7 @@ impl Rejoins {
         } else if voters.iter().filter(is_up).count() <= voters.len() / 2 {
             "too few other members are connected".to_owned()
         } else if !members.version().has(Feature::AutoPromotion) {
-            "the cluster version is too low".to_owned()
+            "the cluster version is too low: use `member remove` and `member add`".to_owned()
         } else {
             return Ok(());
         };

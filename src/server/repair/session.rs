@@ -41,7 +41,7 @@ use crate::server::system::service_manager::ServiceManager;
 use crate::server::system::stop::{POLL_INTERVAL, Stop};
 
 /// The reason in failed probes, and the service manager's status.
-pub const STATUS: &str = "the member repairs its files";
+pub const STATUS: &str = crate::api::http::starting::REPAIRING;
 /// Has the damage that was repaired last. Its time is that of the repair.
 pub(super) const REPAIRED: &str = "repaired";
 /// A data directory with the files of a member whose data differed from the majority's.

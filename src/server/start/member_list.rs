@@ -87,7 +87,7 @@ impl MemberList {
     #[must_use]
     pub fn has_started(&self, member: MemberId) -> bool {
         let mut members = self.members.iter();
-        members.any(|known| known.id == member.0 && !known.client_ur_ls.is_empty())
+        members.any(|known| known.id == member.0 && has_run(known))
     }
 }
 
@@ -101,6 +101,11 @@ impl fmt::Display for MemberList {
         }
         f.write_str("]}")
     }
+}
+
+/// Whether a majority has recorded a start of this member. A first member has its name before that.
+pub fn has_run(member: &Member) -> bool {
+    !member.client_ur_ls.is_empty()
 }
 
 /// The peers of member `own`.

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use urd_client::tls::Identity;
+use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::{Source, catalogue, restore};
-use urd_store::members::is_started;
 use urd_wal::disk::plain::PlainDisk;
 
+use super::member_list::has_run;
 use super::new_member::{NewMember, Target};
 use super::resolver::Resolver;
 use super::{bootstrap, discovery};
@@ -26,12 +27,13 @@ const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<(), RunError> {
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
+    let place = restore.place.clone();
     // The listing comes first. If the cluster has not begun after it, it has nothing that the new cluster has uploaded.
     let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
     let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
     let running = discovery::members(config, certificate, stop).ok();
     if config.initial_cluster_state == ClusterState::Existing
-        || running.is_some_and(|list| list.members.iter().any(is_started))
+        || running.is_some_and(|list| list.members.iter().any(has_run))
     {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());
@@ -46,7 +48,15 @@ pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<
         let disk = PlainDisk::open(&member.tree_dir());
         let disk = disk.map_err(|source| io_error("open", &member.tree_dir(), source))?;
         let restored = block_on(restore::restore(&source, catalogue::Target::Newest, disk));
-        let restored = restored.map_err(|error| failed(&error))?;
+        let restored = restored.map_err(|error| match error {
+            restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
+                RunError::Restore(format!("{place}: {error}, a flag of `urdutl restore`"))
+            }
+            restore::RestoreError::NotArchived(error) => RunError::Restore(format!(
+                "{place}: {error}. A cluster that begins empty must start without this flag"
+            )),
+            error => failed(&error),
+        })?;
         let catalogue::Moment { revision, time, .. } = restored.moment;
         member.finish(restored.store).map_err(|error| failed(&error))?;
         tracing::info!(%revision, %time, "restored the data");

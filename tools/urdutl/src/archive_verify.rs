@@ -60,7 +60,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (source, client) = (args.place.open()?, args.connect()?);
     // The cluster comes first, since it may compact that revision during the restore.
     let newest = source.catalogue().spans().pop().map(|span| span.end().revision.0);
-    let theirs = client.zip(newest).map(|(client, revision)| request_hash(&client, revision));
+    let theirs =
+        client.as_ref().zip(newest).map(|(client, revision)| request_hash(client, revision));
     let scratch = create_scratch().map_err(unusable)?;
     let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
     let mut restored = block_on(restore(&source, Target::Newest, disk))?;
@@ -68,10 +69,18 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (revision, time) = (restored.moment.revision.0, restored.moment.time);
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
-    let Some(theirs) = theirs.transpose()? else {
+    let Some((client, mut theirs)) = client.zip(theirs.transpose()?) else {
         let hash = restored.store.view().hash_kv(0)?.hash;
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
+    if theirs.compact_revision < restored.store.view().compacted().0 {
+        // For a compacted revision the cluster has sent the hash from before the compaction.
+        theirs = request_hash(&client, 0)?;
+        if theirs.hash_revision != revision {
+            let reason = format!("the cluster has compacted revision {revision}: try again");
+            return Err(Failure::Unusable(reason));
+        }
+    }
     compact(&mut restored.store, theirs.compact_revision);
     let own = restored.store.view().hash_kv(revision)?;
     if (own.hash, own.compact_revision) != (theirs.hash, theirs.compact_revision) {

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -23,7 +23,7 @@ const ATTEMPTS: u32 = 4;
 /// The pause after the first attempt. It doubles, and half of it is random.
 const BACKOFF: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the head of a response, and for a whole request.
+/// Time for the head of a response, after which no further attempt is made; and for a whole request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
@@ -201,12 +201,13 @@ impl Client {
         call: &Call<'_>,
         sign: impl Fn(&Credentials) -> String,
     ) -> Result<Response<Vec<u8>>, Error> {
-        let mut attempt = 1;
+        let (mut attempt, begun) = (1, Instant::now());
         let error = loop {
             let keys = credentials().map_err(|reason| Failed::ForGood(io::Error::other(reason)));
             match keys.and_then(|keys| self.attempt(call, sign(&keys))) {
                 Ok(response) => return Ok(response),
-                Err(Failed::ForNow(_)) if attempt < ATTEMPTS => {}
+                Err(Failed::ForNow(_))
+                    if attempt < ATTEMPTS && begun.elapsed() < RESPONSE_TIMEOUT => {}
                 Err(Failed::ForNow(reason)) => break io::Error::other(reason),
                 Err(Failed::ForGood(error)) => break error,
             }

@@ -30,6 +30,10 @@ use crate::archive::{Status, Time};
 
 /// The name of an object that shows the owner, before the id of the cluster.
 const OWNER: &str = "cluster";
+/// Stands in place of the owner's id once that cluster has lost its data. Then every member takes the bucket for another cluster's.
+const LOST: &str = "lost";
+const LOSS: &str = "it has data that this cluster has lost. Restore them with --restore-from in empty directories. To keep this \
+                    cluster's data, use another prefix, or add --restore-from with this URL";
 /// Bytes of entries after which an upload does not wait for the interval, and after which an object ends.
 const LOG_BYTES: usize = 16 << 20;
 /// A new base is due after so many logs, since a restore makes a request for each.
@@ -120,18 +124,19 @@ impl Uploader {
         }
         let (now, (due, is_retry)) = (Instant::now(), self.due);
         let is_urgent = match seen.leads {
-            true => self.backlog.bytes >= LOG_BYTES || is_ending && self.base.is_none(),
+            _ if is_ending => self.base.is_none(),
+            true => self.backlog.bytes >= LOG_BYTES,
             // A follower looks each second at most which entries it can drop.
             false => {
                 self.backlog.bytes >= 2 * LOG_BYTES
                     && now + self.settings.interval >= due + ARCHIVE_RETRY_MIN
             }
         };
-        let is_due = (now >= due || is_urgent && !is_retry) && (seen.leads || !is_ending);
+        let is_due = now >= due || is_urgent && !is_retry;
         if seen.view.applied() == Index(0) || !is_due && (is_retry || self.base.is_none()) {
             return false;
         }
-        let done = if is_due { self.synchronize(seen, now) } else { Ok(()) };
+        let done = if is_due { self.synchronize(seen, now, is_ending) } else { Ok(()) };
         let done = done.and_then(|()| self.continue_base());
         if let Err(error) = &done {
             let pause = (self.settings.interval / 2).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX);
@@ -147,12 +152,19 @@ impl Uploader {
         self.base.is_some()
     }
 
-    fn synchronize(&mut self, seen: &Seen, now: Instant) -> Result<(), Error> {
+    fn synchronize(&mut self, seen: &Seen, now: Instant, is_ending: bool) -> Result<(), Error> {
         self.due = (now + self.settings.interval, false);
         self.list(seen, now)?;
+        if seen.leads {
+            self.check_not_behind(seen)?;
+        }
         self.check(seen);
         if seen.leads {
             self.upload(seen)?;
+        } else if is_ending {
+            // A leader has transferred its leadership by now, and all members may be stopping. Logs may overlap.
+            self.listing.iter().try_for_each(|(listing, _)| self.check_owner(listing, false))?;
+            self.upload_logs()?;
         }
         self.record_progress();
         if seen.leads && now >= self.expires {
@@ -190,10 +202,10 @@ impl Uploader {
         let owners: Vec<String> = owners.filter(|it| it.starts_with(&name(""))).collect();
         match owners.iter().find(|it| **it != name(&own)) {
             Some(other) if !self.settings.takes_over => {
-                let reason = format!("it belongs to {other}: give each cluster another prefix");
-                return Err(Error::io("use", &self.settings.address.object(""))(
-                    std::io::Error::other(reason),
-                ));
+                return Err(self.refusal(match *other == name(LOST) {
+                    true => LOSS.to_owned(),
+                    false => format!("it belongs to {other}: give each cluster another prefix"),
+                }));
             }
             Some(other) if leads => listing.client.delete(other)?,
             _ => {}
@@ -202,6 +214,31 @@ impl Uploader {
             listing.client.put(&name(&own), own.as_bytes())?;
         }
         Ok(())
+    }
+
+    /// Keeps a leader that lacks the bucket's newest revision from hiding it, and from letting it expire. A cluster that was wiped has
+    /// its former id.
+    fn check_not_behind(&mut self, seen: &Seen) -> Result<(), Error> {
+        let last = self.listing().catalogue.pieces().last().copied();
+        let Some(last) = last.filter(|it| it.end.revision > seen.view.revision()) else {
+            return Ok(());
+        };
+        if self.checked.is_some_and(|(timeline, _)| timeline == last.timeline) {
+            // Another member leads by now, or this directory is an older copy.
+            let revision = last.end.revision;
+            return Err(
+                self.refusal(format!("it has revision {revision}, which this member lacks"))
+            );
+        }
+        if self.settings.takes_over || self.checked.is_some() {
+            return Ok(());
+        }
+        self.listing().client.put(&format!("{OWNER}-{LOST}"), b"")?;
+        Err(self.refusal(LOSS.to_owned()))
+    }
+
+    fn refusal(&self, reason: String) -> Error {
+        Error::io("use", &self.settings.address.object(""))(std::io::Error::other(reason))
     }
 
     /// Compares the bucket's last entry with this member's.

@@ -128,7 +128,11 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let variables = options::environment();
     let command = options::with_environment(command(), &variables);
     offline::pass_on(&command, &arguments)?;
-    let arguments = commands_first(&command, arguments);
+    let mut arguments = commands_first(&command, arguments);
+    // It was short for `help` before there was `history`, and clap's `help` takes no alias.
+    if let Some(word) = arguments.get_mut(1).filter(|word| *word == "h") {
+        *word = "help".into();
+    }
     let matches = match command.clone().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return options::parse_failure(&error, 1),

@@ -13,8 +13,9 @@ s3() {
 }
 objects() { s3 '?list-type=2' | grep -oP "(?<=<Key>)prod/[^<]*$1[^<]*"; }
 start_store() {
-    GODEBUG=netdns=go weed server -dir "$T/s3" -ip 127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB 64 -volume.max 32 \
-        -volume.minFreeSpace 1MiB -s3 -s3.config "$T/s3.json" >>"$T/s3.log" 2>&1 &
+    # It creates sockets in /tmp, so it gets another one.
+    unshare --mount sh -c 'mount --bind "$0" /tmp && exec "$@"' "$T/s3" weed server -dir /tmp -ip 127.0.0.1 -master.telemetry=false \
+        -master.volumeSizeLimitMB 64 -volume.max 32 -volume.minFreeSpace 1MiB -s3 -s3.config /tmp/keys.json >>"$T/s3.log" 2>&1 &
     store=$!
     pids+=("$store")
     works() { s3 '' -X PUT; s3 /probe -X PUT -d "$RANDOM$(seq 1000)"; }
@@ -22,7 +23,7 @@ start_store() {
 }
 members=()
 start_member() {
-    one_of_three "$1" --archive-url $URL --archive-recipient "$recipient" --archive-interval 200ms "${@:2}"
+    one_of_three "$1" --archive-url $URL --archive-recipient "$recipient" --archive-interval "${INTERVAL:-200ms}" --auto-rejoin "${@:2}"
     members[$1]=$pid
 }
 metric() { curl -sm 5 "http://127.0.0.1:$((C + 10 * $1 + 2))/metrics" | awk -v name="$2" '$1 == name { print $2 }'; }
@@ -34,11 +35,14 @@ archived() { eventually is_archived || eventually is_archived || wrong "$1: noth
 
 mkdir "$T/s3"
 echo '{"identities": [{"name": "urd", "credentials": [{"accessKey": "key", "secretKey": "never-in-a-log"}],
-    "actions": ["Admin", "Read", "Write", "List"]}]}' >"$T/s3.json"
+    "actions": ["Admin", "Read", "Write", "List"]}]}' >"$T/s3/keys.json"
 age-keygen -o "$T/key" 2>/dev/null && age-keygen -o "$T/other" 2>/dev/null || wrong "age-keygen fails"
 recipient=$(age-keygen -y "$T/key")
 start_store
-for n in 0 1 2; do start_member $n; done
+# The first member knows the names of the others, which must not take that for their former selves.
+start_member 0
+eventually grep -qs 'archiving for' "$T/m0.log"
+for n in 1 2; do start_member $n; done
 put first plain-text
 archived "at the start"
 
@@ -65,11 +69,23 @@ grep -qa plain-text "$T/stored" && wrong "the bucket has a value in plain text"
 for name in $(objects '\.age'); do s3 "/$name" | age --decrypt -i "$T/key"; done | grep -a plain-text >/dev/null ||
     wrong "age does not find the value in the objects"
 
+is_verified() { said=$(urdutl archive verify $URL --identity "$T/key" --endpoints "$ETCDCTL_ENDPOINTS" 2>&1); }
 put last 1
+urdctl compact "$(revision)" --physical >/dev/null
 archived "at the end"
+eventually is_verified || wrong "archive verify after a compaction: $said"
 urdctl get '' --prefix -w json | sed 's/.*"kvs"//' >"$T/before"
 kill -9 "${members[@]}"
 wait "${members[@]}" 2>/dev/null
+rm -r "$T"/m[012]
+
+# Members that come back empty do not hide the backup, even when their revision has passed it.
+for n in 0 1 2; do start_member $n; done
+eventually grep -qs 'data that this cluster has lost' "$T"/m?.log || wrong "an empty cluster is not refused"
+for n in $(seq 20); do put empty "$n"; done
+kill "${members[@]}"
+wait "${members[@]}"
+[ "$(urdutl archive list $URL | wc -l)" = 1 ] || wrong "an empty cluster has uploaded"
 rm -r "$T"/m[012]
 
 # A restore that cannot be whole says why, and leaves nothing.
@@ -91,14 +107,27 @@ refused 'missing|lacks' --restore-identity "$T/key"
 s3 "/$name" -X PUT --data-binary "@$T/object" -H 'content-type: application/octet-stream'
 
 # The third member comes when the new cluster has already uploaded.
-for n in 0 1; do start_member $n --restore-from $URL --restore-identity "$T/key"; done
+start_member 0 --restore-from $URL --restore-identity "$T/key"
+eventually grep -q 'restored the data' "$T/m0.log" && eventually curl -so /dev/null "http://127.0.0.1:$P/version"
+start_member 1 --restore-from $URL --restore-identity "$T/key"
 is_back() { urdctl get '' --prefix -w json 2>/dev/null | sed 's/.*"kvs"//' | cmp -s - "$T/before"; }
 eventually is_back || wrong "the keys are not back: $(last_words "$T/m0.log")"
+grep -q 'restored the data' "$T/m1.log" || wrong "the second member has begun empty"
 put restored 1
 archived "after the restore"
 start_member 2 --restore-from $URL --restore-identity "$T/key"
 agree() { [ "$(urdctl endpoint hashkv -w json | grep -oP '"hash":\K\d+' | uniq -c | awk '{ print $1 }')" = 3 ]; } 2>/dev/null
 eventually agree || wrong "the late member has other data: $(last_words "$T/m2.log")"
-said=$(urdutl archive verify $URL --identity "$T/key" --endpoints "$ETCDCTL_ENDPOINTS" 2>&1) || wrong "after the restore: $said"
+is_verified || wrong "after the restore: $said"
+
+# A stop uploads what the interval has not.
+kill "${members[@]}"
+wait "${members[@]}"
+for n in 0 1 2; do INTERVAL=1h start_member $n; done
+for n in 1 2 3; do put stopped "$n"; done
+last=$(revision)
+kill "${members[@]}"
+wait "${members[@]}"
+urdutl archive list $URL | grep -q "to $last," || wrong "revision $last is missing after a stop"
 ! grep -e never-in-a-log -e AGE-SECRET -e X-Amz-Signature "$T"/m?.log || wrong "a log has a secret"
 right

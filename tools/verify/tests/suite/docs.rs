@@ -215,7 +215,8 @@ fn pages() -> Vec<PathBuf> {
     let pages = fs::read_dir(top.join("docs")).expect("read docs");
     let pages = pages.map(|entry| entry.expect("read docs").path());
     let is_page = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "md");
-    pages.filter(is_page).chain([top.join("README.md")]).collect()
+    let at_top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
+    pages.filter(is_page).chain(at_top.map(|name| top.join(name))).collect()
 }
 
 /// The anchors of a page's headings, as GitHub makes them.
