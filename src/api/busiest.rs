@@ -139,7 +139,7 @@ impl Sampler {
         }
     }
 
-    /// See [`Busiest::rates`].
+    /// The busiest prefixes and clients of all shards, as of now.
     #[must_use]
     pub fn rates(&self) -> (Rates, Rates) {
         self.busiest.rates(Instant::now())

@@ -3,17 +3,17 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-/// An encoded message with room for gRPC's frame head in front, so that framing it copies nothing.
+/// An encoded message with space for gRPC's frame head in front, so that framing it copies nothing.
 #[derive(Debug)]
 pub struct Encoded(BytesMut);
 
 impl Encoded {
     /// gRPC's frame head: a compression flag and the length, big-endian.
     pub const HEAD_BYTES: usize = 5;
-    /// Room for that head, and for the key and the length of a field.
+    /// Space for that head, and for the key and the length of a field.
     pub const FIELD_HEAD_BYTES: usize = 24;
 
-    /// An empty message with room for `payload` bytes.
+    /// An empty message with space for `payload` bytes.
     pub fn with_capacity(payload: usize) -> Self {
         let mut buffer = BytesMut::with_capacity(Self::HEAD_BYTES + payload);
         buffer.put_bytes(0, Self::HEAD_BYTES);

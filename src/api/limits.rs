@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use urd_base::limits;
 
-/// See the module's page.
+/// The configured limits that the services check.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// `--max-request-bytes`.

@@ -41,7 +41,7 @@ pub struct MemberReport {
     /// Time of the member's start, in nanoseconds of Unix time.
     #[prost(int64, tag = "9")]
     pub started: i64,
-    /// The program's version.
+    /// The release's version.
     #[prost(string, tag = "10")]
     pub version: String,
     #[prost(bool, tag = "11")]

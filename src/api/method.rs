@@ -29,7 +29,7 @@ macro_rules! methods {
                 })
             }
 
-            /// Its HTTP/2 `:path`, such as `/etcdserverpb.KV/Put`.
+            /// The method's HTTP/2 `:path`, such as `/etcdserverpb.KV/Put`.
             pub const fn path(self) -> &'static str {
                 match self {
                     $(Self::$method => $path,)+
@@ -108,7 +108,7 @@ methods! {
 }
 
 impl Method {
-    /// Its service and its name, such as `etcdserverpb.KV` and `Put`.
+    /// The names of the service and the method, such as `etcdserverpb.KV` and `Put`.
     pub fn names(self) -> (&'static str, &'static str) {
         self.path().trim_start_matches('/').split_once('/').expect("invariant: all paths are so")
     }

@@ -113,7 +113,7 @@ pub trait Leader: Log {
 pub trait Watching: State {
     /// Whether [`follow`](super::v3::watch::follow) is to be called after each change of the published state.
     fn set_watching(&self, watching: bool);
-    /// The same for [v2's](super::v2::follow).
+    /// Whether the function for [v2's watches](super::v2::follow) is to be called after each change of the published state.
     fn set_v2_watching(&self, watching: bool);
     /// Reports that this shard's watchers need no event before `next` any more, so that it may be compacted.
     fn note_watched(&self, next: Revision);

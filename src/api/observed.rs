@@ -14,9 +14,9 @@ use super::status::Status;
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// With one message. Of a large response to a write, this is the beginning.
+    /// The call has ended with one message. Of a large response to a write, this is the beginning.
     Message(&'a [u8]),
-    /// With an error, or a stream with any status.
+    /// The call has ended with an error, or a stream with any status.
     Status(&'a Status),
     /// The service has dropped the call.
     Dropped,

@@ -4,19 +4,19 @@ use urd_proto::etcdserverpb::{TxnResponse, response_op};
 use urd_store::Response;
 use urd_store::lease::LeaseChange;
 
-/// See the module's page.
+/// Numbers of operations by kind, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
-    /// With those in transactions.
+    /// Puts, including those in transactions.
     pub puts: u64,
-    /// With those in transactions.
+    /// Deletions, including those in transactions.
     pub deletes: u64,
-    /// With nested transactions.
+    /// Transactions, including nested ones.
     pub txns: u64,
-    /// Only those in transactions.
+    /// Ranges in transactions. Other ranges are not counted here.
     pub ranges: u64,
     pub leases_granted: u64,
-    /// With expired leases.
+    /// Revoked leases, including expired ones.
     pub leases_revoked: u64,
     pub leases_expired: u64,
     pub leases_renewed: u64,

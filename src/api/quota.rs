@@ -1,7 +1,7 @@
 //! `--quota-backend-bytes`: rejects requests that need more space, and raises the NOSPACE alarm.
 //!
 //! As in etcd, a member checks the quota before it proposes a request, with the size of its data. Once the alarm is
-//! raised, all members reject such requests (`store::alarm`) until there is room again (`member::quota`) or a client disarms
+//! raised, all members reject such requests (`store::alarm`) until there is space again (`member::quota`) or a client disarms
 //! it. The size counts the data that are kept, so a compaction is enough to free space. Deletions and compactions are always
 //! allowed.
 //!

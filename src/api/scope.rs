@@ -1,7 +1,7 @@
 //! The services at a listening address. A member can have separate addresses, so that a firewall can restrict some of
 //! them.
 
-/// See the module's page.
+/// Which services a listening address offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// `--listen-client-urls`: gRPC and HTTP.

@@ -1,7 +1,7 @@
 //! Warnings about slow requests, with the messages and field names of etcd's log: `request stats` for calls, and
 //! `apply request took too long` for commands and reads.
 //!
-//! The codec measures each call anyway, for the metrics, and notes the slow ones in its shard's [`SlowCalls`]. The
+//! The codec measures each call anyway, for the metrics, and records the slow ones in its shard's [`SlowCalls`]. The
 //! service that has just answered the call adds the request's content, so nothing is kept for calls that are fast.
 //! Values and passwords are never logged, only their sizes. All shards share one [`SlowLog`], which bounds the number
 //! of lines.
@@ -130,7 +130,7 @@ impl Budget {
 #[derive(Debug)]
 pub struct SlowCall {
     pub method: Method,
-    /// From the arrival of the whole request to the response, with the precision of the metrics' clock.
+    /// Time from the arrival of the whole request to the response, with the precision of the metrics' clock.
     pub took: Duration,
     /// `None` for a unix socket.
     pub client: Option<SocketAddr>,
@@ -179,7 +179,7 @@ impl Details {
         }
     }
 
-    /// For transactions that only read.
+    /// The details of a transaction that only reads.
     pub fn of_txn(request: &TxnRequest) -> Self {
         Self { content: content::of_txn(request), ..Self::default() }
     }
@@ -242,7 +242,8 @@ impl SlowCalls {
         self.answer_measured(None, answer, details);
     }
 
-    /// The same with another duration than the codec's, which includes the time in which the client read the response.
+    /// Runs `answer`, which sends the response of a call, and can replace the duration that the codec measures. The codec's
+    /// includes the time in which the client read the response.
     #[inline]
     pub fn answer_measured(
         &self,

@@ -17,7 +17,7 @@ use crate::auth::Authenticator;
 use crate::fair::Turns;
 use crate::migrate::Migration;
 
-/// See the module's page.
+/// The state that all services of one shard share.
 pub struct ShardState {
     pub identity: Identity,
     pub limits: Limits,

@@ -20,7 +20,7 @@ pub enum Code {
     ResourceExhausted = 8,
     /// The request is valid, but not in the current state.
     FailedPrecondition = 9,
-    /// For example a compacted revision.
+    /// An argument is outside of the valid range, for example a compacted revision.
     OutOfRange = 11,
     Unimplemented = 12,
     Internal = 13,

@@ -2,7 +2,7 @@
 //!
 //! [W3C's Trace Context]: https://www.w3.org/TR/trace-context/
 
-/// See the module's page.
+/// The client's trace and span, from the `traceparent` field of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceParent {
     pub trace: [u8; 16],

@@ -29,7 +29,7 @@ fn is_change(method: Method) -> bool {
         | Method::MemberRemove
         | Method::MemberUpdate
         | Method::MemberPromote
-        // The same holds for a request that only lists alarms.
+        // A request that only lists alarms is left out later.
         | Method::Alarm
         | Method::Defragment
         | Method::Scrub

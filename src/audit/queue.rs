@@ -100,7 +100,7 @@ impl Record {
     }
 }
 
-/// See the module's page.
+/// The bounded queue of audit records, which a thread writes to the file.
 #[derive(Debug)]
 pub(super) struct Queue(Arc<Shared>);
 
@@ -116,7 +116,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     records: Vec<Record>,
-    /// Of all records that are not written.
+    /// Size of all records that are not written yet.
     bytes: usize,
     /// Records that found the queue full since the thread last looked.
     lost: u64,

@@ -12,7 +12,7 @@ use super::{Passwords, SimpleToken, SimpleTokens, Tokens};
 /// Rejected requests that a shard logs in a second. Further ones are counted.
 const REFUSALS_PER_SECOND: u32 = 10;
 
-/// See the module's page.
+/// Finds the user of each request on one shard.
 #[derive(Debug)]
 pub struct Authenticator {
     pub tokens: Arc<Tokens>,
@@ -42,7 +42,7 @@ pub enum Proof {
 /// The time of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// By the monotonic clock.
+    /// The time on the monotonic clock.
     pub instant: Instant,
     /// Seconds of Unix time.
     pub unix: u64,

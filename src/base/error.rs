@@ -220,10 +220,8 @@ impl Unavailable {
 /// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Error {
-    /// See [`Rejected`].
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// See [`Unavailable`].
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }

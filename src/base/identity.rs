@@ -26,7 +26,7 @@ pub struct Identity {
 /// A member of the initial cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitialMember {
-    /// See [`member_id`].
+    /// The id that [`member_id`] computes for this member.
     pub id: u64,
     /// `--name` of the member.
     pub name: String,

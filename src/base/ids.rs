@@ -38,7 +38,7 @@ number! {
     Revision(i64)
 }
 number! {
-    /// The position of a page in the [tree](urd_store::tree) of an earlier release. 0 means "no page".
+    /// The position of a page in the tree (`urd_store::tree`) of an earlier release. 0 means "no page".
     PageId(u64)
 }
 

@@ -58,7 +58,7 @@ pub const SYNC_MARKER_TICKS: u64 = 10;
 
 /// While a log write is in progress, a batch of so many requests starts another one. A smaller batch waits and grows.
 pub const BATCH_REQUESTS_WORTH_A_WRITE: usize = 128;
-/// The same in bytes.
+/// While a log write is in progress, a batch of this many bytes starts another one.
 pub const BATCH_BYTES_WORTH_A_WRITE: usize = 64 * 1024;
 /// Work that one pass spends on applying entries, in the units of `store::work`: a full batch of puts, 2,000 deleted keys, or
 /// 65,000 compared ones.

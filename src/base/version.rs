@@ -1,14 +1,14 @@
-//! Versions of the API, the cluster and the protocol, and how members with different versions of the program work together.
+//! Versions of the API, the cluster and the protocol, and how members with different releases work together.
 //!
 //! # The protocol version
 //!
-//! Members are upgraded one by one, so a cluster has two versions of the program for a while. A [`Version`] covers all data
-//! that members exchange: frames, entries, records of the store and files. A program understands all versions of its
+//! Members are upgraded one by one, so a cluster has two releases for a while. A [`Version`] covers all data
+//! that members exchange: frames, entries, records of the store and files. A release understands all versions of its
 //! [`Range`].
 //!
 //! - **On a connection** two members use the highest version that both understand ([`Transport`](urd::peer::Transport)).
 //! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
-//!   ([`Members::version`](urd_store::members::Members::version)). The leader proposes an entry that raises it once all
+//!   (the store's `Members::version`). The leader proposes an entry that raises it once all
 //!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the
 //!   cluster rejects members that do not understand it: they would stop at the first unknown entry.
 //!
@@ -27,7 +27,7 @@
 //!
 //! # How to add a feature
 //!
-//! A feature is a change that an older program does not understand: a new kind of request in entries, a field that changes
+//! A feature is a change that an older release does not understand: a new kind of request in entries, a field that changes
 //! the meaning of a request, a new table of the store, or a new file format.
 //!
 //! 1. Add it to [`Feature`] with the version that it needs. The first feature after a release gets a new version: increment
@@ -39,12 +39,12 @@
 //! 4. For frames and requests to one peer, check
 //!    [`Transport::highest_version`](urd::peer::Transport::highest_version) instead. Every version responds to
 //!    unknown requests with an error.
-//! 5. An older program can open a directory with a new table. If that is harmful, for example because it would ignore users
-//!    and roles, change the format of the checkpoint too: an older program rejects an unknown format.
+//! 5. An older release can open a directory with a new table. If that is harmful, for example because it would ignore users
+//!    and roles, change the format of the checkpoint too: an older release rejects an unknown format.
 
 use std::fmt;
 
-/// The version of etcd whose API this program has. Clients choose features by it.
+/// The version of etcd whose API this release has. Clients choose features by it.
 pub const ETCD_VERSION: &str = "3.7.1";
 
 /// The cluster version and storage version that are reported to clients, unless a
@@ -65,7 +65,7 @@ pub const FIRST: Version = Version(2);
 /// it does not. Each release sets it anew.
 pub const PREVIOUS_RELEASE: Version = Version(9);
 
-/// The versions that this program understands.
+/// The versions that this release understands.
 pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
 
 /// A feature that needs a minimum version; see "How to add a feature".
@@ -89,9 +89,9 @@ pub enum Feature {
     /// Applying a transaction fails if its compares read too many keys.
     LimitedCompares,
     /// In a migration: changes that are larger than an entry, the mark of copied users, and the
-    /// [hold](urd_store::mirror::Hold) on etcd's leases.
+    /// hold on etcd's leases (`urd_store::mirror::Hold`).
     MigrationHold,
-    /// Transactions in entries that nest [so deeply](urd_proto::txn::DEEP) that prost alone does not decode them.
+    /// Transactions in entries that nest so deeply (`urd_proto::txn::DEEP`) that prost alone does not decode them.
     DeepTransactions,
     /// The mark of a guest in a write of the v2 API, by which the store rejects it after v3's authentication was enabled.
     GuestsOfV2,
@@ -99,7 +99,7 @@ pub enum Feature {
     EntriesOfEtcd,
     /// Snapshots for other members that consist of the files of the [engine](urd_engine).
     FileSnapshots,
-    /// The entry that ends a migration whose source is [lost](urd_store::mirror::Failover).
+    /// The entry that ends a migration whose source is lost (`urd_store::mirror::Failover`).
     Failover,
 }
 
@@ -146,7 +146,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The versions that a program understands, both bounds included.
+/// The versions that a release understands, both bounds included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     pub lowest: Version,

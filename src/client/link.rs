@@ -84,7 +84,7 @@ pub(super) struct Endpoints {
     /// Number of the configured endpoints.
     configured: usize,
     login: Option<pb::AuthenticateRequest>,
-    /// See [`Source::ca_flag`].
+    /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
     /// Whether all streams share one connection.
     passes: bool,
@@ -150,7 +150,7 @@ impl Endpoints {
         })
     }
 
-    /// See [`Client::unary`](super::Client::unary).
+    /// Makes a call with one request and one response, and fails over to other endpoints until the timeout.
     pub(super) async fn unary<Q, A>(
         &self,
         timeout: Duration,
@@ -183,7 +183,7 @@ impl Endpoints {
             let is_unusable = status.message() == NO_LEADER || self.is_of_learner(&status);
             if !is_broken(&status) && !is_unusable {
                 if is_read(path) && status.code() == Code::Unavailable {
-                    // For example "leader changed".
+                    // A read may be repeated after a temporary error, such as "leader changed".
                     tokio::time::sleep(PAUSE).await;
                     if Instant::now() < deadline {
                         continue;
@@ -353,7 +353,7 @@ impl Endpoints {
         }
     }
 
-    /// See [`Client::stay_with`](super::Client::stay_with).
+    /// Restricts the client to endpoints of the cluster with this id.
     pub(super) fn stay_with(&self, cluster: u64) {
         if self.cluster.replace(Some(cluster)) != Some(cluster) {
             // The connection may belong to another cluster.
@@ -379,7 +379,7 @@ impl Endpoints {
         Some(urls(&targets)).filter(|after| *after != before)
     }
 
-    /// See [`Client::statuses`](super::Client::statuses).
+    /// The status of each endpoint, or the reason why the endpoint cannot be used.
     pub(super) async fn statuses(
         self: Rc<Self>,
     ) -> Vec<(String, Result<pb::StatusResponse, String>)> {

@@ -98,7 +98,7 @@ impl Blob {
         Ok(blob)
     }
 
-    /// For a reader that has other checksums, and has to read beside damage.
+    /// Turns off the checksums of pages, for a reader that has other checksums and has to read beside damage.
     pub(crate) fn trusted(mut self) -> Self {
         self.file.iter_mut().for_each(|file| file.is_trusted = true);
         self

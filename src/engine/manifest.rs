@@ -130,7 +130,7 @@ impl Manifest {
     }
 }
 
-/// Whether the first page has its checksum once the format is set to this program's. A newer program has not written it then.
+/// Whether the first page has its checksum once the format is set to this release's. A newer release has not written it then.
 pub(crate) fn has_damaged_format(own: &Blob) -> bool {
     let mut page = own.all()[..crate::blob::PAGE_BYTES].to_vec();
     page[MAGIC.len()..][..4].copy_from_slice(&FORMAT.to_le_bytes());

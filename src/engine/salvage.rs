@@ -58,7 +58,7 @@ impl Salvage {
         Ok(Self { data: Arc::new(data?), lost })
     }
 
-    /// See [`Reader::record`].
+    /// The encoded change, for the salvage of another directory. `None` if it is missing or damaged.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
         self.data.record(id)
     }

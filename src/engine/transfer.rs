@@ -23,7 +23,7 @@ const MAGIC: [u8; 8] = *b"urd-data";
 const HEAD_BYTES: usize = 32;
 /// The role of the manifest.
 const MANIFEST: u32 = 3;
-/// Limit of a manifest, which the receiver has in memory. It has room for the marks of eight billion changes.
+/// Limit of a manifest, which the receiver has in memory. It has space for the marks of eight billion changes.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 pub struct Export {

@@ -1,7 +1,7 @@
 //! The budget of memory for the requests and responses of all connections.
 //!
 //! Connections count what they hold. If they hold too much together, each may hold less from then on ([`Level`]), large
-//! reads wait, and large requests are refused. Small requests always find room.
+//! reads wait, and large requests are refused. Small requests are always accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -132,7 +132,7 @@ impl Held {
         Self { memory, counted: 0, is_in_call: false }
     }
 
-    /// For memory that a call gives back only when it ends, which may take turns of a large read.
+    /// Counts memory that a call gives back only when it ends, which may take turns of a large read.
     pub fn until_the_end(memory: Arc<Memory>) -> Self {
         Self { memory, counted: 0, is_in_call: true }
     }

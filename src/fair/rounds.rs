@@ -13,7 +13,7 @@ pub struct Share {
     pub connection: u64,
 }
 
-/// See the module's page. Items of one connection stay in their order.
+/// A queue in which users take turns, then the connections of each user. Items of one connection stay in their order.
 #[derive(Debug)]
 pub struct Rounds<T> {
     users: Ring<Option<Arc<str>>, Ring<u64, VecDeque<T>>>,

@@ -12,12 +12,12 @@ use super::rounds::{Rounds, Share};
 
 /// Large reads of one connection that may wait. etcd refuses requests if 5,000 wait in the whole member.
 const WAITING_PER_CONNECTION_MAX: usize = 5_000;
-/// The same for all connections of a user on one shard.
+/// Large reads that may wait for all connections of a user on one shard.
 const WAITING_PER_USER_MAX: usize = 50_000;
 
 /// Bytes that a task may encode in one turn, if no other task waits for one.
 const TURN_BYTES: usize = 1 << 20;
-/// The same if others wait.
+/// Bytes that a task may encode in one turn while other tasks wait.
 const SHARED_TURN_BYTES: usize = 128 * 1024;
 
 /// Bytes that a task may still send in its turn.

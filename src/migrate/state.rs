@@ -55,7 +55,7 @@ pub struct Progress {
     pub phase: Option<Phase>,
     /// The newest revision of this cluster.
     pub revision: i64,
-    /// See [`Mirror::is_settled`](urd_store::mirror::Mirror::is_settled).
+    /// While switching: compactions, leases and users are as etcd has them, too.
     pub is_settled: bool,
 }
 

@@ -434,7 +434,7 @@ impl Control {
         self.blocked_since.set(None);
     }
 
-    /// So many bytes of responses wait for the client.
+    /// Records how many bytes of responses wait for the client.
     pub(super) fn note_unread(&self, bytes: usize, tick: u64) {
         if bytes < UNREAD_BYTES_MIN {
             self.unread_since.set(None);

@@ -93,7 +93,7 @@ async fn serve_in_time<S: Service>(
     })
 }
 
-/// The response to a request over HTTP whose body is refused because memory is short.
+/// The response to a request over HTTP whose body is refused because of memory pressure.
 pub(super) fn too_many_requests() -> Response<Bytes> {
     gateway::refusal(&Unavailable::TooManyRequests.into())
 }

@@ -49,12 +49,12 @@ enum Assembled {
 }
 
 impl Assembler {
-    /// For a body that is one gRPC frame.
+    /// An assembler for a body that is one gRPC frame.
     pub(super) fn framed(bytes_max: usize, encoding: Encoding) -> Self {
         Self { bytes_max, framed: Some(encoding), state: Assembled::Nothing }
     }
 
-    /// For a body that is the message itself.
+    /// An assembler for a body that is the message itself.
     pub(super) fn plain(bytes_max: usize) -> Self {
         Self { bytes_max, framed: None, state: Assembled::Nothing }
     }
@@ -153,7 +153,7 @@ impl Deframer {
         Self { bytes: BytesMut::new(), framed: Some(encoding) }
     }
 
-    /// For the body of a plain HTTP request.
+    /// Reads the body of a plain HTTP request, which has no gRPC frames.
     pub(super) fn plain() -> Self {
         Self { bytes: BytesMut::new(), framed: None }
     }

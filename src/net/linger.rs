@@ -23,7 +23,7 @@ const PAUSE_MAX: u32 = 1023;
 pub(super) struct LastPolled(Cell<(u64, u32)>);
 
 impl LastPolled {
-    /// Notes a poll of the connection with this number. Returns whether it is alone.
+    /// Records a poll of the connection with this number. Returns whether it is alone.
     pub(super) fn note(&self, connection: u64) -> bool {
         let (last, polls) = self.0.get();
         let polls = if last == connection { polls.saturating_add(1) } else { 0 };
@@ -37,7 +37,7 @@ impl LastPolled {
 pub(super) struct Linger {
     /// Requests that came in time, one after the other.
     in_a_row: u32,
-    /// So many more responses are not followed by a wait.
+    /// Number of further responses after which the thread does not wait.
     pause: u32,
     /// The last pause.
     paused: u32,
@@ -57,7 +57,7 @@ impl Linger {
         is_due
     }
 
-    /// The client's next request came in time, or not.
+    /// Records whether the client's next request came in time.
     pub(super) fn note(&mut self, came: bool) {
         if came {
             (self.in_a_row, self.paused) = (self.in_a_row + 1, 0);

@@ -82,7 +82,7 @@ pub async fn serve<S: Service>(
     let open = connections.open();
     let stream = match &listener.identity {
         None => Stream::Plain(stream),
-        // Boxed, so that connections without TLS need no room for a handshake.
+        // Boxed, so that connections without TLS need no space for a handshake.
         Some(identity) => match Box::pin(encrypt(stream, identity, &listener, &open)).await {
             Ok(stream) => stream,
             Err(error) => {

@@ -73,7 +73,7 @@ pub(super) const POLL_REQUEST_BYTES: usize = 64 * 1024;
 /// Bytes of frames that are gathered for one send. With less, clients of large responses find their windows large enough, and
 /// keep them so small that most of the time goes into window updates.
 pub(super) const SEND_BUFFER_BYTES: usize = 512 * 1024;
-/// The same while memory is short, and for HTTP/1.1.
+/// Bytes that are gathered for one send under memory pressure, and for HTTP/1.1.
 pub(super) const SEND_BUFFER_BYTES_SHORT: usize = 128 * 1024;
 /// Empty send buffers that a shard keeps for reuse.
 pub(super) const SEND_BUFFERS_KEPT: usize = 4;
@@ -96,7 +96,7 @@ pub(super) struct Allowance {
     pub(super) bodies: usize,
     /// Frames that are gathered for one send.
     pub(super) send_buffer: usize,
-    /// Less than usual, because memory is short.
+    /// Whether these limits are lower than usual because of memory pressure.
     pub(super) is_reduced: bool,
 }
 
@@ -130,7 +130,7 @@ impl Allowance {
     }
 }
 
-/// While memory is short, a connection is closed if its client reads nothing of the waiting responses for this long.
+/// Under memory pressure, a connection is closed if its client reads nothing of the waiting responses for this long.
 pub(super) const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Waiting responses that are smaller do not count for this.
 pub(super) const UNREAD_BYTES_MIN: usize = 16 * 1024;

@@ -13,9 +13,9 @@ pub struct Statistics {
     pub open: Cell<usize>,
     pub accepted: Cell<u64>,
     pub calls_open: Cell<usize>,
-    /// Bytes received from and sent to sockets.
+    /// Bytes received from sockets.
     pub received_bytes: Cell<u64>,
-    /// See `received_bytes`.
+    /// Bytes sent to sockets.
     pub sent_bytes: Cell<u64>,
     /// Bytes of request messages, as in `etcd_network_client_grpc_received_bytes_total`.
     pub message_received_bytes: Cell<u64>,

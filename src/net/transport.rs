@@ -38,7 +38,7 @@ pub(super) struct Transport {
 
 struct Inner {
     stream: Stream,
-    /// Received and not yet read: the bytes that showed the protocol, and those for which `hyper` had no room.
+    /// Received and not yet read: the bytes that showed the protocol, and those for which `hyper` had no space.
     unread: Vec<u8>,
     unread_taken: usize,
     /// Bytes that this poll may still receive.
@@ -48,7 +48,7 @@ struct Inner {
 
     unsent: Vec<u8>,
     unsent_sent: usize,
-    /// `hyper` waits for room in `unsent`.
+    /// `hyper` waits for space in `unsent`.
     writer_waits: bool,
 }
 
@@ -149,7 +149,7 @@ impl Transport {
                         take(buffer.get(..received).unwrap_or_default());
                         return true;
                     }
-                    // The client may need this processor.
+                    // The client may need this CPU.
                     Err(Errno::EAGAIN) if begun.elapsed() < time => std::thread::yield_now(),
                     // The next poll finds the end or the error again.
                     _ => return false,

@@ -6,7 +6,7 @@ use urd_base::ids::MemberId;
 /// Why a member refused a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalReason {
-    /// The two programs have no common version, or the refused one does not understand the cluster version.
+    /// The two releases have no common version, or the refused one does not understand the cluster version.
     Version,
     /// The refused member is of another cluster.
     Cluster,
@@ -33,7 +33,7 @@ pub struct Refusal {
     /// The member that was to be reached; 0 for any.
     pub peer: MemberId,
     pub address: String,
-    /// The reason, for programs.
+    /// The reason, in a form that code can match.
     pub reason: RefusalReason,
     /// The reason, for people.
     pub text: String,

@@ -53,7 +53,8 @@ struct Head {
     /// Not a [`Kind`], since a peer of a later version may send kinds that are unknown here.
     kind: u8,
     length: usize,
-    /// See [`HIGHEST_AT`]. Zeros in a HELLO of the first version, and in all other frames.
+    /// The highest version that the sender of a HELLO understands, and its inverse ([`HIGHEST_AT`]). Zeros in a HELLO of the
+    /// first version, and in all other frames.
     highest: [u8; 2],
     crc: u32,
 }
@@ -123,7 +124,7 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
 /// The first frame that the dialling side sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
-    /// The versions that the sender's program understands.
+    /// The versions that the sender's release understands.
     pub(super) understood: Range,
     pub(super) cluster: ClusterId,
     /// 0 if the sender is not a member.

@@ -35,7 +35,7 @@ impl From<Broken> for Ended {
     }
 }
 
-/// Connects to `address` and sends `hello`. Returns the versions that the other program understands as well, and its priority.
+/// Connects to `address` and sends `hello`. Returns the versions that the other release understands as well, and its priority.
 pub(super) async fn dial(
     address: &Address,
     identity: Option<&Identity>,

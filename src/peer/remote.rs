@@ -32,7 +32,7 @@ pub(super) struct Remote {
     pub(super) outgoing_since: Cell<Option<Instant>>,
     /// When the current control connection from the peer was made.
     pub(super) incoming_since: Cell<Option<Instant>>,
-    /// The versions that the peer's program understands, as sent on its last connection.
+    /// The versions that the peer's release understands, as sent on its last connection.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
     /// The peer was removed. Its connections end when everything in the queues is written.
@@ -40,7 +40,7 @@ pub(super) struct Remote {
     /// Wakes the tasks of connections from the peer, which may have to end.
     left: Notify,
     pub(super) logged: Logged,
-    /// For the jitter of retries.
+    /// Random numbers for the jitter of retries.
     pub(super) random: RefCell<SplitMix64>,
 }
 
@@ -64,7 +64,7 @@ impl Remote {
         })
     }
 
-    /// Whether the peer's program continues a snapshot on another connection.
+    /// Whether the peer's release continues a snapshot on another connection.
     pub(super) fn can_resume(&self) -> bool {
         self.understood.get().is_some_and(|range| range.highest.has(Feature::FileSnapshots))
     }
@@ -111,7 +111,7 @@ impl Remote {
         self.left.notify_waiters();
     }
 
-    /// Waits until a connection from the peer has to end. The error is that its program is too old for the cluster version.
+    /// Waits until a connection from the peer has to end. The error is that its release is too old for the cluster version.
     pub(super) async fn has_left(&self, shared: &Shared) -> Result<(), Broken> {
         while !self.is_leaving.get() {
             self.check_version(shared)?;

@@ -33,7 +33,7 @@ const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 pub struct Options {
     pub cluster: ClusterId,
     pub member: MemberId,
-    /// The versions that this program understands: [`UNDERSTOOD`], except in tests.
+    /// The versions that this release understands: [`UNDERSTOOD`], except in tests.
     pub understood: Range,
     /// `--leader-priority`.
     pub priority: u32,
@@ -154,7 +154,7 @@ impl Shared {
         frame::put(out, Kind::Ping, |out| out.extend_from_slice(&now.to_le_bytes()));
     }
 
-    /// Checks whether this member can talk to `peer`, whose program understands `other`. The error is a text for both sides.
+    /// Checks whether this member can talk to `peer`, whose release understands `other`. The error is a text for both sides.
     /// `peer` is 0 if it is not a member.
     pub(super) fn check_versions(&self, peer: MemberId, other: Range) -> Result<(), String> {
         let (own, required) = (self.options.understood, self.required.get());

@@ -101,7 +101,7 @@ impl Sender<'_> {
 /// has processed the one before.
 ///
 /// # Errors
-/// See [`SnapshotError`].
+/// Fails with a [`SnapshotError`] if the transfer does not complete.
 pub(super) async fn send(
     shared: &Shared,
     peer: &Remote,

@@ -101,7 +101,7 @@ impl Transport {
     /// Sends a request to a member, and waits for the response.
     ///
     /// # Errors
-    /// See [`RequestError`].
+    /// Fails with a [`RequestError`] if there is no response.
     pub async fn request(
         &self,
         to: MemberId,
@@ -126,7 +126,7 @@ impl Transport {
     /// processed the one before.
     ///
     /// # Errors
-    /// See [`SnapshotError`].
+    /// Fails with a [`SnapshotError`] if the transfer does not complete.
     pub async fn send_snapshot(
         &self,
         to: MemberId,
@@ -197,7 +197,7 @@ async fn wait_until(patience: Duration, interval: Duration, condition: impl Fn()
 /// `identity`.
 ///
 /// # Errors
-/// See [`RequestError`].
+/// Fails with a [`RequestError`] if there is no response.
 pub async fn request_once(
     address: &Address,
     identity: Option<&Identity>,

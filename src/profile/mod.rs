@@ -27,7 +27,7 @@ mod format;
 const FREQUENCY: i32 = 100;
 const PERIOD_NANOSECONDS: i64 = 1_000_000_000 / FREQUENCY as i64;
 
-/// Id of the only mapping. Shared libraries are treated as part of the program.
+/// Id of the only mapping. Shared libraries are treated as part of the binary.
 const MAPPING: u64 = 1;
 
 /// The signal handler that saves the stacks. Its own frames are on top of each stack.
@@ -54,7 +54,7 @@ pub enum ProfileError {
 /// recording.
 ///
 /// # Errors
-/// See [`ProfileError`].
+/// Fails with a [`ProfileError`] if no profile can be recorded.
 pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     if IS_RECORDING.swap(true, Ordering::Relaxed) {
         return Err(ProfileError::InUse);
@@ -158,7 +158,7 @@ struct Tables {
     string_table: Vec<String>,
     functions: HashMap<(i64, i64), u64>,
     function: Vec<Function>,
-    /// By address.
+    /// The resolved locations, by address.
     locations: HashMap<usize, Resolved>,
     location: Vec<Location>,
 }

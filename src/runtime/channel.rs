@@ -72,7 +72,7 @@ impl<T: Send> Sender<T> {
         }
     }
 
-    /// Waits for room. False if the receiver has gone.
+    /// Waits for capacity. False if the receiver has gone.
     pub async fn send(&self, message: T) -> bool {
         match &self.0 {
             Either::Uring(sender) => sender.send(message).await.is_ok(),

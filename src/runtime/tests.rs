@@ -180,7 +180,7 @@ fn on_io_uring_timers_wait_for_the_preemption_timer_while_a_task_is_always_runna
             begin.elapsed()
         })
     };
-    // The preemption timer runs from before the first task, whose thread may have had to wait for a processor.
+    // The preemption timer runs from before the first task, whose thread may have had to wait for a CPU.
     assert!((0..10).any(|_| waited(Io::Uring) > Duration::from_millis(50)));
     assert!((0..100).any(|_| waited(Io::Epoll) < Duration::from_millis(50)));
 }

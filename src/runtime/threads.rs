@@ -1,7 +1,7 @@
 //! Threads for work that would stop an executor: reading pages from the disk, calls to files, and long computations.
 //!
 //! A page fault blocks its thread, so several threads let the disk read several pages at once. They start when work finds
-//! none idle, and may run on any of the member's processors.
+//! none idle, and may run on any of the member's CPUs.
 //!
 //! The executor's own thread for blocking work does not suit such work: it writes checkpoints for seconds.
 
@@ -15,7 +15,7 @@ use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
 
-/// Added to the nice value of a background thread, which then gets a third of a processor that a shard keeps busy.
+/// Added to the nice value of a background thread, which then gets a third of a CPU that a shard keeps busy.
 const BACKGROUND_NICE: i32 = 5;
 const NICE_MAX: i32 = 19;
 
@@ -75,7 +75,7 @@ impl Shared {
 }
 
 impl Pool {
-    /// A pool of up to so many threads, on these processors.
+    /// A pool of up to so many threads, on these CPUs.
     pub fn new(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
         let (started, has_warned) = (Cell::new(0), Cell::new(false));
         Self {
@@ -123,7 +123,7 @@ impl Pool {
         let (shared, cpus) = (Arc::clone(&self.shared), self.cpus.clone());
         let is_background = self.is_background;
         let thread = std::thread::Builder::new().name(self.name.to_owned()).spawn(move || {
-            // After an error, the thread stays on the processor of the executor that started it.
+            // After an error, the thread stays on the CPU of the executor that started it.
             let placed = if is_background { make_background(&cpus) } else { place(&cpus) };
             placed.ok();
             while let Some(work) = shared.next() {
@@ -155,7 +155,7 @@ pub fn place(cpus: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Runs `work` on any of `cpus`, so that threads which it starts do not share the processor to which the caller is pinned.
+/// Runs `work` on any of `cpus`, so that threads which it starts do not share the CPU to which the caller is pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     let before = sched_getaffinity(None).ok().filter(|_| place(cpus).is_ok());
     let result = work();
@@ -165,7 +165,7 @@ pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the processor of
+/// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the CPU of
 /// the executor that started it. After an error the thread still works.
 pub fn make_background(cpus: &[usize]) -> io::Result<()> {
     place(cpus)?;
@@ -194,7 +194,7 @@ mod tests {
         let cpus: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
         let thread = std::thread::spawn(move || {
             let before = getpriority_process(None).unwrap();
-            // As a thread of an executor, which is bound to one processor.
+            // As a thread of an executor, which is bound to one CPU.
             place(&cpus[..1]).unwrap();
             make_background(&cpus).unwrap();
             let nice = getpriority_process(None).unwrap();

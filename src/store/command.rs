@@ -151,7 +151,7 @@ pub struct Downgrade {
     /// The version of etcd to downgrade to, such as `3.6.0`. Empty: cancels the downgrade.
     #[prost(string, tag = "1")]
     pub target: String,
-    /// The cluster version for the response, from the proposer: programs may differ about it.
+    /// The cluster version for the response, from the proposer: releases may differ about it.
     #[prost(string, tag = "2")]
     pub version: String,
 }
@@ -253,7 +253,7 @@ impl Command {
         matches!(self, Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_))
     }
 
-    /// The same request with compressed values. `None` if that saves too little.
+    /// This request with compressed values. `None` if that saves too little.
     pub fn compressed(&self) -> Option<Self> {
         match self {
             Self::Put(request) => compressed::put(request).map(Self::CompressedPut),
@@ -282,7 +282,7 @@ impl Command {
         }
     }
 
-    /// The same request in parts that each make one revision at most.
+    /// This request in parts that each make one revision at most.
     pub fn revisions(&self) -> Vec<Cow<'_, Self>> {
         match self {
             // Each lease's keys are deleted in a revision of their own.
@@ -348,7 +348,7 @@ impl Default for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// A batch without requests, with room for `bytes` bytes of them.
+    /// A batch without requests, with space for `bytes` bytes of them.
     pub fn with_capacity(bytes: usize) -> Self {
         let mut buffer = BytesMut::with_capacity(HEADER.len() + bytes);
         buffer.put_slice(&HEADER);

@@ -23,14 +23,14 @@ const KEPT_PARTS: (usize, usize) = (2, 3);
 /// that the data take on disk.
 const SHRINKAGE_MAX: usize = 32;
 
-/// The same put with a compressed value. `None` if that saves too little.
+/// A copy of the put with a compressed value. `None` if that saves too little.
 pub fn put(request: &PutRequest) -> Option<PutRequest> {
     let mut budget = COMPRESSED_BYTES_PER_REQUEST;
     let value = compressed(&request.value, &mut budget)?;
     Some(PutRequest { value, ..request.clone() })
 }
 
-/// The same transaction with compressed values. `None` if that saves too little.
+/// A copy of the transaction with compressed values. `None` if that saves too little.
 pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     let mut has_long = false;
     for_each_put(request, &mut |put| has_long |= put.value.len() >= VALUE_BYTES_MIN);

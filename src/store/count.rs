@@ -86,7 +86,7 @@ impl Counter {
         Self { keys: 0, is_walked: true, old: None }
     }
 
-    /// For a range as it was after the change `until`.
+    /// A counter for a range as it was after the change `until`.
     pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &Bounds, until: ChangeId) -> Self {
         let (larger, recent) = (recent.find(bounds, until), Arc::clone(recent));
         let old =

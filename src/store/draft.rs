@@ -32,7 +32,7 @@ pub(super) const OPERATION_BYTES: usize = 1024;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
     pub(super) response: Operation,
-    /// In the order of the operations.
+    /// The reads that are still to do, in the order of the operations.
     pub(super) reads: Vec<DeferredRead>,
     /// Number of ranges, puts and deletions.
     pub(super) operations: usize,

@@ -103,7 +103,7 @@ impl<'a> KeyValueFields<'a> {
         1 + encoded_len_varint(bytes as u64) + bytes
     }
 
-    /// Writes tag and length of the message as a field of a `RangeResponse`. Reserves room for the message, unless its value is
+    /// Writes tag and length of the message as a field of a `RangeResponse`. Reserves space for the message, unless its value is
     /// [long](LONG_VALUE_BYTES).
     pub(super) fn encode_length(&self, out: &mut BytesMut) {
         let bytes = self.encoded_len();

@@ -17,7 +17,7 @@ impl Fault {
         Self { text: text.to_owned(), is_newer: false }
     }
 
-    /// A fault of valid data that this program is too old to read.
+    /// A fault of valid data that this release is too old to read.
     pub(super) fn newer(text: &str) -> Self {
         Self { text: format!("{text}: {NEWER}"), is_newer: true }
     }

@@ -32,7 +32,7 @@ use super::walk::{Bounds, Direction, Progress, Walk};
 const BUCKET: &[u8] = b"key";
 /// Cost of one change in a slice's budget, besides its bytes.
 const CHANGE_COST_BYTES: usize = 64;
-/// So many bytes are hashed at once: CRC-32C is several times as fast on long pieces.
+/// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
 const PIECE_BYTES: usize = 32 << 10;
 
 /// The result of a [`HashScan`].
@@ -53,7 +53,7 @@ pub struct HashScan {
     revision: Revision,
     /// Up to this revision, changes count by the rule above.
     compacted: Revision,
-    /// Those of them that do not count. `None` until the search for a live key has ended.
+    /// The changes up to `compacted` that do not count. `None` until the search for a live key has ended.
     replaced: Option<Replaced>,
     /// The search for a live key.
     search: Walk,

@@ -1,7 +1,7 @@
 //! Responses that are too large to be encoded at once: first measured, then encoded in parts from their view.
 //!
 //! gRPC sends the length of a message before the message. So a first walk adds up the length of the response
-//! ([`LargeRead`]), and a second one encodes it ([`Message`]), a part whenever the connection has room. Between two parts
+//! ([`LargeRead`]), and a second one encodes it ([`Message`]), a part whenever the connection has space. Between two parts
 //! only the position of the second walk is kept, whatever the response's size. Long values are copied in parts, too.
 
 use std::collections::VecDeque;
@@ -291,7 +291,7 @@ impl Message {
     }
 }
 
-/// Accepts key-values until there is no more room, and leaves long values to be copied later.
+/// Accepts key-values until there is no more space, and leaves long values to be copied later.
 struct Part<'a> {
     out: &'a mut BytesMut,
     room: usize,

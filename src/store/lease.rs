@@ -11,7 +11,7 @@
 //! The index distinguishes a lease from an earlier one with the same id, which a client may choose. A leader proposes the
 //! expiry of a lease *as of* some entry; meanwhile the lease may be revoked and its id granted again.
 //!
-//! The store has no clock. The leader's `server::lessor` follows [`LeaseChange`]s, and proposes the expiry of leases.
+//! The store has no clock. The leader's lessor (in `urd_member`) reads the [`LeaseChange`]s, and proposes the expiry of leases.
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{Index, LeaseId};

@@ -121,7 +121,7 @@ impl Members {
         others.flat_map(|member| &member.peer_ur_ls).any(|url| peer_urls.contains(url))
     }
 
-    /// Inconsistencies of the members, for `store::check`.
+    /// Inconsistencies of the members, for `Store::check`.
     pub(super) fn faults(&self, reader: &Reader) -> Vec<String> {
         let mut faults = Vec::new();
         let mut urls = BTreeSet::new();

@@ -186,7 +186,7 @@ impl Store {
     }
 
     /// Replaces all members, with the removed ones, by those of a new cluster that begins with this store. Readers see them at
-    /// once. All new members must understand what this program does.
+    /// once. All new members must understand what this release does.
     pub fn begin_cluster(&mut self, members: &[Member]) {
         let mut before = Vec::new();
         let mut cursor = self.engine.cursor_at(keys::MEMBERS_BEGIN);

@@ -60,7 +60,7 @@ impl<'a> Writer<'a> {
         self.engine
     }
 
-    /// For tables that changes of keys do not use.
+    /// The engine, for writing tables that changes of keys do not use.
     pub(super) fn engine_mut(&mut self) -> &mut Engine {
         self.engine
     }

@@ -42,7 +42,7 @@ pub enum Begun {
 /// The fields of a `RangeResponse` besides its key-values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeTail {
-    /// For the header: the newest revision of the view, whichever was read.
+    /// The revision for the header: the newest of the view, whichever was read.
     pub revision: Revision,
     pub more: bool,
     pub count: i64,
@@ -69,7 +69,7 @@ impl RangeScan {
     }
 
     /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent: bytes written, and a small
-    /// cost for each record passed over. One key-value may exceed the budget.
+    /// cost for each record skipped. One key-value may exceed the budget.
     pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Step {
         step(&self.view, &mut self.scan, budget_bytes, out)
     }

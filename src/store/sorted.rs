@@ -51,7 +51,7 @@ struct SortedKey {
 pub(super) struct Sorted {
     target: SortTarget,
     order: SortOrder,
-    /// By sort key and position in the natural order.
+    /// The keys so far, ordered by sort key and then by position in the natural order.
     sorting: BTreeMap<(SortKey, u64), SortedKey>,
     inserted: u64,
     /// Keys that have left `sorting`, in order.

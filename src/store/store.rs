@@ -31,9 +31,9 @@ pub struct Store {
     pub(super) state: State,
     /// As of the last publication.
     published: State,
-    /// See [`View::started_compaction`].
+    /// Superseded changes before this revision may be missing, because their removal has begun.
     pub(super) started_compaction: Revision,
-    /// See [`View::compacted_before`].
+    /// The last compaction since the store was opened, with the compacted revision before it.
     compaction: Option<Compaction>,
     pub(super) scratch: Scratch,
     pub(super) application: Application,

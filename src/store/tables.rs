@@ -10,9 +10,9 @@ use super::view::View;
 pub enum Table {
     /// Keys: ids as unsigned numbers, big-endian. Records: see [`lease`](super::lease).
     Leases,
-    /// By name: `authpb.User`.
+    /// Keys: names. Records: `authpb.User`.
     Users,
-    /// By name: `authpb.Role`.
+    /// Keys: names. Records: `authpb.Role`.
     Roles,
     /// All records of v2's tables, as in the engine.
     V2,

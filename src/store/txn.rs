@@ -94,7 +94,7 @@ pub(super) struct Progress {
 struct Before<'a> {
     reader: &'a Reader,
     meta: &'a Meta,
-    /// See [`Compares::all_hold`].
+    /// Whether compares fail once they have read `COMPARED_KEYS_MAX` keys.
     limits_compares: bool,
 }
 

@@ -40,7 +40,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// The format that a tree with these data has. An older program must not ignore users and roles, or a migration, nor take
+    /// The format that a tree with these data has. An older release must not ignore users and roles, or a migration, nor take
     /// compressed values for plain ones.
     pub(super) fn format(&self) -> Format {
         match self {

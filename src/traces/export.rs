@@ -104,7 +104,7 @@ fn resource(options: &Options) -> Resource {
 }
 
 struct Collector {
-    /// Its address, for the log.
+    /// The collector's address, for log messages.
     name: String,
     resource: Resource,
     status: Arc<Status>,

@@ -16,7 +16,7 @@ use crate::api::{Call, Code, Method, Status};
 /// Requests of a stream that may wait for their response. The spans of others end at once.
 const WAITING_MAX: usize = 16;
 
-/// See the module's page.
+/// The span of one sampled call, from its beginning to its end.
 pub(super) struct Span {
     exporter: Exporter,
     place: Place,
@@ -24,7 +24,7 @@ pub(super) struct Span {
     method: Method,
     /// The request. Empty if the method streams requests.
     message: Bytes,
-    /// The same moment on two clocks.
+    /// When the call began, on the wall clock and on the monotonic clock.
     begun: (SystemTime, Instant),
     /// The stages of a write, and when it was published.
     written: Option<(Stages, Instant)>,

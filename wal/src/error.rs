@@ -48,7 +48,7 @@ pub enum OpenError {
     Damaged(#[from] Damage),
     #[error(transparent)]
     LostEnd(#[from] LostEnd),
-    /// The disk has no room for the first segment.
+    /// The disk has no space for the first segment.
     #[error("{file}: no room for a log segment of {bytes} bytes: free some space")]
     Full { file: String, bytes: u32, source: io::Error },
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub enum OpenError {
 /// Why an append was not accepted. Nothing has been encoded, written or remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The disk is full, and the remaining room is kept for appends that must not be refused. Goes
+    /// The disk is full, and the remaining space is kept for appends that must not be refused. Goes
     /// away when a later [`Prepare`](crate::Prepare) succeeds.
     #[error("the log has no room: the disk is full")]
     Full,
@@ -126,7 +126,7 @@ pub enum ReadError {
 }
 
 /// An operation on a file that the system refuses. If it prepared a segment, appends continue while the
-/// current one has room, and a later attempt may succeed.
+/// current one has space, and a later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: {action}: {source}")]
 pub struct FileError {

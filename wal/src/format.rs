@@ -27,7 +27,7 @@
 
 use std::fmt;
 
-/// Size limit of a hard state. Every segment carries one, and room for some is kept on a full disk.
+/// Size limit of a hard state. Every segment carries one, and space for some is kept on a full disk.
 pub const HARD_STATE_BYTES_MAX: usize = 1024;
 /// The first bytes of every segment.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
@@ -35,7 +35,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
 pub(crate) const VERSION: u32 = 1;
 /// Bytes of the segment header that carry something; the rest up to the first write is zero.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 36;
-/// The room kept for the header where blocks are no larger; see [`data_offset`].
+/// The space kept for the header where blocks are no larger; see [`data_offset`].
 pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
 /// The smallest and the largest logical block: what O_DIRECT may demand as alignment.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;

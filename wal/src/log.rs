@@ -31,7 +31,7 @@ use crate::scan::SegmentScan;
 use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
-/// Payload size up to which an entry may use the room kept for hard states: a new leader appends
+/// Payload size up to which an entry may use the space kept for hard states: a new leader appends
 /// such an empty entry. [`Log::has_room`] refuses others before.
 pub const KEPT_ENTRY_BYTES: usize = 16;
 /// Segments kept ready besides the one in use.
@@ -133,7 +133,7 @@ pub struct Write<F> {
     pub done: F,
 }
 
-/// The log. See the [crate's documentation](crate).
+/// An open log: appends entries, reports which writes are durable, reads and trims.
 ///
 /// Invariants:
 /// - `segments` is never empty; the last is the one appended to, and `chain` is the checksum of its
@@ -317,7 +317,7 @@ impl<D: Disk> Log<D> {
         room - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
     }
 
-    /// Whether there is room now for an append whose entries take `bytes` (see
+    /// Whether there is space now for an append whose entries take `bytes` (see
     /// [`append_bytes_max`](Log::append_bytes_max)). Ask before accepting what cannot be refused
     /// later.
     pub fn has_room(&self, bytes: usize) -> bool {
@@ -381,7 +381,7 @@ impl<D: Disk> Log<D> {
 
     /// An empty write as a sync marker, for a log at rest. Without one, damage to the last write looks
     /// like a torn write, and the next opening would cut it. `None` while writes are in flight, if the
-    /// last write was a sync marker, and without room beyond what is kept for hard states.
+    /// last write was a sync marker, and without space beyond what is kept for hard states.
     pub fn sync_marker(
         &mut self,
     ) -> Option<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>> {
@@ -395,7 +395,7 @@ impl<D: Disk> Log<D> {
         Some(self.encode(Waiting::Task, None, &[]))
     }
 
-    /// Notes that a write is durable. Returns the highest write that is durable with all before it:
+    /// Records that a write is durable. Returns the highest write that is durable with all before it:
     /// everything up to that one may be acknowledged.
     pub fn completed(&mut self, completed: Completed) -> WriteNumber {
         let durable = self.window.complete(completed.number);
@@ -467,7 +467,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Takes the result of a [`Prepare`]. After an error the log works on as long as the current
-    /// segment has room, and [`prepare`](Log::prepare) returns the work again: wait a while first, or
+    /// segment has space, and [`prepare`](Log::prepare) returns the work again: wait a while first, or
     /// until something was trimmed.
     pub fn prepared(&mut self, prepared: Prepared<D>) -> Result<(), FileError> {
         let Prepared { ready, spares, retire, error } = prepared;
@@ -492,7 +492,7 @@ impl<D: Disk> Log<D> {
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
-        // Without room there is no sync marker, and the next opening detects a little less.
+        // Without space there is no sync marker, and the next opening detects a little less.
         let last = Batch { restart: self.pending_restart(), ..Batch::default() };
         if self.room_for(last.bytes(), Use::Kept) == Ok(Room::Here) {
             let is_awaited = self.space.is_awaited.replace(false);
@@ -511,7 +511,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// The purpose of room in the log. On a full disk, part of the last segment is kept for hard states, so that the
+/// The purpose of space in the log. On a full disk, part of the last segment is kept for hard states, so that the
 /// member can still vote, and lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Use {

@@ -60,7 +60,7 @@ fn mix(salt: u64, id: u64) -> u32 {
     (z ^ (z >> 31)) as u32
 }
 
-/// Room kept for hard states: a sixteenth of the segment, at least enough for four elections, at
+/// Space kept for hard states: a sixteenth of the segment, at least enough for four elections, at
 /// most 256 KiB.
 pub(crate) fn reserve_bytes(segment_bytes: u32, block: u32) -> usize {
     let least = 4 * block as usize;

@@ -49,7 +49,7 @@ impl Fragment {
 /// What is left of a log.
 #[derive(Debug, Default)]
 pub struct Salvage {
-    /// In the order in which they were written.
+    /// The fragments, in the order in which they were written.
     pub fragments: Vec<Fragment>,
     /// Whether the last fragment ends where the log did. If not, durable writes after it are lost.
     pub has_end: bool,

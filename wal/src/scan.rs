@@ -21,7 +21,7 @@ use crate::format::{
 /// The content in the place of the next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// Zeros, or no room for another write.
+    /// Zeros, or no space for another write.
     Blank,
     /// Bytes that are not of this segment, but of the file's earlier use under another id.
     Leftover,
@@ -85,7 +85,7 @@ struct Followed {
 #[derive(Debug)]
 pub(crate) struct SegmentScan {
     pub(crate) header: SegmentHeader,
-    /// From the segment's first write; `None` unless that one is sound.
+    /// The link in the segment's first write; `None` unless that write is sound.
     pub(crate) link: Option<Link>,
     pub(crate) events: Vec<Event>,
     /// The sound writes from the start.

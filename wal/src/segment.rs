@@ -267,7 +267,7 @@ pub struct Prepared<D: Disk> {
 }
 
 impl<D: Disk> Prepare<D> {
-    /// For a background task queue. Awaits each chunk of zeros before the next, so that appends are
+    /// Does the work, on a background task queue. Awaits each chunk of zeros before the next, so that appends are
     /// not held up.
     pub async fn run(mut self) -> Prepared<D> {
         let mut ready = None;

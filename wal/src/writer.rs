@@ -172,7 +172,7 @@ impl Window {
         self.in_flight.back().map_or(self.durable_end, |write| write.end)
     }
 
-    /// Notes that a write is durable and moves the boundary up to the first write that is not.
+    /// Records that a write is durable and moves the boundary up to the first write that is not.
     pub(crate) fn complete(&mut self, number: WriteNumber) -> WriteNumber {
         let nth =
             number.0.checked_sub(self.durable.0 + 1).and_then(|nth| usize::try_from(nth).ok());

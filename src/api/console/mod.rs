@@ -119,7 +119,7 @@ fn secure(mut response: Response<Bytes>) -> Response<Bytes> {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // The files change with the program.
+        // The files change with the binary.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     for (name, value) in fields {

@@ -38,9 +38,9 @@ const WHOLE_PART_OF_BUDGET: usize = 32;
 
 /// The requests and responses that wait on a connection.
 pub trait Backlog {
-    /// See [`Respond::under_way`].
+    /// Number of requests of the client's connection that have no response yet.
     fn under_way(&self) -> usize;
-    /// See [`Reply::congested`].
+    /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
 }
 
@@ -57,7 +57,7 @@ impl Backlog for OneAtATime {
     }
 }
 
-/// See the module's page.
+/// The state of one call of the gateway, shared by the service's reply and the HTTP response.
 pub(super) struct Exchange {
     route: &'static Route,
     memory: Arc<Memory>,

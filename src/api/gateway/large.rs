@@ -14,7 +14,7 @@ use crate::api::status::{Code, Status};
 /// The longest key and length of a field.
 const HEAD_BYTES_MAX: usize = 20;
 
-/// See the module's page.
+/// Converts one encoded response to JSON, part by part.
 pub(super) struct Writer {
     /// The messages that have begun and not ended, the outermost first.
     open: Vec<Object>,
@@ -38,7 +38,7 @@ struct Object {
 struct Malformed;
 
 impl Writer {
-    /// For a message of `bytes` bytes.
+    /// A writer for an encoded message of `bytes` bytes.
     pub(super) fn new(message: MessageDescriptor, bytes: usize) -> Self {
         let open = vec![Object { message, end: bytes, last: None }];
         Self { open, at: 0, rest: Vec::new(), bytes_end: None, has_begun: false }

@@ -45,7 +45,7 @@ use crate::fair::Memory;
 
 /// The beginnings of the gateway's paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
-/// Room for names, numbers and braces in a JSON request, beyond the size of its message.
+/// Space for names, numbers and braces in a JSON request, beyond the size of its message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 
 /// Settings from the service.

@@ -17,7 +17,7 @@ use crate::fair::{Held, Level, Memory};
 /// Bytes of an incomplete request that a stream may hold while memory is scarce.
 const SCARCE_BYTES_MAX: usize = 256 * 1024;
 
-/// See the module's page.
+/// Splits an HTTP body into the JSON objects of a request stream.
 pub(super) struct Requests {
     route: &'static Route,
     /// `None` once it has ended.

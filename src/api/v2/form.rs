@@ -8,7 +8,7 @@ use http::{Method, Request, header};
 use urd_base::go::quote;
 use urd_base::limits;
 
-/// See the module's page.
+/// The names and values in the query and the form body of a request.
 #[derive(Debug, Default)]
 pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
 

@@ -77,7 +77,7 @@ pub fn is_open_to_guests(limits: &Limits, view: &View) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Keys,
-    /// Its reads are linearizable.
+    /// Users and roles. Reads of them are linearizable.
     Auth,
     Other,
 }

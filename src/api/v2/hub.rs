@@ -22,7 +22,7 @@ const EVENTS_PER_WATCH_MAX: usize = 100;
 /// Events that are read before other tasks run.
 const EVENTS_PER_SLICE: usize = 256;
 
-/// See the module's page.
+/// The v2 watches of one shard, which wait for events.
 #[derive(Default)]
 pub struct Hub {
     watches: Slab<Watch>,
@@ -58,7 +58,7 @@ pub struct Tally {
 /// Why a watch has to read the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Missed {
-    /// There was no room for the event with this index.
+    /// There was no space for the event with this index.
     Since(u64),
     /// The history no longer had the events that the hub needed.
     All,

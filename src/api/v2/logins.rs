@@ -2,7 +2,7 @@
 
 use crate::auth::Passwords;
 
-/// See the module's page.
+/// A shard's cache of password checks for v2's requests.
 #[derive(Debug)]
 pub struct Logins {
     pub(super) passwords: Passwords,

@@ -6,7 +6,7 @@ use urd_store::v2::{Error, ErrorCode};
 
 use super::form::Form;
 
-/// See the module's page.
+/// The checked fields of a v2 request for a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parameters {
     pub value: Bytes,

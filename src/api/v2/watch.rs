@@ -27,7 +27,7 @@ pub fn follow<N: State>(node: &N) -> bool {
     !hub.is_empty() && hub.follow(&node.published().view)
 }
 
-/// See the module's page.
+/// The response to a v2 request with `wait=true`, whose body comes with the events.
 pub(super) struct Watch<N: Tasks + Watching> {
     node: Rc<N>,
     interest: Interest,

@@ -32,7 +32,7 @@ const PART_BYTES_MAX: usize = 256 * 1024;
 const REMOVALS_MAX: u32 = 10;
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// See the module's page.
+/// Makes calls to other services on behalf of the caller of a lock or an election.
 pub(super) struct Agent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,

@@ -97,7 +97,7 @@ impl<N: Leader> KeepAlives<N> {
         Poll::Pending
     }
 
-    /// Takes requests, as far as there is room. A status ends the stream.
+    /// Takes requests, as far as there is capacity. A status ends the stream.
     fn read(&mut self, context: &mut Context<'_>) -> Option<Status> {
         while !self.has_ended
             && self.waiting.len() < limits::KEEP_ALIVES_PER_STREAM

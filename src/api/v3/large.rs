@@ -1,6 +1,6 @@
 //! Responses that are too large to be encoded at once.
 //!
-//! Each part is encoded when the connection has room for it. A slow client costs only a position and the view that is
+//! Each part is encoded when the connection has space for it. A slow client costs only a position and the view that is
 //! read, so the number of large responses is not limited. The keys of a sort and the operations of a long transaction have to
 //! stay in memory, and count in its budget.
 
@@ -167,7 +167,7 @@ async fn send<N: Tasks>(
     while message.left() > 0 {
         let Some(wanted) = room(node, stream).await else { break };
         let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
-        // Other calls of the connection may have used the room.
+        // Other calls of the connection may have used the space.
         let Some(room) = room(node, stream).await else { break };
         let room = room.min(granted);
         let part;

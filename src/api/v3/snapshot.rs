@@ -27,7 +27,7 @@ use crate::fair::Share;
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 /// `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
-/// Room for the other fields of a `SnapshotResponse`.
+/// Space for the other fields of a `SnapshotResponse`.
 const HEAD_BYTES: usize = 64;
 
 /// `Snapshot`.

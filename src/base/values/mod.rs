@@ -14,7 +14,7 @@ use crate::url::Url;
 /// The error of Go's flag package for an invalid number, duration or boolean.
 const PARSE_ERROR: &str = "parse error";
 
-/// Upper bound of processor numbers. It keeps a range such as `0-4000000000` from using all memory.
+/// Upper bound of CPU numbers. It keeps a range such as `0-4000000000` from using all memory.
 pub const CPUS_MAX: usize = 8192;
 
 /// Parses a boolean in one of Go's spellings.
@@ -189,7 +189,7 @@ pub fn origins(text: &str) -> Result<Vec<String>, String> {
     Ok(if words.is_empty() { vec!["*".to_owned()] } else { words })
 }
 
-/// Parses a list of processors such as `0-3,5`. Sorts it and removes duplicates.
+/// Parses a list of CPUs such as `0-3,5`. Sorts it and removes duplicates.
 pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
     let number = |text: &str| -> Result<usize, String> {
         let number = text.trim();

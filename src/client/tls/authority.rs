@@ -80,7 +80,7 @@ pub struct Issued {
     pub certificate: String,
     /// The private key, PKCS#8.
     pub key: String,
-    /// Its serial number, to revoke it.
+    /// The certificate's serial number, which a revocation names.
     pub serial: Vec<u8>,
 }
 

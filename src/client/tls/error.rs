@@ -82,7 +82,7 @@ pub enum Cause {
 /// A fault that fails only the handshakes which depend on it. As in etcd, it does not prevent a start.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Flaw {
-    /// For a CA file: none of its certificates is valid now.
+    /// No certificate of a CA file is valid now.
     #[error("the certificate {0}")]
     OutOfDate(OutOfDate),
     /// A CA file has no certificate, so nobody is trusted.

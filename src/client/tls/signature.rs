@@ -90,12 +90,12 @@ fn pss_hash(parameters: &Any<'_>) -> Option<Hash> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// With the bits of the modulus.
+    /// An RSA key, with the bits of its modulus.
     Rsa(usize),
-    /// With the bits of NIST's curve.
+    /// An ECDSA key, with the bits of its NIST curve.
     Ecdsa(usize),
     Ed25519,
-    /// With the algorithm's identifier.
+    /// Any other key, with the identifier of its algorithm.
     Other(String),
 }
 

@@ -42,14 +42,14 @@ thread_local! {
 /// A connection with or without TLS.
 pub enum Stream<S> {
     Plain(S),
-    /// With TLS, after the handshake.
+    /// A TLS connection whose handshake is complete.
     Tls(Box<Encrypted<S>>),
 }
 
 pub struct Encrypted<S> {
     stream: S,
     pub(super) tls: Connection,
-    /// Received records for which `rustls` had no room yet.
+    /// Received records for which `rustls` had no space yet.
     undecrypted: Vec<u8>,
     /// Whether a client's first byte is still to come.
     is_new: bool,
@@ -201,7 +201,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Ok(())
     }
 
-    /// Decrypts received bytes while `rustls` has room. An empty slice means the end of the stream.
+    /// Decrypts received bytes while `rustls` has space. An empty slice means the end of the stream.
     fn decrypt(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         loop {
             self.tls.read_tls(&mut bytes)?;

@@ -63,7 +63,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Of equal keys, the newer run comes first.
+    /// Puts a run's cursor into the queue. Of equal keys, the newer run comes first.
     #[inline(always)]
     fn enqueue(&mut self, number: usize) {
         let Some(Entry { key, .. }) = self.cursors[number].entry else { return };

@@ -34,7 +34,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// By how much it changes the number of live keys.
+    /// How much this entry changes the number of live keys.
     pub(crate) fn weight(&self) -> i64 {
         i64::from(self.is_live) - i64::from(self.was_live)
     }

@@ -179,7 +179,7 @@ fn change_place(key: &[u8]) -> ChangePlace {
     ChangePlace { main: Revision(key.main), sub, is_deletion: key.is_deletion }
 }
 
-/// Adds an entry to the last leaf if it has room, or else to a new one.
+/// Adds an entry to the last leaf if it has space, or else to a new one.
 fn add(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
     let bytes = (key.len() + value_bytes) as u64;
     match leaves.last_mut() {
@@ -215,7 +215,7 @@ pub struct Export {
     ready: Bytes,
     /// Bytes of the database still to come.
     remaining: u64,
-    /// Of everything so far. `None` once it is written.
+    /// The hash of all bytes so far. `None` once it is written.
     hash: Option<Context>,
 }
 

@@ -34,7 +34,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// For changes of revisions after `after`.
+    /// Collects the changes of revisions after `after`.
     pub fn new(after: i64) -> Self {
         Self {
             after,

@@ -47,7 +47,7 @@ pub(in crate::net) struct Calls {
     woken: Cell<bool>,
     /// A stream waits until fewer bytes are queued.
     waiting: Cell<bool>,
-    /// Complete requests wait for room.
+    /// Complete requests wait for capacity.
     pub(super) parked: Cell<bool>,
 }
 
@@ -113,7 +113,7 @@ impl Calls {
         self.control.note_unread(unread, self.connections.tick());
     }
 
-    /// Wakes the streams that wait for room, if there is some. The connection's task calls this after each send.
+    /// Wakes the streams that wait for capacity, if there is some. The connection's task calls this after each send.
     pub(super) fn wake_waiting(&self) {
         if self.waiting.get() && self.session.borrow().has_room() {
             self.waiting.set(false);

@@ -125,7 +125,7 @@ struct Connection<S> {
     unread: Vec<u8>,
     /// Incomplete requests that began in this poll.
     opened: Vec<usize>,
-    /// Complete requests that wait for room, by slot and stream id. The slot may have a new stream by then.
+    /// Complete requests that wait for capacity, by slot and stream id. The slot may have a new stream by then.
     parked: VecDeque<(usize, u32)>,
     /// Requests that this poll has passed to the service.
     requests: usize,
@@ -175,7 +175,7 @@ impl<S: Service> Connection<S> {
         match (received, sent) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
             (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(&self.control),
-            // The poll has stopped reading for want of room, so no event of the socket will wake the task.
+            // The poll has stopped reading because the connection is at its limits, so no event of the socket will wake the task.
             _ if stopped && self.calls.session().sender.has_room() => context.waker().wake_by_ref(),
             (Ok(false), Ok(false)) => {}
         }
@@ -317,7 +317,7 @@ impl<S: Service> Connection<S> {
                 self.requests += 1;
                 return self.start_call(key, method, metadata, Bytes::new());
             }
-            // The same for a request stream of the JSON gateway.
+            // The JSON gateway gets a request stream now, and its messages as they arrive.
             Some(Target::Http(_)) if stream.request.messages.is_some() => {
                 let id = stream.id;
                 let Some(Target::Http(parts)) = stream.request.target.take() else { return };
@@ -356,7 +356,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Passes parked requests to the service while there is room.
+    /// Passes parked requests to the service while there is capacity.
     fn unpark(&mut self) {
         while self.requests < POLL_REQUESTS && self.calls.has_room() {
             let Some((key, stream)) = self.parked.pop_front() else { break };

@@ -50,7 +50,7 @@ pub(super) struct Sender {
     table: Table,
     /// The DATA frame at the end of `out`. More data of its stream is added to it.
     last_data: Option<LastData>,
-    /// See [`Sender::take_measurable`].
+    /// Whether HEADERS, DATA or WINDOW_UPDATE frames were written since the last call of [`Sender::take_measurable`].
     measurable: bool,
 }
 
@@ -109,7 +109,7 @@ impl Sender {
         self.last_data = None;
     }
 
-    /// Whether the buffer has room before it must be sent.
+    /// Whether the buffer has space before it must be sent.
     pub(super) fn has_room(&self) -> bool {
         self.out.len() - self.sent < self.bytes_max
     }

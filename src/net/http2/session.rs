@@ -93,7 +93,7 @@ pub(super) struct Session {
     pub(super) bodies_bytes: usize,
 
     pub(super) sender: Sender,
-    /// Slots of streams that can write pending data when there is room.
+    /// Slots of streams that can write pending data when there is space.
     pub(super) ready: VecDeque<usize>,
     /// Bytes of pending data of all streams.
     pub(super) queued: usize,

@@ -84,7 +84,7 @@ pub(super) struct Response {
     pub(super) begun: bool,
     /// Encoding of the messages: that of the request.
     pub(super) encoding: Encoding,
-    /// Data that waits for a window or for room in the send buffer.
+    /// Data that waits for a window or for space in the send buffer.
     pub(super) pending: VecDeque<Bytes>,
     /// Bytes of a message in parts that the service has not passed yet.
     pub(super) missing: usize,

@@ -47,7 +47,6 @@ pub struct GrpcProxy {
     /// `--endpoints-auto-sync-interval`; zero means never.
     pub sync_interval: Duration,
     pub connections: net::Options,
-    /// See [`Settings`].
     pub settings: Settings,
 }
 

@@ -23,7 +23,7 @@ pub struct Proxy {
     pub(super) client: Client,
     pub(super) settings: Settings,
     pub(super) hub: RefCell<Hub>,
-    /// By token.
+    /// The lease renewals of clients, by their token.
     pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, Rc<Renewals>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,

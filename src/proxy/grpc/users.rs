@@ -66,7 +66,7 @@ impl Users {
         }
     }
 
-    /// Notes that the cluster has accepted the token.
+    /// Records that the cluster has accepted the token.
     pub(super) fn accept(&mut self, identity: &Identity, token: &Option<Bytes>) {
         if let (Identity::User(name), Some(token)) = (identity, token) {
             self.accepted.insert(name.clone(), token.clone());

@@ -17,9 +17,9 @@ use crate::server::error::RunError;
 pub const DIRECTORY: &str = "fixtures";
 
 pub struct Certificates {
-    /// For clients. `None` if no address for clients uses TLS.
+    /// The identity towards clients. `None` if no address for clients uses TLS.
     pub client: Option<Arc<Identity>>,
-    /// For other members. Needed even if this member's own peer URLs do not use TLS, since those of others may.
+    /// The identity towards other members. Needed even if this member's own peer URLs do not use TLS, since those of others may.
     pub peer: Arc<Identity>,
 }
 

@@ -27,7 +27,7 @@ struct Counted {
     sent: u64,
 }
 
-/// See the module's page.
+/// A shard together with its client connections.
 pub struct Frontend {
     shard: Rc<Shard>,
     connections: Rc<net::Connections>,

@@ -63,7 +63,7 @@ pub async fn finish(accepting: Vec<Task<()>>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    /// That of members.
+    /// The frames that members exchange.
     Frames,
     Tls,
 }

@@ -16,7 +16,7 @@ use super::signal::Signal;
 use crate::server::mesh::ToLog;
 use crate::server::system::memory_pressure::Prefetcher;
 
-/// See the module's page.
+/// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {
     events: RefCell<VecDeque<Event<runtime::Disk>>>,
     signal: Signal,
@@ -88,7 +88,7 @@ impl Inbox {
         .detach();
     }
 
-    /// Notes a request of a peer. The receiver gets the member's response.
+    /// Records a request of a peer. The receiver gets the member's response.
     pub fn expect_response(&self) -> (Ticket, oneshot::Receiver<PeerResponse>) {
         let (sender, receiver) = oneshot::channel();
         (self.tickets.borrow_mut().insert(sender), receiver)

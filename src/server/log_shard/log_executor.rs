@@ -269,7 +269,7 @@ impl LogExecutor {
 
     fn member_settings(&self) -> Settings {
         let config = &self.config;
-        // In a new cluster no member can go back to an older program, so the cluster version is raised at once.
+        // In a new cluster no member can go back to an older release, so the cluster version is raised at once.
         let upgrade_after = match self.claim.begins_cluster() {
             true => Duration::ZERO,
             false => limits::HEALTH_INTERVAL,

@@ -24,7 +24,7 @@ use crate::server::start::member_list;
 use crate::server::system::stop::Stop;
 use crate::server::tasks::member_reports;
 
-/// See the module's page.
+/// Handles the messages and requests that the transport receives from other members.
 pub struct PeerService {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<Shared>,

@@ -3,10 +3,10 @@
 //! [`member::snapshots`](urd_member::snapshots) describes why a member needs one, and how it is installed. Each travels on a
 //! separate connection, and another thread reads its pages.
 //!
-//! A snapshot shares the disk, the network and both ends' processors with writes. So the receiver pauses after each piece as long
+//! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses after each piece as long
 //! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses [`PAUSES`] times as
 //! long as that took. It does not pause while nobody writes, or if the entries that follow the snapshot, which are kept
-//! in memory, have used up more of their room than is sent of the snapshot ([`Pace`]).
+//! in memory, have used up more of their allowance than is sent of the snapshot ([`Pace`]).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), took * PAUSES);
         assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), Duration::ZERO, "nobody writes");
         assert_eq!(pace.pause(took * 100, 0.1, (Index(6), usual)), SENDER_PAUSE_MAX);
-        // A tenth of the room is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
+        // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
         let tenth = usual + ROOM_BYTES / 10;
         assert_eq!(pace.pause(took, 0.2, (Index(7), tenth)), took * PAUSES);
         assert_eq!(pace.pause(took, 0.05, (Index(8), tenth)), Duration::ZERO);

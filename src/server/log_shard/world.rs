@@ -42,11 +42,11 @@ use crate::server::shard::tokens;
 use crate::server::shard::{Shared, unix_nanoseconds};
 use crate::server::start::member_list;
 
-/// See the module's page.
+/// The server's implementation of the member's world: executor, disk, mesh and connections to peers.
 pub struct ServerWorld {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<Shared>,
-    /// In the order of the shards' numbers.
+    /// The port to each shard, in the order of the shards' numbers.
     pub ports: Vec<Rc<Port>>,
     pub transport: Rc<Transport>,
     pub data_dir: PathBuf,
@@ -121,7 +121,7 @@ impl World for ServerWorld {
         None
     }
 
-    /// Notes in the data directory if the first release cannot read the checkpoint.
+    /// Records in the data directory if the first release cannot read the checkpoint.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static {
         let data_dir = (format > Format::V1).then(|| self.data_dir.clone());
         async move {

@@ -55,9 +55,9 @@ pub type ShardEnd = (SendingEnd<ToLog>, ReceivingEnd<ToShard>);
 
 /// The two ends of the channels between the log shard and one other shard, before their executors run.
 pub struct Link {
-    /// For the log shard.
+    /// The ends that the log shard uses.
     pub log_end: (SendingEnd<ToShard>, ReceivingEnd<ToLog>),
-    /// For the other shard.
+    /// The ends that the other shard uses.
     pub shard_end: ShardEnd,
 }
 
@@ -106,7 +106,7 @@ impl<T: Send + 'static> Outbox<T> {
         outbox
     }
 
-    /// Sends `message`, now or as soon as there is room. It is dropped if the other executor has ended.
+    /// Sends `message`, now or as soon as there is capacity. It is dropped if the other executor has ended.
     pub fn post(&self, message: T) {
         if self.draining.get() {
             self.queue.borrow_mut().push_back(message);

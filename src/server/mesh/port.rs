@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::{Outbox, ToShard};
 use crate::server::listeners::frontend::Frontend;
 
-/// See the module's page.
+/// Carries messages from the log shard's executor to one shard.
 pub enum Port {
     /// The shard on the same executor.
     Local(Rc<Frontend>),

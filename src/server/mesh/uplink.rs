@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::{Outbox, ToLog};
 use crate::server::log_shard::inbox::Inbox;
 
-/// See the module's page.
+/// Carries messages from one shard to the log shard.
 pub enum Uplink {
     /// This shard is on the log shard's executor.
     Local(Rc<Inbox>),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use urd_base::ids::Revision;
 
-/// See the module's page.
+/// What the log shard must know about the watchers of one shard. Both share it without a lock.
 #[derive(Default)]
 pub struct Watching {
     pub has_watchers: AtomicBool,

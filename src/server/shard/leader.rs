@@ -8,7 +8,7 @@ use urd_base::ids::MemberId;
 
 use super::unix_nanoseconds;
 
-/// See the module's page.
+/// Tracks the leader as one shard sees it, and since when there has been none.
 pub(super) struct LeaderWatch {
     /// The time since which no leader is known.
     lost_at: Cell<Option<Instant>>,
@@ -27,7 +27,7 @@ impl LeaderWatch {
         }
     }
 
-    /// Takes note of the current leader. It counts as lost after `patience`.
+    /// Records the current leader. It counts as lost after `patience`.
     pub(super) fn note(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
         self.since(leader);
         let lost_at = match leader {

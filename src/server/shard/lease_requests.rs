@@ -15,7 +15,7 @@ type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);
 /// Requests about leases.
 pub(super) struct LeaseRequests {
     open: RefCell<Vec<(Key, LeaseRequest)>>,
-    /// For the requests in `open`, and for those that were sent.
+    /// The waiters of the requests in `open`, and of the requests that were sent.
     waiters: RefCell<Slab<Waiter>>,
     /// Chooses ids for new leases.
     pub(super) ids: RefCell<SplitMix64>,

@@ -58,12 +58,12 @@ use crate::fair::Turns;
 use crate::metrics::Calls;
 
 /// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
-/// find room.
+/// find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
 /// Interval at which requests are checked for timeouts.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// See the module's page.
+/// The state of one executor that serves clients, with the requests that it has sent to the log shard.
 pub struct Shard {
     id: usize,
     shared: Arc<Shared>,

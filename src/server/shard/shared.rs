@@ -24,7 +24,7 @@ use crate::server::system::progress::Progress;
 use crate::server::tasks::member_reports::MemberReports;
 use crate::server::tasks::observers::Observers;
 
-/// See the module's page.
+/// The data that all shards of a member share.
 pub struct Shared {
     pub identity: Identity,
     /// The id, the name and the client URLs of this member, which it publishes in the table of members.
@@ -53,7 +53,7 @@ pub struct Shared {
     pub slow: Arc<SlowLog>,
     /// Counters for v2's statistics.
     pub v2_tally: Arc<Tally>,
-    /// The processors that the shards run on.
+    /// The CPUs that the shards run on.
     pub cpus: Vec<usize>,
     /// The watchers of each shard.
     pub watching: Vec<Watching>,
@@ -61,7 +61,7 @@ pub struct Shared {
     pub bytes_in_use: AtomicU64,
     /// Requested defragmentations.
     pub defragment: Arc<Requests>,
-    /// For the service manager's watchdog.
+    /// The progress of shards and log writes, for the service manager's watchdog.
     pub progress: Progress,
     /// The busiest prefixes and clients, if the console is enabled.
     pub busiest: Option<Arc<Busiest>>,

@@ -1,6 +1,6 @@
 //! When the slices of large reads run: after everything else that is ready.
 //!
-//! A shard that is always at work has no claim to its processor when another program needs it too, and then a put has to wait
+//! A shard that is always at work has no claim to its CPU when another process needs it too, and then a put has to wait
 //! for the scheduler. So while the shard has to wait and there are writes, large reads pause after each slice ([`Pace`]).
 
 use std::fs::File;
@@ -17,12 +17,12 @@ use crate::api::node::State;
 /// A timer of this length expires when no task can run. Before that, the executor looks for new packets. A task that
 /// yields would keep it from that for up to 100 ms (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
-/// The first pause after a slice while the processor is shared. It doubles as long as the shard has to wait.
+/// The first pause after a slice while the CPU is shared. It doubles as long as the shard has to wait.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
-/// How often to look whether the shard had to wait for its processor.
+/// How often to look whether the shard had to wait for its CPU.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// The shard shares its processor if it has waited for more than this part of the time.
+/// The shard shares its CPU if it has waited for more than this part of the time.
 const WAITED_PART: u32 = 20;
 /// How often to look whether there is memory again.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(1);
@@ -50,11 +50,11 @@ pub(super) async fn grant_turns(shard: Rc<Shard>) {
     }
 }
 
-/// How long the shard's thread was ready and had to wait for a processor, as the kernel counts it.
+/// How long the shard's thread was ready and had to wait for a CPU, as the kernel counts it.
 struct Waits(Option<File>);
 
 impl Waits {
-    /// Of the calling thread.
+    /// Opens the kernel's counter for the calling thread.
     fn open() -> Self {
         // Some kernels do not count it.
         Self(File::open("/proc/thread-self/schedstat").ok())

@@ -1,4 +1,4 @@
-//! The processors that shards run on.
+//! The CPUs that shards run on.
 
 use std::hash::{Hash, Hasher};
 use std::io;
@@ -15,8 +15,8 @@ use crate::config::{Config, ListenAddress, ListenUrl};
 #[error("{0}")]
 pub struct CpuError(String);
 
-/// The processors of a member's shards, the log shard's first. There is a shard for each processor, unless `--shards` or
-/// `--cpus` differ, or the control group's limits are too low.
+/// The CPUs of a member's shards, the log shard's first. There is a shard for each CPU, unless `--shards` or
+/// `--cpus` differ, or the cgroup's limits are too low.
 pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     let allowed = usable()?;
     let first = config.index_on_host().map_or_else(
@@ -39,7 +39,7 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     Ok(assign(config.shards, chosen, first))
 }
 
-/// The processor of a server with one shard. `salt` distinguishes it from other servers.
+/// The CPU of a server with one shard. `salt` distinguishes it from other servers.
 pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
     let cpus = assign(NonZeroUsize::new(1), &usable()?, hash(salt));
     cpus.first().copied().ok_or_else(none)
@@ -53,7 +53,7 @@ fn usable() -> Result<Vec<usize>, CpuError> {
     allowed().map_err(|error| CpuError(format!("find out the processors: {error}")))
 }
 
-/// How many processors the control groups of this process allow it to keep busy (`cpu.max`, `cpu.cfs_quota_us`), rounded down,
+/// How many CPUs the cgroups of this process allow it to keep busy (`cpu.max`, `cpu.cfs_quota_us`), rounded down,
 /// but at least one.
 fn quota() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
@@ -65,7 +65,7 @@ fn with_room(shards: NonZeroUsize, memory: Option<u64>) -> Option<NonZeroUsize> 
     NonZeroUsize::new(usize::try_from(room).unwrap_or(usize::MAX).clamp(1, shards.get()))
 }
 
-/// A processor for each shard, in turn. The log shards are the busiest, so `first` differs between the servers of a machine.
+/// A CPU for each shard, in turn. The log shards are the busiest, so `first` differs between the servers of a machine.
 fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first: u64) -> Vec<usize> {
     let count = shards.map_or(cpus.len(), NonZeroUsize::get);
     let first = first % (cpus.len().max(1) as u64);
@@ -73,7 +73,7 @@ fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first: u64) -> Vec<usize
     cpus.iter().copied().cycle().skip(first).take(count).collect()
 }
 
-/// The processors that this thread may use, ascending.
+/// The CPUs that this thread may use, ascending.
 fn allowed() -> io::Result<Vec<usize>> {
     let set = sched_getaffinity(None)?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())

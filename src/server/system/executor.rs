@@ -1,4 +1,4 @@
-//! Starts the executors of shards, each on its thread and processor.
+//! Starts the executors of shards, each on its thread and CPU.
 
 use std::future::Future;
 use std::io;
@@ -13,7 +13,7 @@ use super::stop::{POLL_INTERVAL, Stop};
 use crate::server::error::RunError;
 
 /// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
-/// processor for one preemption interval. This timer wakes it.
+/// CPU for one preemption interval. This timer wakes it.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a start waits until a new executor runs its first task. An executor that fell asleep before it never does.
 const EXECUTOR_START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ static NUMBER: AtomicUsize = AtomicUsize::new(1);
 
 /// Starts an executor on a new thread, and returns once `body` has begun there.
 ///
-/// glommio's executor falls asleep with a runnable task if its thread has to wait for a processor, just before that task, for as
+/// glommio's executor falls asleep with a runnable task if its thread has to wait for a CPU, just before that task, for as
 /// long as its preemption timer runs (100 ms): `run_task_queues` then runs nothing because it should yield, and
 /// glommio takes that for an empty queue. Any timer or message wakes the executor, but there is none at the start. So an
 /// executor that does not begin within [`EXECUTOR_START_TIMEOUT`] is left asleep, and another one is started.

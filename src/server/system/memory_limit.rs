@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The smallest of `--memory-limit`, the limits of the control groups, and what the machine has, in bytes.
+/// The smallest of `--memory-limit`, the limits of the cgroups, and what the machine has, in bytes.
 pub fn of(given: Option<u64>) -> u64 {
     let limits = [given, of_this_process(), of_this_machine()];
     limits.into_iter().flatten().min().unwrap_or(u64::MAX)
@@ -16,7 +16,7 @@ fn of_this_machine() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// The smallest limit of this process's control groups and of those above them, in bytes. `None` if there is none.
+/// The smallest limit of this process's cgroups and of those above them, in bytes. `None` if there is none.
 pub fn of_this_process() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     smallest(&groups, |file| fs::read_to_string(file).ok())

@@ -1,11 +1,11 @@
-//! Notices when memory is short, and reads pages of the checkpoint on threads beside the log shard's.
+//! Detects memory pressure, and reads pages of the checkpoint on threads beside the log shard's.
 //!
-//! The member's part is in [`member::prefetch`](urd_member::prefetch). While memory is short, reads of connections on the log
+//! The member's part is in [`member::prefetch`](urd_member::prefetch). Under memory pressure, reads of connections on the log
 //! shard's executor are made by threads, too ([`Prefetcher::reads`]), and the kernel must not read ahead: that would push
 //! out pages that are needed.
 //!
-//! Memory is short after some major page faults, and for as long as the process reads pages from the disk. Prefetching looks up
-//! the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
+//! Memory pressure begins after some major page faults, and lasts while the process reads pages from the disk. Prefetching looks
+//! up the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
 //! Merges and backups read it on other threads, and do not count.
 
 use std::cell::Cell;
@@ -22,8 +22,8 @@ use urd_runtime::Pool;
 
 /// How often to look at most.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Faults within [`WINDOW`] from which on memory is short. One fault may cost ten milliseconds if much is read ahead. Fewer
-/// faults are normal, for example for a page of the program that is used for the first time.
+/// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
+/// faults are normal, for example for a page of the binary that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
 /// Prefetching this many writes takes a millisecond, about as long as a slow disk reads a page.
 const REVISIONS_PER_READ: u64 = 250;
@@ -46,7 +46,7 @@ struct Look {
     faults: u64,
     /// Pages that were read from a disk. Those that were requested ahead cause no fault.
     reads: u64,
-    /// Those of these pages that the log shard has waited for, or that were prefetched.
+    /// Pages read from a disk that the log shard has waited for, or that were prefetched.
     misses: u64,
     revision: u64,
 }
@@ -100,7 +100,7 @@ impl Growth {
     }
 }
 
-/// Whether memory is short.
+/// Whether there is memory pressure.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pressure {
     looked: Option<Instant>,
@@ -142,7 +142,7 @@ impl Pressure {
     }
 }
 
-/// See the module's page.
+/// Detects memory pressure, and has the threads that prefetch pages for the log shard.
 pub struct Prefetcher {
     pressure: Cell<Pressure>,
     /// Prefetches for the member.
@@ -180,7 +180,7 @@ impl Prefetcher {
         })
     }
 
-    /// Whether memory is short.
+    /// Whether there is memory pressure.
     pub fn is_on(&self) -> bool {
         self.pressure.get().is_on()
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// For each shard, when it was last seen to run.
 pub struct Progress {
     start: Instant,
-    /// In milliseconds since `start`.
+    /// When each shard last ran, in milliseconds since `start`.
     shards: Vec<AtomicU64>,
     /// When the oldest incomplete write to the log began, in the same unit; [`u64::MAX`] if there
     /// is none.
@@ -20,14 +20,14 @@ impl Progress {
         Self { start: Instant::now(), shards, write: AtomicU64::new(u64::MAX) }
     }
 
-    /// Notes that a shard was running at `now`.
+    /// Records that a shard was running at `now`.
     pub fn note_shard(&self, shard: usize, now: Instant) {
         if let Some(noted) = self.shards.get(shard) {
             noted.store(self.milliseconds(now), Ordering::Relaxed);
         }
     }
 
-    /// Notes when the oldest incomplete write to the log began, if there is one.
+    /// Records when the oldest incomplete write to the log began, if there is one.
     pub fn note_write(&self, begun: Option<Instant>) {
         let begun = begun.map_or(u64::MAX, |begun| self.milliseconds(begun));
         self.write.store(begun, Ordering::Relaxed);

@@ -53,7 +53,7 @@ pub enum Missing {
         needed >> 20
     )]
     MemoryLimit {
-        /// The limit of its control group, in bytes.
+        /// The limit of its cgroup, in bytes.
         allowed: u64,
         needed: u64,
         shards: usize,

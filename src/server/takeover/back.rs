@@ -48,7 +48,7 @@ pub enum Error {
 pub struct Member {
     pub identity: StoredIdentity,
     pub hard_state: HardState,
-    /// With all entries that are known to be committed.
+    /// The store, with all entries applied that are known to be committed.
     pub store: Store,
     /// The later entries.
     pub tail: Vec<Entry>,
@@ -87,7 +87,7 @@ impl Revert {
     /// Returns the directory in which Urd's files are kept.
     ///
     /// # Errors
-    /// See [`enum@Error`].
+    /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
     pub fn run(&self, member: Member, options: Options) -> Result<PathBuf, Error> {
         if let Some(other) = etcd_paths::data(&self.data_dir) {
             let state = crate::config::state_dir(&self.data_dir);

@@ -84,7 +84,7 @@ pub enum Phase {
 /// A step of the migration, proposed by the leader.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// `None` if this program does not know the step.
+    /// `None` if this release does not know the step.
     #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub step: Option<Step>,
 }
@@ -118,7 +118,7 @@ pub enum Step {
     /// Ends the migration: the cluster takes writes from here on.
     #[prost(message, tag = "10")]
     Finish(Finish),
-    /// Notes that only changes of keys can be missing; see [`Mirror::is_settled`].
+    /// Records that only changes of keys can be missing; see [`Mirror::is_settled`].
     #[prost(message, tag = "11")]
     Settled(Settled),
     /// Lets held leases expire, after the migration. Needs `Feature::MigrationHold`.
@@ -136,7 +136,7 @@ impl Request {
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
     }
 
-    /// The same step in parts that each make one revision at most.
+    /// This step in parts that each make one revision at most.
     pub(super) fn revisions(&self) -> Vec<Self> {
         let Some(Step::Changes(request)) = &self.step else { return vec![self.clone()] };
         if request.has_more || request.changes.is_empty() {
@@ -189,7 +189,7 @@ pub struct Changes {
     /// [`Mirror::revision`] before them.
     #[prost(int64, tag = "1")]
     pub after: i64,
-    /// In the order of revisions and sub-revisions.
+    /// The changes, in the order of revisions and sub-revisions.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<Change>,
     /// The newest revision that etcd has reported.
@@ -241,7 +241,7 @@ impl Change {
         }
     }
 
-    /// `None` if this program cannot read it.
+    /// `None` if this release cannot read it.
     pub(super) fn stored_value(&self) -> Option<Value<'_>> {
         let form = Form::from_number(u8::try_from(self.form).ok()?)?;
         Some(Value::stored(form, &self.value)).filter(|value| value.is_sound())
@@ -280,7 +280,7 @@ pub struct Users {
     pub is_enabled: bool,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// With password hashes.
+    /// The users, with their password hashes.
     #[prost(message, repeated, tag = "3")]
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]

@@ -137,7 +137,7 @@ fn invalid_entries_are_refused_with_a_reason() {
         decode(&[FORMAT_VERSION, 4, 0, 0, 0, 0, 25, 0, 0, 0, 0]),
         DecodeError::Kind { at: 6, found: 25 }
     );
-    // A step that a newer program has added.
+    // A step that a newer release has added.
     assert_eq!(decode(&[FORMAT_VERSION, 20, 0, 0, 0, 0]), DecodeError::Mirror { at: 1 });
     // A caller without a request after it.
     let caller = [18, 2, 0, 0, 0, 16, 1];

@@ -92,7 +92,7 @@ fn damaged_values_are_found() {
     assert!(readable < value.len(), "some damage makes a value unreadable");
 }
 
-/// Programs that know only plain values refuse the format.
+/// Releases that know only plain values refuse the format.
 #[test]
 fn a_checkpoint_with_compressed_values_has_another_format() {
     let disk = MemoryDisk::new(512);

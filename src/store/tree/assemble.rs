@@ -302,7 +302,7 @@ struct Builder {
     header: Header,
     /// `None` once the root is complete.
     wanted: Option<Wanted>,
-    /// From the root down.
+    /// The nodes that are not complete yet, from the root down.
     stack: Vec<Frame>,
     order: Order,
     records: u64,

@@ -248,7 +248,7 @@ impl Build {
         }
     }
 
-    /// Adds a page to a branch. If there is no room, begins the next branch and returns the full one.
+    /// Adds a page to a branch. If there is no space, begins the next branch and returns the full one.
     fn extend(&mut self, branch: &mut Branch, child: Child) -> Option<Child> {
         let bytes = SLOT_BYTES + BRANCH_HEAD_BYTES;
         let is_full = branch.bytes + bytes + child.key_bytes() > USABLE_BYTES;

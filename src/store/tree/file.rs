@@ -28,7 +28,7 @@ pub(super) const META_FREE_AT: usize = 64;
 pub(super) const META_INDEX_AT: usize = 72;
 pub(super) const META_TERM_AT: usize = 80;
 
-/// The format of a checkpoint. A program refuses formats that it does not know. Pages have the same layout in all of them;
+/// The format of a checkpoint. A release refuses formats that it does not know. Pages have the same layout in all of them;
 /// the records differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
@@ -43,7 +43,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The newest format that this program reads.
+    /// The newest format that this release reads.
     pub(crate) const NEWEST: Self = Self::V3;
     const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
 
@@ -69,7 +69,7 @@ pub struct Stamp {
 /// The meta page of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// The format that a program must understand to read the records.
+    /// The format that a release must understand to read the records.
     pub format: Format,
     /// Counts the file's checkpoints from 1.
     pub number: u64,

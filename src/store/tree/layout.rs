@@ -7,7 +7,7 @@ use urd_base::ids::PageId;
 use super::damage::Mismatch;
 
 pub(super) const PAGE_BYTES: usize = 4096;
-/// The end of a page's room, which exists in a file only: its checksum, which no page in memory can hold, because a
+/// The end of a page's space, which exists in a file only: its checksum, which no page in memory can hold, because a
 /// published page is shared and never written again. Sixteen bytes are also the two counters that `Arc` puts in front
 /// of the body, so that a page fills an allocator's 4 KiB block and not a fraction of the next size.
 pub(super) const TRAILER_BYTES: usize = 16;

@@ -2,7 +2,7 @@
 //!
 //! This release only converts it. [`Tree`] reads a file, and [`build`] makes one from sorted records. [`export`] and [`import`]
 //! make and receive the stream that such releases send as a snapshot, and that their archives have. `FORMAT.md` specifies the
-//! bytes, and `store::trees` the records.
+//! bytes, and the module `trees` the records.
 
 mod assemble;
 pub mod build;

@@ -90,7 +90,7 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
     Ok(whole)
 }
 
-/// Checks a meta page against a file of `end` pages. A valid checksum does not prove that this program wrote it.
+/// Checks a meta page against a file of `end` pages. A valid checksum does not prove that Urd wrote it.
 fn check_meta(meta: &Meta, end: PageId) -> Result<(), String> {
     let checkpoint = format!("checkpoint {} of {} pages", meta.number, meta.end);
     if meta.end > end {

@@ -28,14 +28,14 @@ pub(super) const HEADER_BYTES: usize = 26;
 pub(super) const SLOT_BYTES: usize = 6;
 pub(super) const SLOT_HEAD_AT: usize = 0;
 pub(super) const SLOT_OFFSET_AT: usize = 4;
-/// Room for slots and cells.
+/// Space for slots and cells.
 pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
 
 /// The longest cell: two always fit, so a page that overflows by one cell always splits into two that do not.
 pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
 /// Longer keys of records are in runs.
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
-/// Longer separators are in runs. So a branch has room for 14 children at least, which bounds the depth.
+/// Longer separators are in runs. So a branch has space for 14 children at least, which bounds the depth.
 pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
 /// Length limit of the common prefix: a head must lie within the part that a cell keeps of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
@@ -144,7 +144,7 @@ impl Node {
         u16_at(&self.bytes, HEAP_START_AT)
     }
 
-    /// Room left for slots and cells, with the holes.
+    /// Space left for slots and cells, with the holes.
     pub(super) fn free_bytes(&self) -> usize {
         self.gap_bytes() + u16_at(&self.bytes, HOLES_AT)
     }
@@ -153,7 +153,7 @@ impl Node {
         USABLE_BYTES - self.free_bytes()
     }
 
-    /// Whether there is room for another cell of `len` bytes.
+    /// Whether there is space for another cell of `len` bytes.
     pub(super) fn fits(&self, len: usize) -> bool {
         self.free_bytes() >= len + SLOT_BYTES
     }
@@ -222,7 +222,7 @@ impl Node {
         self.cell_len_in(&self.bytes, self.slot(index))
     }
 
-    /// Inserts a record before cell `index`. There must be room.
+    /// Inserts a record before cell `index`. There must be space.
     pub(super) fn insert_record(&mut self, index: usize, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Leaf);
         cell.write(self.insert_cell(index, cell.len()));
@@ -231,7 +231,7 @@ impl Node {
         self.add_sum(u64::from(cell.counted));
     }
 
-    /// Inserts a child before cell `index`. There must be room.
+    /// Inserts a child before cell `index`. There must be space.
     pub(super) fn insert_branch(&mut self, index: usize, cell: &BranchCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Branch);
         cell.write(self.insert_cell(index, cell.len()));
@@ -306,7 +306,7 @@ impl Node {
         &mut self.bytes[at..at + len]
     }
 
-    /// The room between the slots and the heap.
+    /// The space between the slots and the heap.
     fn gap(&self) -> Range<usize> {
         slot_at(self.count())..self.heap_start()
     }
@@ -397,7 +397,7 @@ pub(super) struct Trend {
     index: usize,
     /// Number of latest insertions, up to three, that each came right after the one before.
     rising: usize,
-    /// The same for insertions right before the one before.
+    /// Number of latest insertions that each came right before the previous one.
     falling: usize,
 }
 

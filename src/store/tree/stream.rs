@@ -47,7 +47,7 @@ pub(super) const END_BYTES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The format that a program must understand to read the records.
+    /// The format that a release must understand to read the records.
     pub format: Format,
     /// The version of the snapshot.
     pub version: u64,

@@ -140,7 +140,7 @@ struct Change<'a> {
     numbers: &'a mut Numbers,
     now: i64,
     bound: u64,
-    /// See [`Progress::content`].
+    /// The beginning of the keys in a removed directory, until they are removed too.
     content: &'a mut Option<Vec<u8>>,
 }
 

@@ -74,7 +74,7 @@ impl Path {
         Self::is_text_within(&self.0, above)
     }
 
-    /// The same for a path as text.
+    /// Whether the text `path` is `above`, or in that directory at any depth.
     pub(super) fn is_text_within(path: &str, above: &str) -> bool {
         if above == "/" {
             return path.starts_with('/');

@@ -17,7 +17,7 @@ pub(crate) fn prefetch(view: &View, request: &Request, budget: usize) -> usize {
     prefetch.spent
 }
 
-/// The same for expired nodes.
+/// Reads the pages that the removal of expired nodes needs. Returns how much of `budget` it has spent.
 pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) -> usize {
     let mut prefetch = Prefetch { view, budget, spent: 0 };
     prefetch.expiry(request);

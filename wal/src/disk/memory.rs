@@ -106,7 +106,7 @@ struct Piece {
     number: u64,
     offset: usize,
     data: Vec<u8>,
-    /// Of the handle that the piece was written through.
+    /// The durability of the handle that the piece was written through.
     durability: Durability,
     progress: Progress,
 }
@@ -163,7 +163,7 @@ struct State {
     random: Random,
     /// The write of a dead process arrives at one in this many operations.
     orphan_odds: u64,
-    /// See [`MemoryDisk::set_lying`].
+    /// Whether writes are reported as durable although a power cut can lose them.
     lies: bool,
 }
 

@@ -123,7 +123,7 @@ pub trait File: 'static {
     /// Makes all writes that have returned durable, the file's size included.
     fn sync(&self) -> impl Future<Output = io::Result<()>>;
 
-    /// Reserves room up to `bytes`, and extends the file to that length if it is shorter. When the disk
+    /// Reserves space up to `bytes`, and extends the file to that length if it is shorter. When the disk
     /// is full, the file stays as it is and reserves nothing. A file system without `fallocate` only extends it.
     fn allocate(&self, bytes: u64) -> impl Future<Output = io::Result<()>>;
 

@@ -127,7 +127,7 @@ pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<()> {
     let before = file.metadata()?.len();
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(()),
-        // This file system cannot reserve room.
+        // This file system cannot reserve space.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.max(before)),
         Err(error) => {
             // ext4 allocates what is free before it reports a full disk.

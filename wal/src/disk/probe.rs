@@ -28,7 +28,7 @@ pub(super) const MEMORY_ALIGNMENT: usize = 4096;
 /// How a directory can be written.
 #[derive(Debug)]
 pub(super) struct Capabilities {
-    /// With `O_DIRECT`, and not through the page cache.
+    /// Whether writes use `O_DIRECT`, and bypass the page cache.
     pub is_direct: bool,
     /// Whether [`uring::File`] works here.
     pub suits_ring: bool,
@@ -78,7 +78,7 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
 /// What `O_DIRECT` requires, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Alignment {
-    /// Of offsets and lengths.
+    /// The alignment of offsets and lengths.
     offset: u32,
     memory: u32,
 }

@@ -130,7 +130,7 @@ impl AsMut<[u8]> for RealBuffer {
 /// An open file of a [`RealDisk`].
 pub struct RealFile<T> {
     ring: Option<uring::File>,
-    /// For blocking calls.
+    /// The descriptor for blocking calls.
     file: Arc<fs::File>,
     disk: RealDisk<T>,
 }

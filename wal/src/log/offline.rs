@@ -42,7 +42,7 @@ impl<D: ReadDisk> Offline<D> {
         &self.warnings
     }
 
-    /// Size of the segments, with their unused room.
+    /// Size of the segments, with their unused space.
     pub fn bytes(&self) -> u64 {
         self.scan.chain.iter().map(|segment| u64::from(segment.header.bytes)).sum()
     }

@@ -22,7 +22,7 @@ impl<D: Disk> Log<D> {
         Entries::new(&self.disk, &self.index, segments, self.window.durable_end())
     }
 
-    /// See [`Entries::read`].
+    /// Reads the durable entries in `lo..hi`, up to about `bytes_max`. It blocks the thread, as [`Entries::read`] does.
     pub fn read(
         &self,
         lo: u64,

@@ -1,6 +1,6 @@
 //! Writes that wait for space on the disk.
 //!
-//! A file system that copies on write, such as btrfs or ZFS, needs new room to overwrite a prepared segment. If it has none, the
+//! A file system that copies on write, such as btrfs or ZFS, needs new space to overwrite a prepared segment. If it has none, the
 //! write fails, and any part of it may be on the disk. To recovery that is a write in flight. So the write stays in flight, and
 //! is repeated with the same bytes at the same offset. Every attempt writes all bytes, and relies on nothing from an earlier one.
 

@@ -208,7 +208,7 @@ impl Run {
         entries
     }
 
-    /// False if there was no room yet.
+    /// False if there was no space yet.
     fn append(&mut self, hard_state: Option<Vec<u8>>, entries: &[(u64, Rc<Vec<u8>>)]) -> bool {
         let borrowed: Vec<_> = entries
             .iter()

@@ -110,7 +110,7 @@ fn closing_writes_a_sync_marker() {
     assert_eq!(damage(&disk).offset, at as u64);
 }
 
-/// The same while the log is open, after an idle log has written its sync marker.
+/// Damage to the last entries is detected without a close, once the idle log has written its sync marker.
 #[test]
 fn an_idle_log_writes_a_sync_marker() {
     // The last write is in the middle of a segment, at its end, or at its beginning.
@@ -172,7 +172,7 @@ fn damage_to_a_sync_marker_loses_nothing() {
     }
 }
 
-/// On a full disk, the remaining room is kept for hard states.
+/// On a full disk, the remaining space is kept for hard states.
 #[test]
 fn a_log_without_room_writes_no_sync_marker() {
     let disk = MemoryDisk::new(BLOCK);
@@ -390,7 +390,7 @@ fn unknown_files_stay_and_unused_ones_are_removed() {
     check(&log);
 }
 
-/// So that adding to ids cannot overflow.
+/// Ids are bounded, so that adding to them cannot overflow.
 #[test]
 fn an_id_out_of_range_is_refused() {
     for name in ["fffffffffffffffe.spare", "ffffffffffffffff.spare", "4000000000000001.spare"] {

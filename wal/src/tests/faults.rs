@@ -116,7 +116,7 @@ fn a_member_starts_on_a_full_disk() {
     assert_eq!(append_until_refused(&mut log), AppendError::Full);
     let last = log.last_index();
     drop(log);
-    // There is no room for a segment of the usual size, but for a small one.
+    // There is no space for a segment of the usual size, but for a small one.
     disk.set_capacity(3 * (64 << 10) + (16 << 10));
     let (mut log, recovered) = block_on(Log::open(disk.clone(), larger)).expect("opens");
     assert_eq!(recovered.last, last);
@@ -124,7 +124,7 @@ fn a_member_starts_on_a_full_disk() {
     finish(&mut log, write);
     check(&log);
     drop(log);
-    // There is no room for that either.
+    // There is no space for that either.
     match block_on(Log::open(disk.clone(), larger)) {
         Err(error @ OpenError::Full { .. }) => {
             assert!(error.to_string().contains("free some space"), "{error}");

@@ -63,7 +63,7 @@ pub(super) async fn own_ids(client: &Client) -> Result<Vec<u64>, Status> {
     Ok(ids)
 }
 
-/// Stops writes at etcd. `with_nospace` needs `Feature::MigrationHold`: an older program would not disarm that alarm.
+/// Stops writes at etcd. `with_nospace` needs `Feature::MigrationHold`: an older release would not disarm that alarm.
 pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Result<(), Status> {
     if with_nospace {
         change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;

@@ -78,7 +78,7 @@ impl Hub {
         })
     }
 
-    /// Reads events for the watchers of a stream that are behind, as far as its outbox has room, and up to [`STEP_WORK`]. True
+    /// Reads events for the watchers of a stream that are behind, as far as its outbox has space, and up to [`STEP_WORK`]. True
     /// if there are more.
     pub fn catch_up(&mut self, stream: usize, view: &View) -> bool {
         self.end_forbidden(view);

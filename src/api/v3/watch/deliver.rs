@@ -26,7 +26,7 @@ const GROUP_BYTES_MIN: usize = 1024;
 /// Watchers for which one step queues events.
 const STEP_WATCHERS: usize = 1024;
 
-/// See the module's page.
+/// The state of delivering new events to synced watchers.
 #[derive(Debug)]
 pub(super) struct Delivery {
     /// The first revision that was read.

@@ -2,7 +2,7 @@
 //!
 //! As in etcd, a watcher is *synced* if it has been sent all events that the hub has read. Synced watchers with the
 //! same range and options form a group, whose events are encoded once. If a stream's outbox is full, its watchers fall
-//! behind: each remembers its next revision, and reads on from the history when there is room again. So a slow client
+//! behind: each remembers its next revision, and reads on from the history when there is space again. So a slow client
 //! costs no more memory than its outbox.
 //!
 //! While authentication is enabled, each watcher belongs to a user. When users or roles change, the hub ends the
@@ -68,7 +68,7 @@ pub struct Watched {
     pub events_sent: u64,
 }
 
-/// See the module's page.
+/// The v3 watchers of one shard, with their streams.
 #[derive(Debug)]
 pub struct Hub {
     /// The next revision to read.

@@ -27,7 +27,7 @@ use crate::api::reply::ReplyStream;
 use crate::api::status::{Code, Status};
 use crate::fair::{Credit, Level, Memory, Share, counted};
 
-/// The least size of a part: while memory is short, an event is encoded anew for each of its parts.
+/// The least size of a part: under memory pressure, an event is encoded anew for each of its parts.
 const PART_BYTES_MIN: usize = 64 * 1024;
 
 /// The events of one revision for one watcher.
@@ -49,7 +49,7 @@ pub struct Large {
     events: usize,
     /// The first change that is not encoded to its end, and the bytes of its event that are.
     next: (Position, usize),
-    /// Encoded bytes that the last part had no room for.
+    /// Encoded bytes that the last part had no space for.
     kept: Bytes,
 }
 

@@ -65,7 +65,7 @@ enum Queued {
 #[derive(Debug)]
 struct Batch {
     part: Part,
-    /// For the header.
+    /// The revision in the header of the responses.
     revision: Revision,
     watch_ids: Vec<i64>,
     /// Watchers that have got the events.

@@ -64,7 +64,7 @@ pub(super) struct Watcher {
     pub(super) progress: Progress,
     /// It takes large responses in fragments.
     pub(super) fragment: bool,
-    /// Its request named the revision `next`, which did not exist yet.
+    /// The watcher's request named the revision `next`, which did not exist yet.
     pub(super) is_early: bool,
 }
 

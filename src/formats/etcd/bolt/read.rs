@@ -206,7 +206,7 @@ impl<'a> Pages<'a> {
 /// A branch or leaf page.
 #[derive(Clone, Copy)]
 struct Page<'a> {
-    /// Its number; that of an inline bucket is 0.
+    /// The page's number; 0 for an inline bucket.
     id: u64,
     bytes: &'a [u8],
     is_leaf: bool,

@@ -13,7 +13,7 @@
 //! | after them | the leaf pages of all buckets |
 //!
 //! A leaf takes as many consecutive pages as it needs: bbolt reads leaves of any length, and splits one when it changes it.
-//! Large leaves need fewer branches and leave less room unused.
+//! Large leaves need fewer branches and leave less space unused.
 
 use std::ops::Range;
 

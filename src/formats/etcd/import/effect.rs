@@ -59,9 +59,9 @@ pub(super) struct LearnerLimit {
 pub(super) struct Decoder {
     /// As of the last decoded entry.
     pub(super) members: Members,
-    /// For remaining TTLs in v2's events, in nanoseconds of Unix time.
+    /// The time from which the remaining TTLs in v2's events count, in nanoseconds of Unix time.
     pub(super) now: i64,
-    /// See [`Hashing`].
+    /// The salt with which the passwords in entries are hashed.
     pub(super) salt: [u8; 8],
     pub(super) is_before_3_5: bool,
     /// Requests of v3 up to this entry are in the database, and have no effect.

@@ -13,7 +13,7 @@ use crate::etcd::wal::message::ConfChange;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// By id.
+    /// The members, by id.
     pub members: BTreeMap<u64, Member>,
     /// Ids of removed members. No change names them again.
     pub removed: BTreeSet<u64>,
@@ -63,7 +63,7 @@ impl Members {
         1
     }
 
-    /// The same for a v2 request.
+    /// Sets a member's name and client URLs from the JSON of a v2 request.
     pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> u64 {
         let Some(member) = self.members.get_mut(&id) else { return 0 };
         let read: Member = serde_json::from_slice(json).unwrap_or_default();

@@ -23,7 +23,7 @@ const MISSING: &str = "it is committed, and missing";
 /// The result of an import, besides the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// By id, as of the last entry.
+    /// The members as of the last entry, by id.
     pub members: BTreeMap<u64, Member>,
     /// Number of entries after the database's that were applied to v3's data.
     pub entries: u64,

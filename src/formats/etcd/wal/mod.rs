@@ -92,7 +92,7 @@ pub struct Log {
     pub snapshots: Vec<Position>,
     /// Set if the last record is incomplete.
     pub torn: Option<Torn>,
-    /// That of all records so far.
+    /// Running CRC over the records read so far. etcd chains it from record to record.
     checksum: u32,
 }
 

@@ -195,7 +195,7 @@ impl Feed {
     }
 
     /// Adds a batch, and drops old ones so that the window has at most `bytes_max`. `read` returns the number of the batch that
-    /// a watcher reads next. Returns false if there is no room, because all watchers still need the oldest batch.
+    /// a watcher reads next. Returns false if there is no space, because all watchers still need the oldest batch.
     pub(super) fn push(
         &mut self,
         batch: Rc<Batch>,

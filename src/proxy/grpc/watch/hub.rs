@@ -31,7 +31,7 @@ use crate::proxy::grpc::users::Identity;
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;
 
-/// See [`Hub::is_full`].
+/// Short responses that may be queued for a stream before it stops accepting requests.
 const RESPONSES_MAX: usize = 1024;
 /// Responses of this size are sent in fragments to watchers that accept them, as a member does by default.
 const FRAGMENT_BYTES: usize = 2 << 20;
@@ -133,7 +133,7 @@ impl Hub {
         Watched { watchers, feeds, events_saved: self.events_saved }
     }
 
-    /// Notes the revision of a response of the cluster. Later watchers begin after it.
+    /// Records the revision of a response of the cluster. Later watchers begin after it.
     pub fn note_revision(&mut self, revision: i64) {
         self.header.revision = self.header.revision.max(revision);
     }

@@ -23,7 +23,7 @@ fn a_checkpoint_with_users_has_another_format() {
     let store = feed.reopen(&disk);
     assert_eq!((store.view().tree_format(), store.auth()), (Format::V2, feed.store.auth()));
 
-    // An older program would have ignored the users, so it must not read this.
+    // An older release would have ignored the users, so it must not read this.
     feed.manage(&[delete_role("r"), add_user("root"), grant_role("root", "root"), enable()]);
     let mut store = feed.reopen(&disk);
     assert_eq!((store.view().tree_format(), store.auth()), (Format::V2, feed.store.auth()));
