@@ -1,6 +1,21 @@
 //! What all other crates share: ids, errors, limits, versions, URLs, and the text forms of Go and of flags.
 //!
-//! It knows no other crate of Urd. Nothing here starts a thread, opens a socket or keeps state.
+//! | modules | what they have |
+//! |---|---|
+//! | [`ids`], [`identity`] | types for revisions, indexes and ids; how the ids of a cluster and its members are computed |
+//! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
+//! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
+//! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
+//! | [`durations`], [`random`], [`scripts`] | histograms, random numbers, the scripts of tests |
+//!
+//! # What it may know
+//!
+//! No other crate of Urd. An item belongs here only if several crates need it.
+//!
+//! # What always holds
+//!
+//! - Nothing here starts a thread, opens a socket or keeps global state.
+//! - The relations between limits are checked at compile time.
 
 pub mod command_line;
 pub mod durations;

@@ -1,4 +1,5 @@
-//! A client of etcd's v3 API. Its calls can be awaited on any executor.
+//! A client of etcd's v3 API, with the TLS and the name resolution that servers and tools share. Its calls can be awaited on any
+//! executor.
 //!
 //! ```text
 //! shards, log shard ── Client (channels) ──> thread `urd-client` (tokio) ── tonic ──> etcd
@@ -11,6 +12,25 @@
 //! the call times out. If the connection breaks during a read, the read is sent again to the next endpoint. A write is not,
 //! because it may have been carried out: its status is `Unavailable` with a text that says so. A broken stream is
 //! not opened again.
+//!
+//! | modules | what they do |
+//! |---|---|
+//! | `link`, `members` | choose an endpoint, log in, fail over, and learn endpoints from the list of members |
+//! | [`connect`] | opens connections for tonic: TCP or a unix socket, with or without TLS |
+//! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
+//! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
+//! | [`dns`] | finds the servers of a service by their SRV records |
+//! | [`lookup`] | resolves host names and addresses with the system's resolver |
+//!
+//! # What it may know
+//!
+//! `urd_base`, and etcd's messages in `urd_proto`. It knows neither the store nor the server's executors, so a tool that uses it
+//! builds neither.
+//!
+//! # What always holds
+//!
+//! - A write that may have been carried out is not sent again.
+//! - A lookup of a name does not block the caller's executor.
 
 pub mod connect;
 pub mod dns;

@@ -14,7 +14,10 @@
 //! [`Export`] and [`Import`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the
 //! bytes.
 //!
-//! The engine has no clock, no thread that changes data and no random numbers. It reaches files through `urd_wal::disk`.
+//! # What it may know
+//!
+//! `urd_base`, and `urd_wal::disk`, through which it reaches files. Keys and values are bytes to it: it knows nothing of etcd's
+//! messages, leases or raft. It has no clock, no thread that changes data and no random numbers.
 //!
 //! # What always holds
 //!

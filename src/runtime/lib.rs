@@ -1,13 +1,26 @@
 //! Executors, and what their tasks wait for: timers, sockets, channels between shards, blocking work and files.
 //!
 //! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread executor on epoll where a ring
-//! cannot be had. A process chooses once ([`choose`]). The types here are enums over both, and only this module and the log's
-//! disk name glommio.
+//! cannot be had. A process chooses once ([`choose`]). The types here are enums over both.
 //!
-//! # What the server relies on
+//! | modules | what they do |
+//! |---|---|
+//! | `choice`, `rings` | choose between io_uring and epoll, and set up rings |
+//! | `executor`, `task`, `timer`, [`channel`] | run tasks, wake them at a time, and carry messages between executors |
+//! | `socket`, `polled` | sockets of an executor |
+//! | [`tcp`], [`unix`] | make TCP sockets that behave as etcd's do; connect to unix sockets, and listen on them |
+//! | `disk`, `threads` | directories for the log and for checkpoints; threads for work that would block an executor |
+//! | `allocator` | lets mimalloc keep free memory for some seconds |
 //!
-//! glommio's API promises none of this. It was checked against glommio 0.9.0, the epoll side is built to match, and the tests
-//! show it for both.
+//! # What it may know
+//!
+//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only this crate and the log's disk name
+//! glommio.
+//!
+//! # What always holds
+//!
+//! The server relies on these rules, and glommio's API promises none of them.
+//! They were checked against glommio 0.9.0, the epoll side is built to match, and the tests show them for both.
 //!
 //! - A new task runs at once, until it waits. A task that yields runs after all runnable tasks. So a shard yields before it sends
 //!   its batch, and the log shard before each pass: both then include what these tasks add. The log shard also yields before it
@@ -17,7 +30,7 @@
 //!   expires (100 ms).
 //! - An executor has one thread for [`spawn_blocking`]. Checkpoints run there, and everything else has a [`Pool`].
 //!
-//! glommio's executor may also fall asleep with a runnable task: see `server/executor`.
+//! glommio's executor may also fall asleep with a runnable task. The server's `system::executor` guards against that.
 
 mod allocator;
 pub mod channel;

@@ -1,8 +1,7 @@
 //! The store: etcd's key-value semantics as a deterministic state machine.
 //!
 //! [`Store::apply`] applies entries of the raft log and returns an outcome for each request. [`Store::publish`] returns a
-//! [`View`]: an immutable state that any shard can read. The same entries give the same outcomes and data on every member,
-//! because nothing here depends on a clock, a random number, a socket or the order of a hash map.
+//! [`View`]: an immutable state that any shard can read.
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
 //! - `apply`: applies an entry, in slices of `work` if it is long. `estimate`: how long it may be. `outcome`: its results.
@@ -15,13 +14,26 @@
 //!   members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format. [`load`]: builds a store from
 //!   another program's data.
+//! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. [`tree`]: the B+tree in which earlier
+//!   releases kept all data.
 //! - `prefetch`: reads pages before the writer needs them.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
+//!
+//! # What it may know
+//!
+//! `urd_base`, etcd's messages in `urd_proto`, the engine, and the disk of `urd_wal`. It knows neither raft nor the network, and
+//! not when a lease expires: the lessor of `urd_member` does.
 //!
 //! The [engine](urd_engine) keeps the versions of users' keys, counts them, and removes those that are compacted. The store gives
 //! them etcd's meaning.
 //!
-//! The store does not know when a lease expires (`server::lessor` does).
+//! # What always holds
+//!
+//! - The same entries give the same outcomes and data on every member: applying depends on no clock, random number, socket or
+//!   order of a hash map, nor on where its slices end.
+//! - Entries are applied once, in the order of the log. Views and checkpoints have whole entries, and the position of the last.
+//! - A rejected request changes no key.
+//! - Changes are removed only up to the compacted revision, which is at most the newest one.
 
 pub mod auth;
 pub mod command;

@@ -34,6 +34,17 @@
 //! | `log` | the API; `log::read`, `log::check`, `log::offline` |
 //! | `disk` | the disk as a trait: `uring`, `plain`, `memory`, `read_only`; `map` has the only unsafe code |
 //!
+//! # What it may know
+//!
+//! Only `urd_base`. It knows neither raft's types nor the store. Other crates reach their files through its [`disk`], too.
+//!
+//! # What always holds
+//!
+//! - The entries have consecutive indexes.
+//! - An append becomes durable as a whole or not at all, and is reported as durable only with all appends before it.
+//! - [`Log::durable_end`] never decreases, and no sync marker names a position after it.
+//! - A segment is recycled only after all its entries are trimmed, and a later segment has the hard state durably.
+//!
 //! # What it assumes of the disk
 //!
 //! A completed durable write survives a power cut. A write changes nothing outside its blocks. A
