@@ -471,6 +471,11 @@ impl<'a> Encoder<'a> {
         start
     }
 
+    /// Length of the frames so far.
+    pub(crate) fn bytes(&self) -> usize {
+        self.at
+    }
+
     /// Zeroes the padding (the buffer's memory may have held anything) and returns the last
     /// checksum.
     pub(crate) fn finish(self) -> u32 {

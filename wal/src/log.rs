@@ -418,6 +418,7 @@ impl<D: Disk> Log<D> {
         } else {
             self.index.trim(index);
         }
+        assert!(self.index.first() >= index, "invariant: no entry before {index} is left");
         // A crash may bring the old log back; without its first segments it would look like the new
         // one.
         let restarting = self.restart_pending || self.window.durable() < self.restarted_by;
@@ -455,6 +456,10 @@ impl<D: Disk> Log<D> {
             return None;
         }
         self.files.preparing = true;
+        debug_assert!(
+            self.files.retired.is_sorted_by_key(|retired| retired.id),
+            "invariant: the oldest segment is recycled first, so that a crash leaves no gap"
+        );
         let make = wanted.then(|| self.next_header());
         Some(Prepare {
             disk: self.disk.clone(),
@@ -471,12 +476,14 @@ impl<D: Disk> Log<D> {
     /// until something was trimmed.
     pub fn prepared(&mut self, prepared: Prepared<D>) -> Result<(), FileError> {
         let Prepared { ready, spares, retire, error } = prepared;
+        debug_assert!(self.files.preparing, "invariant: this log has begun the work");
         self.files.preparing = false;
         self.files.ready.extend(ready);
         self.files.spares.extend(spares);
         // Segments that were trimmed meanwhile are newer.
         self.files.retired.splice(0..0, retire);
         self.files.full = error.is_some();
+        self.check_invariants();
         error.map_or(Ok(()), Err)
     }
 
@@ -542,13 +549,13 @@ impl<D: Disk> Log<D> {
         };
         assert!(
             (self.index.first()..=self.index.last() + 1).contains(&first.index),
-            "an append at {} to a log of entries {}..={}",
+            "invariant: no gap, but an append at {} to a log of entries {}..={}",
             first.index,
             self.index.first(),
             self.index.last(),
         );
         let consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index + 1);
-        assert!(consecutive, "an append of entries that are not consecutive");
+        assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
 
     /// The restart to record, if one is pending.
@@ -610,6 +617,7 @@ impl<D: Disk> Log<D> {
         hard_state: Option<&[u8]>,
         entries: &[Entry<'_>],
     ) -> Write<impl Future<Output = Result<Completed, WriteError>> + use<D>> {
+        assert!(!self.failed.get(), "invariant: nothing is written after a failed write");
         let start = self.start();
         let restart = self.pending_restart();
         self.ends_empty = hard_state.is_none() && restart.is_none() && entries.is_empty();
@@ -628,6 +636,12 @@ impl<D: Disk> Log<D> {
             last: self.last_written,
             durable: self.window.durable_end(),
         };
+        assert!(tail.origin == Origin::This, "invariant: a process writes only to its own files");
+        assert!(seat.durable <= seat.at, "invariant: a sync marker covers only earlier writes");
+        debug_assert!(
+            tail.end.is_multiple_of(tail.header.block),
+            "invariant: no two writes share a block"
+        );
         let bytes = format::padded(batch.bytes(), tail.header.block);
         assert!(bytes <= tail.room(), "invariant: a write is laid out only where it fits");
         let mut buffer = self.disk.buffer(bytes);
@@ -640,6 +654,9 @@ impl<D: Disk> Log<D> {
         }
         let last = entries.last().map(|entry| entry.index);
         self.last_written = last.or(restart).unwrap_or(self.last_written);
+        if let Some(last) = last.or(restart) {
+            assert_eq!(last, self.index.last(), "invariant: the index ends where the write does");
+        }
         self.advance(bytes, last);
         let number = self.window.submit(self.tail().end_position());
         if restart.is_some() {
@@ -695,12 +712,29 @@ impl<D: Disk> Log<D> {
     }
 
     fn check_invariants(&self) {
-        debug_assert!(!self.segments.is_empty());
-        debug_assert!(self.tail().file.is_some(), "the last segment is open");
-        debug_assert!(self.tail().end <= self.tail().header.bytes);
-        debug_assert!(self.window.durable_end() <= self.tail().end_position());
+        debug_assert!(!self.segments.is_empty(), "invariant: an open log has a segment");
+        debug_assert!(self.tail().file.is_some(), "invariant: the last segment is open");
         debug_assert!(
-            self.files.retired.iter().all(|retired| retired.id < self.segments[0].header.id)
+            self.tail().end <= self.tail().header.bytes,
+            "invariant: writes end within their segment"
+        );
+        debug_assert!(
+            self.window.durable_end() <= self.tail().end_position(),
+            "invariant: only what was written is durable"
+        );
+        debug_assert!(
+            self.files.retired.iter().all(|retired| retired.id < self.segments[0].header.id),
+            "invariant: only segments before the log are recycled"
+        );
+        debug_assert!(
+            self.index
+                .get(self.index.first())
+                .is_none_or(|first| first.segment >= self.segments[0].header.id),
+            "invariant: the segment of an entry stays until the entry is trimmed"
+        );
+        debug_assert!(
+            self.files.ready.iter().all(|ready| ready.header.id > self.tail().header.id),
+            "invariant: prepared segments follow the log"
         );
     }
 }

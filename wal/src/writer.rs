@@ -111,6 +111,11 @@ impl Batch<'_> {
             let offset = encoder.frame(Kind::Entry, entry.index, entry.payload);
             place(entry.index, locate(seat.at, offset, entry.payload_bytes()));
         }
+        assert_eq!(
+            encoder.bytes(),
+            bytes as usize,
+            "invariant: a write has the length in its head"
+        );
         encoder.finish()
     }
 }
@@ -159,7 +164,7 @@ impl Window {
 
     /// Adds a write that ends at `end`, and numbers it.
     pub(crate) fn submit(&mut self, end: Position) -> WriteNumber {
-        debug_assert!(end > self.end(), "writes are laid out in order");
+        assert!(end > self.end(), "invariant: writes are laid out in order");
         self.in_flight.push_back(InFlight { end, done: false });
         self.last()
     }
