@@ -134,7 +134,7 @@ impl Engine {
         debug_assert_eq!(
             self.get(key),
             (!is_live).then_some(&[][..]),
-            "the caller knows the record"
+            "invariant: the caller knows the record"
         );
         let position = self.data.tables.position_of(key, ChangeId::MAX);
         self.replace(position, key, (!is_live).then_some(0), is_live.then_some(&[]));

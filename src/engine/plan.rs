@@ -120,6 +120,27 @@ impl Plan {
             }
             _ => (Role::History, Vec::new()),
         };
+        let excluded: &[Kind] = match kind {
+            Kind::Checkpoint => &[Kind::Checkpoint, Kind::Sweep],
+            Kind::Sweep => &[Kind::Checkpoint, Kind::Sweep, Kind::Rewrite],
+            Kind::Rewrite => &[Kind::Sweep, Kind::Rewrite],
+            Kind::Merge => &[],
+        };
+        assert!(
+            !excluded.iter().any(|other| self.runs(*other)),
+            "invariant: a {kind:?} runs beside none of {excluded:?}"
+        );
+        debug_assert!(
+            self.running
+                .iter()
+                .flat_map(|job| &job.runs)
+                .all(|busy| !runs.iter().any(|run| Arc::ptr_eq(run, busy))),
+            "invariant: a run is in one merge at most"
+        );
+        debug_assert!(
+            runs.iter().all(|run| run.blob.file().is_some()),
+            "invariant: runs in memory are left to the writer and to checkpoints"
+        );
         self.jobs += 1;
         let (number, is_canceled) = (self.jobs, Arc::<AtomicBool>::default());
         let job = Job { kind, number, work, is_canceled: Arc::clone(&is_canceled) };
@@ -256,8 +277,16 @@ impl Engine {
     /// # Panics
     /// If a checkpoint or a sweep is under way.
     pub fn begin_checkpoint(&mut self) -> Job {
-        assert!(!self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Sweep));
+        assert!(
+            !self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Sweep),
+            "invariant: a checkpoint begins after the last checkpoint or sweep has finished"
+        );
+        debug_assert_eq!(self.plan.leaving_bytes, 0, "invariant: the last checkpoint has ended");
         self.seal();
+        self.check_files();
+        self.data.keys.check_count();
+        self.data.tables.check_count();
+        self.data.history.check_count();
         self.data.history.freeze();
         self.key_merges.freeze(&self.data.keys);
         self.table_merges.freeze(&self.data.tables);
@@ -322,6 +351,7 @@ impl Engine {
         let Done { kind, number, files, swept, result } = done;
         let position = self.plan.running.iter().position(|job| job.number == number);
         let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
+        assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
         let mut finished = Finished::default();
         self.plan.is_settled = false;
         for (output, blob) in files {
@@ -344,7 +374,27 @@ impl Engine {
             self.end_checkpoint(number, result.is_ok());
         }
         self.count_files();
+        self.check_files();
         result.map(|()| finished)
+    }
+
+    /// Asserts, in debug builds, what the choice of jobs and the names of new files rely on.
+    fn check_files(&self) {
+        let Reader { keys, tables, history, .. } = &self.data;
+        debug_assert!(
+            history.parts().is_sorted_by_key(|part| part.segment.blob.file().is_none()),
+            "invariant: the segments in files come first"
+        );
+        debug_assert!(
+            [keys, tables]
+                .iter()
+                .all(|index| index.runs.is_sorted_by_key(|run| run.blob.file().is_none())),
+            "invariant: the runs in files come first"
+        );
+        debug_assert!(
+            self.data.blobs().filter_map(Blob::file).all(|file| file.number < self.plan.next_file),
+            "invariant: a new file overwrites none that is in use"
+        );
     }
 
     fn install(&mut self, output: &Output, blob: Blob) -> Checked<()> {

@@ -49,8 +49,19 @@ impl<D: Disk> Staging<D> {
 
     /// Makes all data of the engine durable. After an error the files are removed.
     pub async fn finish(self, mut engine: Engine) -> Result<Incoming<D>, Failure> {
+        debug_assert_eq!(
+            engine.plan.manifest,
+            Some(INCOMING_FILE),
+            "invariant: a staged engine does not replace the checkpoint"
+        );
         match engine.settle(&self.disk, Wanted { checkpoint: true, ..Wanted::default() }).await {
-            Ok(()) => Ok(Incoming(self)),
+            Ok(()) => {
+                debug_assert!(
+                    engine.blobs().all(|blob| blob.file().is_some()),
+                    "invariant: all staged data are in files"
+                );
+                Ok(Incoming(self))
+            }
             Err(failure) => {
                 self.discard().await;
                 Err(failure)

@@ -98,6 +98,15 @@ impl History {
         Self { sealed, young, pending: Pending::default(), ..*self }
     }
 
+    /// Asserts, in debug builds, that [`History::of`] would count the same records. No record may be pending.
+    pub(crate) fn check_count(&self) {
+        debug_assert_eq!(
+            self.parts().map(Part::kept).sum::<u64>(),
+            self.kept,
+            "invariant: the segments have the records that are counted"
+        );
+    }
+
     pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &Part> {
         self.sealed.iter().chain(&self.young)
     }
@@ -141,6 +150,7 @@ impl History {
         {
             (bytes, first) = (bytes + part.segment.blob.len(), first - 1);
         }
+        let last = self.pending.slots.last;
         let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
             self.pending.take(PIECE_BYTES + PIECE_BYTES / 8)
         } else {
@@ -148,6 +158,7 @@ impl History {
             insist(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
         };
         let segment = insist(Segment::open(Blob::in_memory(body)));
+        debug_assert_eq!(segment.last, last, "invariant: a new segment ends with the last change");
         self.young.truncate(first);
         self.young.push(Part::new(segment));
         self.pending.data.clear();

@@ -140,6 +140,7 @@ impl Swept {
     /// because all their records are dead.
     pub(crate) fn install(self, history: &mut History) -> Vec<Part> {
         let parts = Arc::make_mut(&mut history.sealed);
+        assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a sweep");
         for (part, marks) in parts.iter_mut().zip(self.marks) {
             part.marks = marks.map(Arc::new).or(part.marks.take());
         }

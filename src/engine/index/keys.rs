@@ -91,7 +91,10 @@ impl<'a> Keys<'a> {
 
     /// The next key before `end` that is live now. However many deleted keys it skips, it takes a few counts for each run.
     pub fn next_live(&mut self, end: Option<&[u8]>) -> Option<Entry<'a>> {
-        assert!(self.until == ChangeId::MAX && self.direction == Direction::Ascending);
+        assert!(
+            self.until == ChangeId::MAX && self.direction == Direction::Ascending,
+            "invariant: only an ascending walk of the newest keys skips deleted ones"
+        );
         let mut dead = 0;
         while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
             let (key, entry) = self.next()?;

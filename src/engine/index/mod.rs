@@ -44,6 +44,15 @@ impl Index {
         Self { runs, slots: Vec::new(), cells: Vec::new(), live: self.live, lineage, found: None }
     }
 
+    /// Asserts, in debug builds, that [`Index::of`] would count the same keys. No entry may be pending.
+    pub(crate) fn check_count(&self) {
+        debug_assert_eq!(
+            self.runs.iter().fold(0, |sum: u64, run| sum.wrapping_add_signed(run.footer.weight)),
+            self.live,
+            "invariant: the weights of the runs add up to the live keys"
+        );
+    }
+
     fn pending(&self) -> Node<'_> {
         Node::of(&self.slots, &self.cells)
     }

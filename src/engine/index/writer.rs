@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::Index;
 use crate::blob::Blob;
+use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::run::{Entry, Merge, Run};
 
@@ -46,6 +47,7 @@ pub(crate) struct Merges {
 impl Merges {
     /// Leaves the runs that `index` has now to a checkpoint.
     pub(crate) fn freeze(&mut self, index: &Index) {
+        debug_assert!(index.slots.is_empty(), "invariant: a checkpoint leaves out no entry");
         *self = Self { merges: Vec::new(), frozen: index.runs.last().cloned() };
     }
 
@@ -58,6 +60,11 @@ impl Index {
     /// Adds an entry at the position that [`Index::find`] has returned. True if the pending entries should be sealed.
     #[inline]
     pub(crate) fn insert(&mut self, position: usize, entry: &Entry<'_>) -> bool {
+        debug_assert_eq!(
+            position,
+            self.position_of(entry.key, ChangeId::MAX),
+            "invariant: the position is of this key, and nothing was sealed since the look-up"
+        );
         let offset = u32::try_from(self.cells.len()).expect("invariant: few entries are pending");
         self.slots.insert(position, offset.to_le_bytes());
         entry.encode(&mut self.cells);
@@ -112,7 +119,7 @@ impl Index {
         let old = self.runs.splice(first..first + inputs.len(), new);
         assert!(
             old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)),
-            "invariant: adjacent"
+            "invariant: the inputs of a merge are adjacent"
         );
     }
 }
