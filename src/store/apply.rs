@@ -81,6 +81,7 @@ impl Store {
     ) -> Poll<Vec<Outcome>> {
         let (mut outcomes, mut progress) = if let Some(paused) = self.application.paused.take() {
             assert_eq!(paused.index, index, "invariant: a paused entry is continued first");
+            assert!(paused.outcomes.len() < batch.len(), "invariant: it paused in this batch");
             (paused.outcomes, paused.progress)
         } else {
             self.begin_entry(index, term, batch);
@@ -98,9 +99,12 @@ impl Store {
                 self.application.paused = Some(Box::new(Paused { index, outcomes, progress }));
                 return Poll::Pending;
             };
+            debug_assert_eq!(progress.changes, 0, "invariant: a request ends its revision");
+            debug_assert!(progress.drafting.is_empty(), "invariant: a response takes its reads");
             outcomes.push(outcome);
             progress = Progress::default();
         }
+        assert_eq!(outcomes.len(), batch.len(), "invariant: each request has one outcome");
         self.end_entry(index, term);
         Poll::Ready(outcomes)
     }
@@ -151,8 +155,12 @@ impl Store {
 
     fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) {
         let Meta { applied, term: applied_term, .. } = self.state.meta;
-        assert!(index > applied, "entry {index} comes after entry {applied}");
-        assert!(term >= applied_term, "entry {index} goes back from term {applied_term} to {term}");
+        assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
+        assert!(index > applied, "invariant: entry {index} comes after entry {applied}");
+        assert!(
+            term >= applied_term,
+            "invariant: no entry goes back from term {applied_term}, but {index} has term {term}"
+        );
         self.lease_changes.clear();
         self.auth_changes.clear();
         self.application.is_from_etcd = batch.origin().is_some();
@@ -360,7 +368,11 @@ impl Store {
         let result = request(&mut writer, &self.state.meta);
         *changes = writer.changes();
         let result = ready!(result);
-        assert!(result.is_ok() || *changes == 0, "a rejected request has changed keys");
+        assert!(result.is_ok() || *changes == 0, "invariant: a rejected request changes no key");
+        debug_assert!(
+            *changes == 0 || writer.engine().change(writer.last_change().into()).is_some(),
+            "invariant: the history has each revision that a request makes"
+        );
         self.state.meta.revision = writer.revision();
         self.changes += u64::from(std::mem::take(changes));
         Poll::Ready(result)

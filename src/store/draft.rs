@@ -119,10 +119,16 @@ impl Drafting {
     }
 
     fn end_operation(&mut self, read: Option<RangeRequest>, until: ChangeId) {
+        debug_assert!(self.before_deletion.is_none(), "invariant: a paused deletion ends first");
         if let Some(request) = read {
             self.reads.push(DeferredRead { operation: self.operations, request, until });
         }
         self.operations += 1;
+    }
+
+    /// Whether no read is recorded, and no deletion is under way.
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty() && self.before_deletion.is_none()
     }
 
     pub(super) fn finish(self, response: Operation) -> Draft {
@@ -206,6 +212,7 @@ impl Draft {
             }
             number += 1;
         });
+        debug_assert!(found.next().is_none(), "invariant: each read belongs to an operation");
         Ok(whole(self.response))
     }
 }

@@ -178,7 +178,10 @@ impl Store {
 
     /// Turns an empty store into that of a new cluster, at index 1 and term 1.
     pub fn bootstrap(&mut self, members: &[Member]) {
-        assert!(self.applied() == Index(0) && self.state.members.is_empty(), "the store is empty");
+        assert!(
+            self.applied() == Index(0) && self.state.members.is_empty(),
+            "invariant: the store is empty"
+        );
         self.set_members(members);
         self.state.v2 = Numbers::of_cluster(members.len());
         self.begin_at(FIRST_INDEX, FIRST_TERM);
@@ -223,7 +226,7 @@ impl Store {
 
     /// Sets the members of a store that an old version without a members table has written. Readers see them at once.
     pub fn set_members(&mut self, members: &[Member]) {
-        assert!(self.state.members.is_empty(), "the store has no members");
+        assert!(self.state.members.is_empty(), "invariant: the store has no members");
         members.iter().for_each(|member| write(&mut self.engine, member));
         self.read_members();
         self.publish();

@@ -81,7 +81,7 @@ impl Meta {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.is_sound(), "{self:?}");
+        assert!(self.is_sound(), "invariant: the revisions are in range and in order: {self:?}");
     }
 
     fn is_sound(&self) -> bool {

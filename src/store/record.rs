@@ -109,7 +109,10 @@ impl<'a> Record<'a> {
     /// Writes the numbers up to the lease.
     #[inline]
     pub(super) fn write_numbers(&self, at: ChangeId, buffer: &mut Vec<u8>) {
-        debug_assert!(self.create_revision <= at.main);
+        debug_assert!(
+            self.create_revision <= at.main,
+            "invariant: a key is created before it is changed"
+        );
         buffer.clear();
         let has_lease = if self.lease == 0 { 0 } else { HAS_LEASE };
         buffer.push(has_lease | (self.value.form() as u8) << FORM_SHIFT);

@@ -126,6 +126,7 @@ impl Store {
 
     /// Sets the position of a store in a log that begins after it.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
+        assert!(!self.is_applying(), "invariant: the position changes between entries");
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }
 
@@ -141,6 +142,12 @@ impl Store {
     /// The next background job of the engine. All applied entries must be published.
     pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         self.assert_published();
+        debug_assert!(
+            wanted
+                .compacted
+                .is_none_or(|target| target.cast_signed() <= self.state.meta.compacted.0),
+            "invariant: only compacted changes are removed"
+        );
         self.engine.next_job(wanted)
     }
 
