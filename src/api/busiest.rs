@@ -132,7 +132,7 @@ struct Open {
 
 impl Sampler {
     /// Counts a call, if it is its turn.
-    pub fn note(&self, call: &Call) {
+    pub fn count_call(&self, call: &Call) {
         match self.left.get() {
             0 => self.sample(call, Instant::now()),
             left => self.left.set(left - 1),

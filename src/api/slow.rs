@@ -221,7 +221,7 @@ impl SlowCalls {
 
     /// Takes a call whose response was just sent. Streams are ignored.
     #[cold]
-    pub fn note(&self, call: SlowCall) {
+    pub fn record(&self, call: SlowCall) {
         if call.method.streaming() != Streaming::Unary {
             return;
         }

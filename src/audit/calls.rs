@@ -7,7 +7,7 @@ use urd_store::auth::Caller;
 
 use super::AuditLog;
 use super::changes;
-use super::queue::{Actor, Outcome, Record, Request};
+use super::queue::{Actor, AuditedRequest, Outcome, Record};
 use crate::api::observed::{End, Observed, Observer};
 use crate::api::{Call, Method};
 
@@ -123,10 +123,10 @@ impl Observer for Entry {
             End::Dropped => Outcome::Refused("there was no response".into()),
         };
         let request = if message.len() <= COPIED_BYTES_MAX {
-            Request::Call(method, Bytes::copy_from_slice(&message))
+            AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
         } else {
             match changes::describe(method, &message, outcome.response()) {
-                Some(fields) => Request::Described(method, fields),
+                Some(fields) => AuditedRequest::Described(method, fields),
                 None => return,
             }
         };

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, Utc};
 
 use super::changes;
-use super::queue::{Outcome, Record, Request};
+use super::queue::{AuditedRequest, Outcome, Record};
 
 /// The fields of a JSON object, without its braces.
 #[derive(Debug, Default)]
@@ -53,13 +53,13 @@ impl Fields {
 /// Appends the line of a record, unless it has changed nothing.
 pub(super) fn write(lines: &mut String, record: &Record) {
     let request = match &record.request {
-        Request::Call(method, message) => {
+        AuditedRequest::Call(method, message) => {
             let response = record.outcome.response();
             let Some(fields) = changes::describe(*method, message, response) else { return };
             called(method.path(), &fields)
         }
-        Request::Described(method, fields) => called(method.path(), fields),
-        Request::V2(method, path) => {
+        AuditedRequest::Described(method, fields) => called(method.path(), fields),
+        AuditedRequest::V2(method, path) => {
             let mut fields = Fields::default();
             fields.text("method", method.as_str()).text("path", path);
             fields.0

@@ -42,7 +42,7 @@ pub(super) struct Actor {
 }
 
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum AuditedRequest {
     /// A call with its message, which is decoded by the thread.
     Call(Method, Bytes),
     /// A call whose fields are already JSON.
@@ -81,20 +81,20 @@ impl Outcome {
 pub(super) struct Record {
     pub(super) time: SystemTime,
     pub(super) actor: Actor,
-    pub(super) request: Request,
+    pub(super) request: AuditedRequest,
     pub(super) outcome: Outcome,
 }
 
 impl Record {
     /// A request that has its outcome now.
-    pub(super) fn new(actor: Actor, request: Request, outcome: Outcome) -> Self {
+    pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: Outcome) -> Self {
         Self { time: SystemTime::now(), actor, request, outcome }
     }
 
     fn bytes(&self) -> usize {
         let text = match &self.request {
-            Request::Call(_, message) => message.len(),
-            Request::Described(_, text) | Request::V2(_, text) => text.len(),
+            AuditedRequest::Call(_, message) => message.len(),
+            AuditedRequest::Described(_, text) | AuditedRequest::V2(_, text) => text.len(),
         };
         size_of::<Self>() + text
     }
@@ -233,7 +233,7 @@ impl Writer {
             }
             if lost > 0 {
                 line::write_lost(&mut self.text, lost, None);
-                self.note_lost(lost, "it is written too slowly");
+                self.record_lost(lost, "it is written too slowly");
             }
             self.write();
             self.shared.written(bytes);
@@ -253,11 +253,11 @@ impl Writer {
         self.text.clear();
         self.status.written.fetch_add(lines.saturating_sub(lost), Relaxed);
         if lost > 0 {
-            self.note_lost(lost, "the file cannot be written");
+            self.record_lost(lost, "the file cannot be written");
         }
     }
 
-    fn note_lost(&mut self, lost: u64, reason: &str) {
+    fn record_lost(&mut self, lost: u64, reason: &str) {
         self.status.lost.fetch_add(lost, Relaxed);
         if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
             self.warned = Some(Instant::now());

@@ -8,19 +8,19 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request as HttpRequest, Response};
 
 use super::AuditLog;
-use super::queue::{Actor, Outcome, Record, Request};
+use super::queue::{Actor, AuditedRequest, Outcome, Record};
 use crate::api::{Body, Client, v2};
 
 /// A request without an outcome. If it is dropped, the client has gone, and the change may have been made.
 pub struct Entry {
     log: Arc<AuditLog>,
     /// `None` once the line is written.
-    request: Option<(Actor, Request)>,
+    request: Option<(Actor, AuditedRequest)>,
     user: v2::ProvenUser,
 }
 
 /// Begins to follow a request, if it may change something.
-pub fn follow(
+pub fn begin(
     log: &Arc<AuditLog>,
     client: &Rc<Client>,
     request: &mut HttpRequest<Bytes>,
@@ -32,7 +32,7 @@ pub fn follow(
     }
     let actor =
         Actor { user: None, certificate: client.common_name.clone(), address: client.address };
-    let logged = Request::V2(request.method().clone(), path.to_owned());
+    let logged = AuditedRequest::V2(request.method().clone(), path.to_owned());
     let user = v2::ProvenUser::default();
     request.extensions_mut().insert(user.clone());
     Some(Entry { log: Arc::clone(log), request: Some((actor, logged)), user })

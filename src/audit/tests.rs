@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request as Operation;
 
-use super::queue::{Actor, Outcome, QUEUED_BYTES_MAX, Record, Request};
+use super::queue::{Actor, AuditedRequest, Outcome, QUEUED_BYTES_MAX, Record};
 use super::{AuditLog, Status, line};
 use crate::api::Method;
 
@@ -25,7 +25,7 @@ fn header() -> Option<pb::ResponseHeader> {
 
 /// The line of a call without its time, or `Null` if it has none.
 fn line_of(method: Method, request: &impl Message, response: &impl Message) -> Value {
-    let request = Request::Call(method, request.encode_to_vec().into());
+    let request = AuditedRequest::Call(method, request.encode_to_vec().into());
     let outcome = Outcome::of_response(&response.encode_to_vec());
     let mut text = String::new();
     line::write(&mut text, &Record::new(Actor::default(), request, outcome));
@@ -108,7 +108,7 @@ fn a_transaction_has_the_writes_that_were_made() {
 #[test]
 fn a_malformed_request_has_a_line_without_fields() {
     for method in Method::ALL {
-        let request = Request::Call(*method, Bytes::from_static(b"\xff\xff\xff"));
+        let request = AuditedRequest::Call(*method, Bytes::from_static(b"\xff\xff\xff"));
         let outcome = Outcome::Refused("malformed".into());
         let mut text = String::new();
         line::write(&mut text, &Record::new(Actor::default(), request, outcome));
@@ -123,7 +123,7 @@ fn start(path: &Path) -> (Arc<AuditLog>, Arc<Status>) {
 }
 
 fn push(log: &AuditLog, bytes: usize) {
-    let request = Request::V2(http::Method::PUT, "x".repeat(bytes));
+    let request = AuditedRequest::V2(http::Method::PUT, "x".repeat(bytes));
     log.0.push(Record::new(Actor::default(), request, Outcome::DoneV2(1)));
 }
 

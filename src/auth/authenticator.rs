@@ -123,7 +123,7 @@ impl Authenticator {
     /// Whether a rejected request may be logged at `now`, in seconds. Returns the number of requests that were not
     /// logged since the last one.
     pub fn may_log_refusal(&self, now: u64) -> Option<u64> {
-        self.refusals.note(now)
+        self.refusals.admit(now)
     }
 }
 
@@ -136,7 +136,7 @@ struct Refusals {
 }
 
 impl Refusals {
-    fn note(&self, now: u64) -> Option<u64> {
+    fn admit(&self, now: u64) -> Option<u64> {
         if self.second.replace(now) != now {
             self.logged.set(0);
         }
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn limits_the_log_lines_of_rejected_requests() {
         let refusals = Refusals::default();
-        let logged = |now| (0..15).filter_map(|_| refusals.note(now)).collect::<Vec<_>>();
+        let logged = |now| (0..15).filter_map(|_| refusals.admit(now)).collect::<Vec<_>>();
         assert_eq!(logged(1), [0; 10]);
         assert_eq!(logged(2), [5, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     }

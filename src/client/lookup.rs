@@ -17,19 +17,19 @@ const LOOKUPS_MAX: usize = 64;
 static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
 
 /// Counts a lookup until its thread ends.
-struct Counted;
+struct LookupPermit;
 
-impl Counted {
+impl LookupPermit {
     fn begin() -> io::Result<Self> {
-        let counted = Self;
+        let permit = Self;
         if LOOKUPS.fetch_add(1, Relaxed) < LOOKUPS_MAX {
-            return Ok(counted);
+            return Ok(permit);
         }
         Err(io::Error::other("too many name lookups are waiting for an answer"))
     }
 }
 
-impl Drop for Counted {
+impl Drop for LookupPermit {
     fn drop(&mut self) {
         LOOKUPS.fetch_sub(1, Relaxed);
     }
@@ -63,11 +63,11 @@ pub async fn check_host(names: &Names, remote: IpAddr) -> Result<(), String> {
 pub async fn on_thread<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let counted = Counted::begin()?;
+    let permit = LookupPermit::begin()?;
     let (sender, receiver) = oneshot::channel();
     thread::Builder::new().name("urd-lookup".to_owned()).spawn(move || {
         let found = lookup();
-        drop(counted);
+        drop(permit);
         // The caller may have stopped waiting.
         sender.send(found).ok();
     })?;

@@ -14,7 +14,7 @@ const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 impl Client {
     /// Asks for the members now and after each `interval`, until the process ends. The client URLs of voters become endpoints,
     /// after the configured ones. A working connection stays.
-    pub fn follow_members(&self, interval: Duration) {
+    pub fn sync_endpoints(&self, interval: Duration) {
         self.spawn(async move |endpoints: Rc<Endpoints>| {
             let mut is_failing = false;
             loop {

@@ -49,7 +49,7 @@ pub(crate) fn read_all<T>(
 /// The kernel's `struct iocb` on a little-endian machine. Its opcode 0 is a read.
 #[repr(C)]
 #[derive(Default)]
-struct Request {
+struct ControlBlock {
     number: u64,
     key_and_flags: u64,
     opcode_and_priority: u32,
@@ -90,17 +90,18 @@ impl Queue {
         let places = self.buffer.chunks_mut(READ_BYTES_MAX).zip(reads).enumerate();
         let requests = places.filter_map(|(number, (place, read))| {
             let (file, range) = read.as_ref().filter(|(_, range)| range.len() <= place.len())?;
-            Some(Request {
+            Some(ControlBlock {
                 number: number as u64,
                 file: file.as_raw_fd().cast_unsigned(),
                 buffer: place.as_mut_ptr().expose_provenance() as u64,
                 bytes: range.len() as u64,
                 offset: range.start as u64,
-                ..Request::default()
+                ..ControlBlock::default()
             })
         });
-        let mut requests: Vec<Request> = requests.collect();
-        let pointers: Vec<*mut Request> = requests.iter_mut().map(std::ptr::from_mut).collect();
+        let mut requests: Vec<ControlBlock> = requests.collect();
+        let pointers: Vec<*mut ControlBlock> =
+            requests.iter_mut().map(std::ptr::from_mut).collect();
         // SAFETY: each request names a part of `buffer` that no other one does. Nothing reads or frees it before the loop below
         // has seen all events.
         let accepted = unsafe {

@@ -209,15 +209,15 @@ pub fn counted(memory: &Arc<Memory>, bytes: Bytes) -> Bytes {
     }
     let mut held = Held::new(Arc::clone(memory));
     held.set(bytes.len());
-    Bytes::from_owner(Counted { bytes, _held: held })
+    Bytes::from_owner(HeldBytes { bytes, _held: held })
 }
 
-struct Counted {
+struct HeldBytes {
     bytes: Bytes,
     _held: Held,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for HeldBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -14,10 +14,10 @@ use slab::Slab;
 use urd_base::limits;
 use urd_runtime::{self as runtime, Timer};
 
+use super::busy_poll::LastPolled;
 use super::deadline::{self, Deadlines};
 use super::handshakes::Handshakes;
 use super::held_acks::{Acks, HeldAcks};
-use super::linger::LastPolled;
 use super::options::{
     Options, SEND_BUFFER_BYTES, SEND_BUFFERS_KEPT, UNREAD_BYTES_MIN, UNREAD_TIMEOUT,
 };
@@ -88,13 +88,13 @@ impl Connections {
     }
 
     /// Records calls that take longer than [`Options::slow_after`] in `calls`.
-    pub fn note_slow_calls(&self, calls: Rc<SlowCalls>) {
+    pub fn set_slow_calls(&self, calls: Rc<SlowCalls>) {
         self.slow_calls.replace(Some(calls));
     }
 
-    pub(super) fn note_slow_call(&self, call: SlowCall) {
+    pub(super) fn record_slow_call(&self, call: SlowCall) {
         if let Some(calls) = &*self.slow_calls.borrow() {
-            calls.note(call);
+            calls.record(call);
         }
     }
 
@@ -435,7 +435,7 @@ impl Control {
     }
 
     /// Records how many bytes of responses wait for the client.
-    pub(super) fn note_unread(&self, bytes: usize, tick: u64) {
+    pub(super) fn record_unread(&self, bytes: usize, tick: u64) {
         if bytes < UNREAD_BYTES_MIN {
             self.unread_since.set(None);
         } else if self.unread_since.get().is_none() {

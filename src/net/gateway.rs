@@ -158,7 +158,7 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
         sent: Cell::new(0),
         code: None,
     };
-    call.reply = Box::new(Counted { tally, reply: call.reply });
+    call.reply = Box::new(MeteredReply { tally, reply: call.reply });
     call
 }
 
@@ -188,7 +188,7 @@ impl Drop for Tally {
         let code = self.code.unwrap_or(Code::Cancelled);
         let took = self.connections.statistics().call_handled(self.method, code, self.start);
         if took > self.connections.options().slow_after {
-            self.connections.note_slow_call(SlowCall {
+            self.connections.record_slow_call(SlowCall {
                 method: self.method,
                 took,
                 client: self.client,
@@ -199,12 +199,12 @@ impl Drop for Tally {
     }
 }
 
-struct Counted {
+struct MeteredReply {
     tally: Tally,
     reply: Box<dyn Reply>,
 }
 
-impl Respond for Counted {
+impl Respond for MeteredReply {
     fn unary(mut self: Box<Self>, message: Encoded) {
         self.tally.code = Some(if self.reply.cancelled() { Code::Cancelled } else { Code::Ok });
         self.tally.sent(message.payload_len());
@@ -221,7 +221,7 @@ impl Respond for Counted {
     }
 }
 
-impl Reply for Counted {
+impl Reply for MeteredReply {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         Box::new(CountedStream { tally: self.tally, stream: self.reply.stream() })
     }

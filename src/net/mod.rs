@@ -23,6 +23,7 @@
 //!
 //! gzip is the only compression. The service bounds the size of a response, and `server` assigns connections to shards.
 
+mod busy_poll;
 mod connections;
 mod deadline;
 mod gateway;
@@ -32,7 +33,6 @@ mod handshakes;
 mod held_acks;
 mod http1;
 mod http2;
-mod linger;
 mod listener;
 mod options;
 mod sniff;

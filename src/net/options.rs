@@ -29,7 +29,7 @@ pub struct Options {
     pub send_timeout: Duration,
     /// How long the body of a request may take, if the client has set no deadline.
     pub body_timeout: Duration,
-    /// Calls that take longer are [recorded](super::Connections::note_slow_calls).
+    /// Calls that take longer are [recorded](super::Connections::set_slow_calls).
     pub slow_after: Duration,
     /// How often timeouts are checked.
     pub tick: Duration,

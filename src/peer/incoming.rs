@@ -83,7 +83,7 @@ impl Shared {
         });
         writer.write(&out, self.options.handshake_timeout).await?;
         let peer = peers.get(hello.from);
-        let _counted = Counted::new(self, peer.as_ref(), &hello);
+        let _counted = ConnectionGuard::new(self, peer.as_ref(), &hello);
         if let Some(peer) = &peer {
             peer.understood.set(Some(hello.understood));
         }
@@ -161,14 +161,14 @@ impl Shared {
 }
 
 /// Counts a connection until it is dropped.
-struct Counted {
+struct ConnectionGuard {
     shared: Rc<Shared>,
     is_member: bool,
     control_of: Option<Rc<Remote>>,
     since: Instant,
 }
 
-impl Counted {
+impl ConnectionGuard {
     fn new(shared: &Rc<Shared>, peer: Option<&Rc<Remote>>, hello: &Hello) -> Self {
         let is_member = hello.from != MemberId(0);
         if !is_member {
@@ -183,7 +183,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if !self.is_member {
             self.shared.non_members.set(self.shared.non_members.get() - 1);

@@ -221,7 +221,7 @@ impl Remote {
                 Kind::Pong => {
                     let Some(sent) = body.first_chunk::<8>() else { continue };
                     let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
-                    self.statistics.note_round_trip(Duration::from_nanos(took));
+                    self.statistics.record_round_trip(Duration::from_nanos(took));
                 }
                 Kind::Response => {
                     let response = Numbered::decode(body)?;

@@ -55,7 +55,7 @@ impl Default for Statistics {
 }
 
 impl Statistics {
-    pub(super) fn note_round_trip(&self, took: Duration) {
+    pub(super) fn record_round_trip(&self, took: Duration) {
         self.round_trips.set(self.round_trips.get().and(took));
         self.round_trip_times.borrow_mut().add(took);
     }

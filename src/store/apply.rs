@@ -360,7 +360,7 @@ impl Store {
         request: impl FnOnce(&mut Writer<'_>, &Meta) -> Poll<Result<T, Rejected>>,
     ) -> Poll<Result<T, Rejected>> {
         if values == Values::Marked {
-            self.note_compressed();
+            self.mark_compressed();
         }
         let begin = self.state.meta.revision;
         let mut writer =

@@ -21,7 +21,7 @@ const CELL_COST_BYTES: usize = 8;
 
 /// The number of keys that a range had after a change.
 #[derive(Debug)]
-struct Counted {
+struct RangeCount {
     bounds: Bounds,
     until: ChangeId,
     keys: u64,
@@ -30,16 +30,16 @@ struct Counted {
 /// The latest counts at older revisions, the oldest first. All views of a store share them, since the pages of a list may arrive
 /// at any shard. They save work, and change no result.
 #[derive(Debug, Default)]
-pub(super) struct RecentCounts(Mutex<VecDeque<Arc<Counted>>>);
+pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
 
 impl RecentCounts {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Counted>>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<RangeCount>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The smallest range that has the end of `bounds`, and contains them.
-    fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<Counted>> {
-        let contains = |counted: &&Arc<Counted>| {
+    fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<RangeCount>> {
+        let contains = |counted: &&Arc<RangeCount>| {
             let Bounds { from, to, .. } = &counted.bounds;
             counted.until == until && *from <= bounds.from && bounds.to == *to
         };
@@ -47,7 +47,7 @@ impl RecentCounts {
     }
 
     /// Adds a count in place of the one that it was derived from, so that a long list does not displace others.
-    fn remember(&self, counted: Counted, replaced: Option<&Arc<Counted>>) {
+    fn remember(&self, counted: RangeCount, replaced: Option<&Arc<RangeCount>>) {
         let mut recent = self.lock();
         recent.retain(|other| !replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, other)));
         if recent.len() == RECENT_MAX {
@@ -73,7 +73,7 @@ struct OldCount {
     bounds: Bounds,
     until: ChangeId,
     /// The count of a range that begins earlier. Then only the keys before `bounds` are counted.
-    larger: Option<Arc<Counted>>,
+    larger: Option<Arc<RangeCount>>,
     count: Count,
 }
 
@@ -118,7 +118,7 @@ impl Counter {
         let counted = counted?;
         self.keys = larger.as_ref().map_or(counted, |larger| larger.keys - counted);
         if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= BOUNDS_BYTES_MAX {
-            let counted = Counted { bounds: bounds.clone(), until: *until, keys: self.keys };
+            let counted = RangeCount { bounds: bounds.clone(), until: *until, keys: self.keys };
             recent.remember(counted, larger.as_ref());
         }
         self.old = None;

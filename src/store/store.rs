@@ -96,7 +96,7 @@ impl Store {
     }
 
     /// Records that the store may have compressed values.
-    pub(super) fn note_compressed(&mut self) {
+    pub(super) fn mark_compressed(&mut self) {
         if !self.state.has_compressed {
             self.state.has_compressed = true;
             self.engine.insert(COMPRESSED_KEY, &[]);

@@ -73,7 +73,7 @@ pub struct Tracer {
 
 /// Where a span belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct SpanContext {
     trace: [u8; 16],
     /// The client's span.
     parent: Option<[u8; 8]>,
@@ -103,13 +103,13 @@ impl Tracer {
     }
 
     /// As in etcd: the client decides about its traces, the rate about those that begin here.
-    fn place(&self, call: &Call) -> Option<Place> {
+    fn place(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
-            let place = Place { trace: parent.trace, parent: Some(parent.span) };
+            let place = SpanContext { trace: parent.trace, parent: Some(parent.span) };
             return parent.is_sampled.then_some(place);
         }
         let trace = fastrand::u128(1..).to_be_bytes();
-        is_sampled(trace, self.ids_below).then_some(Place { trace, parent: None })
+        is_sampled(trace, self.ids_below).then_some(SpanContext { trace, parent: None })
     }
 
     /// Sends the last spans, for a moment at most.

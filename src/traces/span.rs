@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::Place;
+use super::SpanContext;
 use super::export::Exporter;
 use super::operation::{self, Operation};
 use super::otlp::{self, Attribute, SpanKind, SpanStatus};
@@ -19,7 +19,7 @@ const WAITING_MAX: usize = 16;
 /// The span of one sampled call, from its beginning to its end.
 pub(super) struct Span {
     exporter: Exporter,
-    place: Place,
+    place: SpanContext,
     id: [u8; 8],
     method: Method,
     /// The request. Empty if the method streams requests.
@@ -34,7 +34,7 @@ pub(super) struct Span {
 
 impl Span {
     /// Begins the span of a call.
-    pub(super) fn begin(exporter: Exporter, place: Place, call: &Call) -> Self {
+    pub(super) fn begin(exporter: Exporter, place: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
             place,

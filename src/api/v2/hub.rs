@@ -1,6 +1,6 @@
 //! The requests of one shard that wait for events.
 //!
-//! After each change of the published state, the hub reads the new events once ([`Hub::follow`]), finds the watches of
+//! After each change of the published state, the hub reads the new events once ([`Hub::deliver`]), finds the watches of
 //! each event by its path, and gives all of them the same bytes.
 //!
 //! A watch whose client does not read keeps at most [`EVENTS_PER_WATCH_MAX`] events here. It reads the others from the
@@ -138,7 +138,7 @@ impl Hub {
     }
 
     /// Sends some of the new events. Returns whether there are more.
-    pub(super) fn follow(&mut self, view: &View) -> bool {
+    pub(super) fn deliver(&mut self, view: &View) -> bool {
         let auth = (view.auth().is_enabled(), view.auth().revision(), view.v2_auth_enabled());
         if std::mem::replace(&mut self.auth, auth) != auth {
             self.wake_all();
@@ -262,8 +262,8 @@ mod tests {
             self.store.publish();
         }
 
-        fn follow(&mut self) {
-            while self.hub.follow(&self.store.view()) {}
+        fn deliver(&mut self) {
+            while self.hub.deliver(&self.store.view()) {}
         }
 
         /// The paths of the events that a watch has got, and why it has to read the history.
@@ -298,7 +298,7 @@ mod tests {
             scene.happens(Action::Set, path);
         }
         scene.happens(Action::Delete, "/dir");
-        scene.follow();
+        scene.deliver();
         for (key, expected) in [
             (root, &["/dir/a", "/dirt", "/dir"][..]),
             (root_alone, &[]),
@@ -329,7 +329,7 @@ mod tests {
         for _ in 0..=EVENTS_PER_WATCH_MAX {
             scene.happens(Action::Set, "/k");
         }
-        scene.follow();
+        scene.deliver();
         let (paths, missed) = scene.received(stream);
         assert_eq!(paths.len(), EVENTS_PER_WATCH_MAX);
         assert_eq!(missed, Some(Missed::Since(first + EVENTS_PER_WATCH_MAX as u64)));
@@ -353,7 +353,7 @@ mod tests {
         let future = scene.hub.enter(interest, seen + 2, seen, true);
         scene.happens(Action::Set, "/k");
         scene.happens(Action::Set, "/k");
-        scene.follow();
+        scene.deliver();
         assert_eq!(scene.received(first).0.len(), 0);
         assert_eq!(scene.received(second).0.len(), 2);
         assert_eq!(scene.received(future).0.len(), 1);

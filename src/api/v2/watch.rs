@@ -24,7 +24,7 @@ const EVENTS_PER_SLICE: usize = 1024;
 /// Sends some of the new events to this shard's watches. Returns whether there are more.
 pub fn follow<N: State>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
-    !hub.is_empty() && hub.follow(&node.published().view)
+    !hub.is_empty() && hub.deliver(&node.published().view)
 }
 
 /// The response to a v2 request with `wait=true`, whose body comes with the events.

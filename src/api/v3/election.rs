@@ -216,7 +216,7 @@ impl Leaders {
                         };
                         let revision = kv.mod_revision;
                         let header = response.header.map(|it| ResponseHeader { revision, ..it });
-                        self.follow(agent, LeaderResponse { header, kv: Some(kv) });
+                        self.report_leader(agent, LeaderResponse { header, kv: Some(kv) });
                     }
                 },
             }
@@ -227,7 +227,9 @@ impl Leaders {
     async fn look<N: Node>(&mut self, agent: &Agent<N>) -> Result<(), Status> {
         let found: RangeResponse = agent.call(Method::Range, &first_in(&self.prefix)).await?;
         match found.kvs.into_iter().next() {
-            Some(kv) => self.follow(agent, LeaderResponse { header: found.header, kv: Some(kv) }),
+            Some(kv) => {
+                self.report_leader(agent, LeaderResponse { header: found.header, kv: Some(kv) })
+            }
             None => {
                 let request = WatchCreateRequest {
                     key: self.prefix.clone(),
@@ -243,7 +245,7 @@ impl Leaders {
     }
 
     /// Reports a leader, and watches its key from then on.
-    fn follow<N: Node>(&mut self, agent: &Agent<N>, leader: LeaderResponse) {
+    fn report_leader<N: Node>(&mut self, agent: &Agent<N>, leader: LeaderResponse) {
         let request = WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,

@@ -48,7 +48,7 @@ const VERSION_CHECKS: u32 = 100;
 /// Starts a call. The response goes to `call.reply`, now or later.
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
     if let Some(sampler) = &node.state().sampler {
-        sampler.note(&call);
+        sampler.count_call(&call);
     }
     if call.method.is_reflection() {
         // It needs no user, no leader and no data.

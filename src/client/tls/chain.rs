@@ -82,7 +82,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             chain.push(issuer);
-            let outcome = self.follow(last, issuer, is_trusted, chain);
+            let outcome = self.complete_through(last, issuer, is_trusted, chain);
             chain.pop();
             match outcome {
                 Ok(true) => return true,
@@ -94,7 +94,7 @@ impl<'a> Search<'a> {
     }
 
     /// Whether `chain`, which ends with `child` and `issuer`, is complete or can be completed.
-    fn follow(
+    fn complete_through(
         &mut self,
         child: &Certificate,
         issuer: &Certificate,

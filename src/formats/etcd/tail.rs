@@ -67,7 +67,7 @@ mod tests {
     use urd_store::command::{BatchBuilder, LeaseExpiry};
 
     use super::*;
-    use crate::etcd::import::request::{Hashing, Request};
+    use crate::etcd::import::request::{EntryContent, Hashing};
 
     #[test]
     fn an_entry_is_translated_if_one_request_at_most_changes_data() {
@@ -80,8 +80,8 @@ mod tests {
             let entry = translate(&mut store, position, &Batch::decode(batch.finish()).unwrap())?;
             assert_eq!((entry.index, entry.term), (position.index, 3));
             let hashing = Hashing { salt: &[], is_before_3_5: false };
-            Some(match Request::decode(entry.data, Some(&hashing)).unwrap() {
-                Request::V3(command, _) => Some(command),
+            Some(match EntryContent::decode(entry.data, Some(&hashing)).unwrap() {
+                EntryContent::V3(command, _) => Some(command),
                 _ => None,
             })
         };

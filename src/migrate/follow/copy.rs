@@ -105,7 +105,7 @@ impl<M: Member> Follower<M> {
         }
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
             let mut entries = Entries::new(after);
-            entries.note_source(snapshot.revision);
+            entries.raise_source_revision(snapshot.revision);
             let mut first = Vec::new();
             ChangeKey { main: after + 1, sub: 0, is_deletion: false }.encode(&mut first);
             for record in changes.entries_from(&first) {

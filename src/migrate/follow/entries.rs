@@ -49,7 +49,7 @@ impl Entries {
     }
 
     /// Sets the newest revision that etcd has reported.
-    pub fn note_source(&mut self, revision: i64) {
+    pub fn raise_source_revision(&mut self, revision: i64) {
         self.source_revision = self.source_revision.max(revision);
     }
 

@@ -37,7 +37,7 @@ impl<M: Member> Follower<M> {
                         sleep(LOOK_INTERVAL).await;
                     }
                 };
-                or(ended, or(self.follow_expiries(), self.report_watchers())).await;
+                or(ended, or(self.release_held_leases(), self.report_watchers())).await;
                 self.member.record_held(0);
                 self.member.record_watchers(0);
             }
@@ -45,7 +45,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    async fn follow_expiries(&self) {
+    async fn release_held_leases(&self) {
         // For each lease, the earliest time at which it can have expired at etcd.
         let mut expiries = BTreeMap::new();
         let mut next_warning = Instant::now();

@@ -191,7 +191,7 @@ impl<M: Member> Follower<M> {
                 self.copy(&self.download().await?).await?;
                 Err(Interruption::Phase)
             }
-            Phase::Following | Phase::Switching => match self.follow().await {
+            Phase::Following | Phase::Switching => match self.copy_until_interrupted().await {
                 Err(interruption @ Interruption::Compacted) => {
                     tracing::warn!(%interruption, "copying etcd's data again from the start");
                     // The data stay until their replacement is here: etcd may be lost meanwhile.

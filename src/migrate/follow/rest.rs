@@ -46,7 +46,7 @@ struct Compared {
 }
 
 impl<M: Member> Follower<M> {
-    pub(super) async fn follow_rest(&self) -> Endless {
+    pub(super) async fn copy_rest(&self) -> Endless {
         let mut due = Instant::now();
         // The last copied revision, and since when it has been the last one.
         let mut progress = (0, Instant::now());
@@ -94,13 +94,13 @@ impl<M: Member> Follower<M> {
         // A linearizable read: the member that responds has all leases that were granted before.
         let newest = self.range(0).await?.header.map_or(0, |header| header.revision);
         let (_, copied) = self.phase()?;
-        self.follow_compactions(copied).await?;
-        let has_all_leases = self.follow_leases(is_last).await?;
-        self.follow_users(is_last).await?;
+        self.copy_compactions(copied).await?;
+        let has_all_leases = self.update_leases(is_last).await?;
+        self.update_users(is_last).await?;
         Ok(Compared { newest, copied, has_all_leases })
     }
 
-    async fn follow_compactions(&self, copied: i64) -> Result<(), Interruption> {
+    async fn copy_compactions(&self, copied: i64) -> Result<(), Interruption> {
         let known = self.member.view().compacted().0;
         // Invariant: `gone` is compacted, `readable` and all later revisions are not.
         let (mut gone, mut readable) = (known.max(1), copied);
@@ -122,7 +122,7 @@ impl<M: Member> Follower<M> {
     }
 
     /// Returns true if this cluster has the same leases as etcd.
-    async fn follow_leases(&self, is_last: bool) -> Result<bool, Interruption> {
+    async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
         let known = ttls(&self.member.view());
         let listed: pb::LeaseLeasesResponse =
             self.client.unary("/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
@@ -159,7 +159,7 @@ impl<M: Member> Follower<M> {
         Ok(gone.iter().all(|id| !now.contains_key(id)))
     }
 
-    async fn follow_users(&self, is_last: bool) -> Result<(), Interruption> {
+    async fn update_users(&self, is_last: bool) -> Result<(), Interruption> {
         let view = self.member.view();
         let request = pb::AuthStatusRequest {};
         let status: Result<pb::AuthStatusResponse, Status> =

@@ -26,11 +26,11 @@ const GATHERED_BYTES: usize = 1 << 20;
 
 impl<M: Member> Follower<M> {
     /// Copies etcd's changes until an interruption.
-    pub(super) async fn follow(&self) -> Endless {
-        or(self.follow_changes(), self.follow_rest()).await
+    pub(super) async fn copy_until_interrupted(&self) -> Endless {
+        or(self.copy_changes(), self.copy_rest()).await
     }
 
-    async fn follow_changes(&self) -> Endless {
+    async fn copy_changes(&self) -> Endless {
         let last = self.phase()?.1;
         // etcd may have been restored from an old backup. Then it lacks revisions that were copied.
         self.check_readable(last).await?;
@@ -183,7 +183,7 @@ impl Gathering {
             self.add(event)?;
         }
         self.may_lack_changes |= self.revisions > 1;
-        self.entries.note_source(revision);
+        self.entries.raise_source_revision(revision);
         self.source = revision;
         Ok(())
     }

@@ -110,7 +110,7 @@ impl Calls {
         let unread = session.unread_bytes();
         self.memory.borrow_mut().set(unread + session.bodies_bytes);
         self.handed_memory.borrow_mut().set(2 * self.held.get());
-        self.control.note_unread(unread, self.connections.tick());
+        self.control.record_unread(unread, self.connections.tick());
     }
 
     /// Wakes the streams that wait for capacity, if there is some. The connection's task calls this after each send.
@@ -256,7 +256,7 @@ impl Calls {
             let code = if call.expired { Code::DeadlineExceeded } else { code };
             let took = self.connections.statistics().call_handled(method, code, call.start);
             if took > self.connections.options().slow_after {
-                self.note_slow_call(method, code, took, call.held);
+                self.record_slow_call(method, code, took, call.held);
             }
         }
         if self.parked.get() {
@@ -265,11 +265,11 @@ impl Calls {
     }
 
     #[cold]
-    fn note_slow_call(&self, method: Method, code: Code, took: Duration, request_bytes: usize) {
+    fn record_slow_call(&self, method: Method, code: Code, took: Duration, request_bytes: usize) {
         let response_bytes = if code == Code::Ok { self.response_bytes.get() } else { 0 };
         let client = self.client.address;
         let call = SlowCall { method, took, client, request_bytes, response_bytes };
-        self.connections.note_slow_call(call);
+        self.connections.record_slow_call(call);
     }
 
     /// Ends a call whose deadline has passed.

@@ -45,10 +45,10 @@ use self::failure::Failure;
 use self::guard::{Guard, Limits};
 use self::head::{Metadata, Target};
 use self::session::{Event, Session, Shutdown};
+use super::busy_poll::{BUSY_POLL, BusyPoll};
 use super::connections::{Connections, Control, Phase};
 use super::gateway;
 use super::gateway::too_many_requests;
-use super::linger::{LINGER, Linger};
 use super::options::{
     Allowance, IDLE_FRAMES_PER_SECOND, POLL_REQUEST_BYTES, POLL_REQUESTS, RESETS_PER_SECOND,
 };
@@ -90,7 +90,7 @@ pub(super) async fn serve<S: Service>(
         requests: 0,
         now: None,
         has_sent: false,
-        linger: Linger::default(),
+        busy_poll: BusyPoll::default(),
     };
     let end = poll_fn(|context| connection.poll(context)).await;
 
@@ -133,7 +133,7 @@ struct Connection<S> {
     now: Option<Instant>,
     /// Whether this poll has sent frames.
     has_sent: bool,
-    linger: Linger,
+    busy_poll: BusyPoll,
 }
 
 /// The body of a plain request that is passed on as it arrives.
@@ -161,7 +161,7 @@ impl<S: Service> Connection<S> {
         self.now = None;
         self.requests = 0;
         self.has_sent = false;
-        let is_alone = self.connections.last_polled.note(self.calls.client().connection);
+        let is_alone = self.connections.last_polled.record(self.calls.client().connection);
         if self.control.close.get() {
             return Poll::Ready(End::Done);
         }
@@ -188,18 +188,18 @@ impl<S: Service> Connection<S> {
             context.waker().wake_by_ref();
         }
         if is_alone && self.has_sent {
-            self.linger(context);
+            self.busy_poll(context);
         }
         Poll::Pending
     }
 
     /// Waits for the next request, if the client has none open and is quick.
-    fn linger(&mut self, context: &Context<'_>) {
+    fn busy_poll(&mut self, context: &Context<'_>) {
         let is_idle = self.unread.is_empty() && self.calls.session().open.is_empty();
-        if is_idle && !self.transport.is_encrypted() && self.linger.is_due() {
+        if is_idle && !self.transport.is_encrypted() && self.busy_poll.is_due() {
             let unread = &mut self.unread;
-            let came = self.transport.wait(LINGER, |bytes| unread.extend_from_slice(bytes));
-            self.linger.note(came);
+            let came = self.transport.wait(BUSY_POLL, |bytes| unread.extend_from_slice(bytes));
+            self.busy_poll.record(came);
             if came {
                 context.waker().wake_by_ref();
             }

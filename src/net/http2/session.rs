@@ -32,7 +32,7 @@ use super::guard::Guard;
 use super::head::{self, Head, Target};
 use super::incoming::{Incoming, check_length};
 use super::sender::Sender;
-use super::stream::{CallState, Request, Response, Stream, Window};
+use super::stream::{CallState, IncomingRequest, Response, Stream, Window};
 use crate::api::{Code, Status, gateway};
 use crate::fair::Level;
 use crate::net::grpc::{Assembler, Deframer};
@@ -374,7 +374,7 @@ impl Session {
         let window = Window::new(STREAM_WINDOW_BYTES);
         let key = self.streams.insert(Stream {
             id,
-            request: Request {
+            request: IncomingRequest {
                 target: Some(target),
                 body,
                 window,

@@ -50,7 +50,7 @@ impl Window {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) id: u32,
-    pub(super) request: Request,
+    pub(super) request: IncomingRequest,
     pub(super) response: Response,
     pub(super) call: CallState,
     /// The client or the server has reset the stream.
@@ -58,7 +58,7 @@ pub(super) struct Stream {
 }
 
 #[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct IncomingRequest {
     /// Taken when the request is passed on.
     pub(super) target: Option<Target>,
     pub(super) body: Assembler,
@@ -71,7 +71,7 @@ pub(super) struct Request {
     pub(super) ended: bool,
 }
 
-impl Request {
+impl IncomingRequest {
     pub(super) fn held(&self) -> usize {
         self.body.len() + self.messages.as_ref().map_or(0, Deframer::len)
     }

@@ -41,7 +41,7 @@ pub(super) async fn keep_alive(
         let token = metadata.token;
         proxy.renewals.borrow_mut().insert(token.clone(), Rc::clone(&renewals));
         // The task ends when no client has a stream.
-        runtime::spawn_local(follow(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
+        runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
     }
     let drained = async {
         proxy.drained().await;
@@ -113,7 +113,7 @@ impl Client<'_> {
 }
 
 /// Keeps a stream to the cluster until no client needs it.
-async fn follow(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Renewals>) {
+async fn keep_upstream(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Renewals>) {
     let mut broken_since = None;
     loop {
         let metadata = Metadata { token: token.clone(), needs_leader: false };

@@ -98,7 +98,7 @@ impl GrpcProxy {
         }
         let client = Client::start_passing(&self.cluster)?;
         if !self.sync_interval.is_zero() {
-            client.follow_members(self.sync_interval);
+            client.sync_endpoints(self.sync_interval);
         }
         let settings = self.settings;
         let serving = standalone::serve(listeners, self.connections, move |front| {

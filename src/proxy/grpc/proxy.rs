@@ -106,7 +106,7 @@ impl Proxy {
         let response = response.map_err(|status| Status::from(&status))?;
         self.check_response(&response)?;
         if let Some(revision) = revision(&response) {
-            self.hub.borrow_mut().note_revision(revision);
+            self.hub.borrow_mut().raise_revision(revision);
         }
         namespace.response(method, response)
     }

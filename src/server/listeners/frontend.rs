@@ -21,7 +21,7 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The part of the connections' counters that the member's already include.
 #[derive(Clone, Copy, Default)]
-struct Counted {
+struct ReportedCounters {
     open: i64,
     received: u64,
     sent: u64,
@@ -33,7 +33,7 @@ pub struct Frontend {
     connections: Rc<net::Connections>,
     /// Open connections. New ones go to the shard with the fewest.
     open: Arc<AtomicUsize>,
-    counted: Cell<Counted>,
+    counted: Cell<ReportedCounters>,
 }
 
 impl Frontend {
@@ -41,7 +41,7 @@ impl Frontend {
         shard.start();
         let connections = net::Connections::new(options);
         shard.count_calls(&connections.statistics().methods);
-        connections.note_slow_calls(Rc::clone(shard.slow_calls()));
+        connections.set_slow_calls(Rc::clone(shard.slow_calls()));
         let frontend = Rc::new(Self { shard, connections, open, counted: Cell::default() });
         let counting = Rc::clone(&frontend);
         runtime::spawn_local(async move {
@@ -83,7 +83,7 @@ impl Frontend {
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
             ToShard::Tokens { tokens, has_ended } => self.shard.learn_tokens(&tokens, has_ended),
-            ToShard::Published => self.shard.follow_published(),
+            ToShard::Published => self.shard.wake_watchers(),
         }
     }
 
@@ -107,7 +107,7 @@ impl Frontend {
     fn count(&self) {
         self.shard.count();
         let statistics = self.connections.statistics();
-        let now = Counted {
+        let now = ReportedCounters {
             open: i64::try_from(statistics.open.get()).unwrap_or(i64::MAX),
             received: statistics.message_received_bytes.get(),
             sent: statistics.message_sent_bytes.get(),

@@ -88,7 +88,7 @@ impl Heartbeat {
         shared.metrics.disk_transfers(driver.disk_transfers());
         let waited = self.interval * driver.write_ticks();
         let begun = (!waited.is_zero()).then(|| now.checked_sub(waited)).flatten();
-        shared.progress.note_write(begun);
+        shared.progress.record_write(begun);
         if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
             self.counted = now;
             let members = driver.published().members();

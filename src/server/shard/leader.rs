@@ -28,7 +28,7 @@ impl LeaderWatch {
     }
 
     /// Records the current leader. It counts as lost after `patience`.
-    pub(super) fn note(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
+    pub(super) fn record(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
         self.since(leader);
         let lost_at = match leader {
             Some(_) => None,

@@ -162,7 +162,7 @@ impl Shard {
                 let leader = shard.shared.published.load().leader;
                 // As in etcd.
                 let patience = 3 * shard.shared.limits.election_timeout;
-                shard.leader.note(leader, now, patience);
+                shard.leader.record(leader, now, patience);
             }
         })
         .detach();
@@ -271,7 +271,7 @@ impl Shard {
     }
 
     /// Sends the events of a newly published state to watchers.
-    pub fn follow_published(&self) {
+    pub fn wake_watchers(&self) {
         self.news.set();
     }
 
@@ -367,7 +367,7 @@ impl Service for Shard {
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());
-        let entry = audit.and_then(|audit| audit::requests::follow(audit, client, &mut request));
+        let entry = audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
         let response = http::serve(self, scope, client, request).await;
         if let Some(entry) = entry {
             entry.end(&response);

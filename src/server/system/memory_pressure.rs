@@ -120,14 +120,14 @@ impl Pressure {
     fn look(&mut self, look: Look) {
         self.looked = Some(look.at);
         let window = look.since(*self.window.get_or_insert(look));
-        let follow = |last: Option<Look>, begins: bool, lasts: fn(&Growth) -> bool| match last {
+        let updated = |last: Option<Look>, begins: bool, lasts: fn(&Growth) -> bool| match last {
             None => begins.then_some(look),
             Some(last) if lasts(&look.since(last)) => Some(look),
             Some(last) => (look.since(last).time < QUIET).then_some(last),
         };
-        self.read = follow(self.read, window.faults >= FAULTS_TO_BEGIN, |since| since.reads > 0);
+        self.read = updated(self.read, window.faults >= FAULTS_TO_BEGIN, |since| since.reads > 0);
         let begins = self.is_on() && window.has_frequent_reads();
-        self.read_often = follow(self.read_often, begins, Growth::has_frequent_reads);
+        self.read_often = updated(self.read_often, begins, Growth::has_frequent_reads);
         if window.time >= WINDOW {
             self.window = Some(look);
         }

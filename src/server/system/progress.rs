@@ -28,7 +28,7 @@ impl Progress {
     }
 
     /// Records when the oldest incomplete write to the log began, if there is one.
-    pub fn note_write(&self, begun: Option<Instant>) {
+    pub fn record_write(&self, begun: Option<Instant>) {
         let begun = begun.map_or(u64::MAX, |begun| self.milliseconds(begun));
         self.write.store(begun, Ordering::Relaxed);
     }
@@ -69,9 +69,9 @@ mod tests {
         let progress = Progress::new(1);
         let after = |seconds| progress.start + Duration::from_secs(seconds);
         progress.note_shard(0, after(60));
-        progress.note_write(Some(after(50)));
+        progress.record_write(Some(after(50)));
         assert!(!progress.is_steady(after(60), Duration::from_secs(5)));
-        progress.note_write(None);
+        progress.record_write(None);
         assert!(progress.is_steady(after(60), Duration::from_secs(5)));
     }
 }

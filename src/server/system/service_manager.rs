@@ -53,7 +53,7 @@ impl ServiceManager {
         }
     }
 
-    /// How long the member may go without [`Self::note_progress`], if there is a watchdog.
+    /// How long the member may go without [`Self::ping_watchdog`], if there is a watchdog.
     pub fn watchdog(&self) -> Option<Duration> {
         self.watchdog.filter(|_| self.socket.is_some())
     }
@@ -83,14 +83,14 @@ impl ServiceManager {
         }
     }
 
-    pub fn note_progress(&self) {
+    pub fn ping_watchdog(&self) {
         self.send("WATCHDOG=1");
     }
 
     /// A process that waits after a restart for a repair is still watched.
     pub fn note_waiting(&self) {
         if self.watchdog.is_some() {
-            self.note_progress();
+            self.ping_watchdog();
         }
     }
 
@@ -145,7 +145,7 @@ mod tests {
             manager.starting("too early");
             manager.ready("serving");
             manager.ready("again");
-            manager.note_progress();
+            manager.ping_watchdog();
             manager.stopping("by a signal");
             manager.stopping("again");
             assert_eq!(received(&socket), "READY=1\nSTATUS=serving", "{name}");

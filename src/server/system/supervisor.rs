@@ -89,7 +89,7 @@ impl Supervisor<'_> {
             if let Some(period) = watchdog
                 && self.shared.progress.is_steady(Instant::now(), period / 2)
             {
-                self.manager.note_progress();
+                self.manager.ping_watchdog();
             }
         }
     }

@@ -266,7 +266,7 @@ impl Store {
         }
         self.changes += u64::from(writer.changes());
         if has_compressed {
-            self.note_compressed();
+            self.mark_compressed();
         }
         if changes.len() == 0 { Poll::Ready(()) } else { Poll::Pending }
     }

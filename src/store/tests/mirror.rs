@@ -88,7 +88,7 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
 }
 
 /// The requests that a follower proposes to copy what has changed in the source.
-fn follow(source: &View, copy: &mut Feed) {
+fn copy_changes(source: &View, copy: &mut Feed) {
     let after = copy.store.mirror().expect("it follows").revision;
     let changes = changes_after(source, after);
     let source_revision = source.revision().0;
@@ -135,13 +135,13 @@ fn a_followed_history_gives_the_data_that_requests_give() {
             }
             // Compactions remove changes, so the follower reads before each.
             if generator.rng().bool() || matches!(command, Command::Compaction(_)) {
-                follow(&source.view(), &mut copy);
+                copy_changes(&source.view(), &mut copy);
             }
             if at % 16 == 0 {
                 assert_sound(&copy.view());
             }
         }
-        follow(&source.view(), &mut copy);
+        copy_changes(&source.view(), &mut copy);
         assert_equal(&mut source, &mut copy, &format!("seed {seed}"));
     }
 }
@@ -204,7 +204,7 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
         }
         ok(copy.apply(&step(Step::Copied(Copied {}))));
         // Leases that ended while the copying was interrupted.
-        follow(&source.view(), &mut copy);
+        copy_changes(&source.view(), &mut copy);
         assert_equal(&mut source, &mut copy, &format!("seed {seed}"));
     }
 }

@@ -387,7 +387,7 @@ impl Builder {
             (frame.page, frame.inline_max(), frame.node.key(frame.cell).part());
         ensure!(key.len() > inline_max, page, "a short key in its cell", "in a run");
         ensure!(key.starts_with(prefix), page, "the run's first bytes", show(prefix));
-        self.order.follow(frame, key)?;
+        self.order.check_next(frame, key)?;
         let id = PageId(self.next.0 - run_pages(key.len()) as u64);
         frame.node.set_key_run(frame.cell, id);
         frame.has_key = true;
@@ -450,7 +450,7 @@ impl Builder {
                     CellKey::Inline(key) => {
                         let (max, len) = (frame.inline_max(), key.len());
                         ensure!(len <= max, frame.page, format!("a key up to {max}"), len);
-                        self.order.follow(frame, key)?;
+                        self.order.check_next(frame, key)?;
                     }
                     CellKey::Run { run, .. } => return bounded(frame.page, Wanted::Key(run)),
                 }
@@ -509,7 +509,7 @@ struct Order {
 
 impl Order {
     /// Checks that keys rise. A separator is after all keys before it, and at or before those that follow.
-    fn follow(&mut self, frame: &Frame, key: &[u8]) -> Result<(), Damage> {
+    fn check_next(&mut self, frame: &Frame, key: &[u8]) -> Result<(), Damage> {
         let kind = frame.node.kind();
         let follows = match (self.kind, kind) {
             (None, _) => true,

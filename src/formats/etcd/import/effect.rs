@@ -15,7 +15,7 @@ use urd_store::command::{BatchBuilder, Command, FromEtcd, MemberAdd};
 use urd_store::v2::Expiry;
 
 use super::members::Members;
-use super::request::{Hashing, Request};
+use super::request::{EntryContent, Hashing};
 use crate::etcd::buckets;
 use crate::etcd::v2::request::Change;
 use crate::etcd::wal::message::{ConfChange, Entry};
@@ -90,15 +90,17 @@ impl Decoder {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
         let hashing = (entry.index > self.consistent_index).then_some(&hashing);
-        let change = match Request::decode(entry.data.clone(), hashing)? {
-            Request::V3(command, caller) => return Ok(Effect { caller, ..Effect::of(command) }),
-            Request::Attributes(request) => {
+        let change = match EntryContent::decode(entry.data.clone(), hashing)? {
+            EntryContent::V3(command, caller) => {
+                return Ok(Effect { caller, ..Effect::of(command) });
+            }
+            EntryContent::Attributes(request) => {
                 let (member, changes) = (request.member, self.members.publish(request));
                 return Ok(self.published(member, changes));
             }
-            Request::V2(request) => request.change(self.now, HISTORY),
-            Request::ClusterVersion => Change::ClusterVersion,
-            Request::None => Change::None,
+            EntryContent::V2(request) => request.change(self.now, HISTORY),
+            EntryContent::ClusterVersion => Change::ClusterVersion,
+            EntryContent::None => Change::None,
         };
         Ok(match change {
             Change::Store(request) => Effect::of(Command::V2(request)),

@@ -113,7 +113,7 @@ pub struct Attributes {
 }
 
 /// The content of an entry.
-pub enum Request {
+pub enum EntryContent {
     /// A request of the v3 API, with its caller if it has one.
     V3(Command, Option<Caller>),
     V2(V2Request),
@@ -123,7 +123,7 @@ pub enum Request {
     None,
 }
 
-impl Request {
+impl EntryContent {
     /// Decodes an entry. Without `hashing`, requests of the v3 API are skipped.
     pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
         if let Some(request) = V2Request::decode_entry(data.clone()) {

@@ -134,7 +134,7 @@ impl Hub {
     }
 
     /// Records the revision of a response of the cluster. Later watchers begin after it.
-    pub fn note_revision(&mut self, revision: i64) {
+    pub fn raise_revision(&mut self, revision: i64) {
         self.header.revision = self.header.revision.max(revision);
     }
 

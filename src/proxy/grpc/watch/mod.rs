@@ -39,7 +39,7 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
     let identity = proxy.users.borrow().identity(&token);
     let (key, upstream) = proxy.hub.borrow_mut().open(identity.clone(), needs_leader);
     if let Some(upstream) = upstream {
-        runtime::spawn_local(follow(Rc::clone(proxy), upstream, identity.clone())).detach();
+        runtime::spawn_local(keep_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
     let drained = async {
         proxy.drained().await;
@@ -193,7 +193,7 @@ async fn check(
 }
 
 /// Keeps a stream to the cluster for the watches of one user, until no client needs it.
-async fn follow(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
+async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
     let mut broken_since = None;
     loop {
         if !poll_fn(|context| poll_needed(&proxy, upstream, context)).await {

@@ -176,7 +176,7 @@ fn watchers_of_the_same_keys_share_a_watch() {
     // One watcher begins in the past, and one after the newest revision that the proxy knows.
     let (past, now) = (hub.open(Identity::Guest, false).0, hub.open(Identity::Guest, false).0);
     hub.create(past, &request(8));
-    hub.note_revision(9);
+    hub.raise_revision(9);
     hub.create(now, &request(0));
     cluster.put();
     cluster.put();

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// How long the thread waits.
-pub(super) const LINGER: Duration = Duration::from_micros(100);
+pub(super) const BUSY_POLL: Duration = Duration::from_micros(100);
 /// A connection is alone if the shard's last polls were all its own.
 const POLLS_ALONE: u32 = 16;
 /// After so many requests in a row, the executor looks for other packets and expired timers.
@@ -24,7 +24,7 @@ pub(super) struct LastPolled(Cell<(u64, u32)>);
 
 impl LastPolled {
     /// Records a poll of the connection with this number. Returns whether it is alone.
-    pub(super) fn note(&self, connection: u64) -> bool {
+    pub(super) fn record(&self, connection: u64) -> bool {
         let (last, polls) = self.0.get();
         let polls = if last == connection { polls.saturating_add(1) } else { 0 };
         self.0.set((connection, polls));
@@ -34,7 +34,7 @@ impl LastPolled {
 
 /// Decides for one connection whether it is worth to wait.
 #[derive(Default)]
-pub(super) struct Linger {
+pub(super) struct BusyPoll {
     /// Requests that came in time, one after the other.
     in_a_row: u32,
     /// Number of further responses after which the thread does not wait.
@@ -43,7 +43,7 @@ pub(super) struct Linger {
     paused: u32,
 }
 
-impl Linger {
+impl BusyPoll {
     /// Whether to wait after this response.
     pub(super) fn is_due(&mut self) -> bool {
         if self.pause > 0 {
@@ -58,7 +58,7 @@ impl Linger {
     }
 
     /// Records whether the client's next request came in time.
-    pub(super) fn note(&mut self, came: bool) {
+    pub(super) fn record(&mut self, came: bool) {
         if came {
             (self.in_a_row, self.paused) = (self.in_a_row + 1, 0);
         } else {
@@ -75,17 +75,17 @@ mod tests {
     #[test]
     fn a_connection_is_alone_until_another_one_is_polled() {
         let last = LastPolled::default();
-        assert!((0..POLLS_ALONE).all(|_| !last.note(1)));
-        assert!(last.note(1) && !last.note(2) && !last.note(1));
+        assert!((0..POLLS_ALONE).all(|_| !last.record(1)));
+        assert!(last.record(1) && !last.record(2) && !last.record(1));
     }
 
     #[test]
     fn the_executor_gets_its_turn() {
-        let mut linger = Linger::default();
+        let mut busy_poll = BusyPoll::default();
         let mut waits = 0;
         for _ in 0..100 {
-            if linger.is_due() {
-                linger.note(true);
+            if busy_poll.is_due() {
+                busy_poll.record(true);
                 waits += 1;
             }
         }
@@ -94,17 +94,17 @@ mod tests {
 
     #[test]
     fn a_slow_client_is_rarely_waited_for() {
-        let mut linger = Linger::default();
+        let mut busy_poll = BusyPoll::default();
         let mut waits = 0;
         for _ in 0..10_000 {
-            if linger.is_due() {
-                linger.note(false);
+            if busy_poll.is_due() {
+                busy_poll.record(false);
                 waits += 1;
             }
         }
         assert!((10..30).contains(&waits), "{waits}");
-        while !linger.is_due() {}
-        linger.note(true);
-        assert!(linger.is_due(), "the client is quick again");
+        while !busy_poll.is_due() {}
+        busy_poll.record(true);
+        assert!(busy_poll.is_due(), "the client is quick again");
     }
 }
