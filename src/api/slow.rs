@@ -143,13 +143,13 @@ pub struct SlowCall {
 /// The stages of a write, as measured by the member that sends the response.
 #[derive(Clone, Copy, Debug)]
 pub struct Stages {
-    /// Until it was proposed.
+    /// Time until the request was proposed.
     pub queue: Duration,
     /// While this member wrote it to its log.
     pub log_write: Duration,
     /// After that, until a majority of the members had written it.
     pub replication: Duration,
-    /// Until it was applied and published.
+    /// Time until the request was applied and published.
     pub apply: Duration,
 }
 

@@ -35,7 +35,6 @@ pub struct ShardState {
     pub large_responses: Cell<usize>,
     /// v3's watchers.
     pub watchers: RefCell<Hub>,
-    /// v2's watchers.
     pub v2_watchers: RefCell<v2_hub::Hub>,
     /// Passwords of v2's users that this shard has verified.
     pub v2_logins: Logins,

@@ -82,7 +82,7 @@ fn is_change(method: Method) -> bool {
     }
 }
 
-/// Has the audit log follow a call, if it may change something.
+/// Has the audit log record a call at its end, if the call may change something.
 pub fn follow(log: &Arc<AuditLog>, mut call: Call) -> Call {
     if !is_change(call.method) {
         return call;

@@ -7,7 +7,7 @@
 //!
 //! Values and passwords are left out.
 //!
-//! [`calls`] follows the calls of gRPC and of the gateway, [`requests`] those of the v2 API. They note the request as it came;
+//! [`calls`] follows the calls of gRPC and of the gateway, [`requests`] those of the v2 API. They record the request as it came;
 //! a thread decodes it (`changes`), formats the line (`line`), and writes it (`queue`). Nobody waits for that thread: if it does
 //! not keep up, or the file cannot be written, lines are lost, counted, and reported in the file.
 

@@ -19,7 +19,7 @@ pub struct Entry {
     user: v2::ProvenUser,
 }
 
-/// Begins to follow a request, if it may change something.
+/// Begins the audit record of a request, if the request may change something.
 pub fn begin(
     log: &Arc<AuditLog>,
     client: &Rc<Client>,

@@ -10,7 +10,7 @@
 //!
 //! # What it may know
 //!
-//! No other crate of Urd. An item belongs here only if several crates need it.
+//! No other crate of Urd.
 //!
 //! # What always holds
 //!

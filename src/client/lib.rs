@@ -30,7 +30,7 @@
 //! # What always holds
 //!
 //! - A write that may have been carried out is not sent again.
-//! - A lookup of a name does not block the caller's executor.
+//! - The system's resolver runs on separate threads, so it blocks no executor.
 
 pub mod connect;
 pub mod dns;
@@ -127,7 +127,7 @@ pub struct Login {
 /// A password, or where it is.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Password {
-    /// Not shown by `Debug`.
+    /// The text itself, which `Debug` does not show.
     Text(String),
     /// A file that has only the password. A line feed at its end is ignored.
     File(PathBuf),
@@ -187,7 +187,7 @@ impl Client {
         Client::start_with(source, false, Timing::default())
     }
 
-    /// As [`Client::start`], with other timeouts.
+    /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
     pub fn start_timed(source: &Source, timing: Timing) -> Result<Client, StartError> {
         Client::start_with(source, false, timing)
     }
@@ -233,7 +233,7 @@ impl Client {
         self.unary_within(CALL_TIMEOUT, path, request).await
     }
 
-    /// As [`Client::unary`], with another timeout.
+    /// Makes a call as [`Client::unary`] does, with another timeout.
     pub async fn unary_within<Q, A>(
         &self,
         timeout: Duration,
@@ -458,7 +458,7 @@ impl<A> Responses<A> {
         self.0.recv().await
     }
 
-    /// As [`Responses::next`], for `poll` functions.
+    /// Polls for the next response, which [`Responses::next`] awaits.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<A, Status>>> {
         self.0.poll_recv(context)
     }

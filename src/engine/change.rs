@@ -8,7 +8,7 @@ pub struct ChangeId {
 }
 
 impl ChangeId {
-    /// After all changes.
+    /// An id that is after all changes.
     pub const MAX: Self = Self::last_of(u64::MAX);
 
     pub const fn first_of(revision: u64) -> Self {

@@ -25,7 +25,7 @@ pub struct Observer {
 
 static OBSERVER: OnceLock<Observer> = OnceLock::new();
 
-/// Only the first call counts.
+/// Sets the observer of damage for this process. Only the first call counts.
 pub fn observe(observer: Observer) {
     OBSERVER.get_or_init(|| observer);
 }

@@ -57,12 +57,12 @@ impl Executor {
         Self::of(choice().io)
     }
 
-    /// As [`Executor::new`], with buffers for writes to the log.
+    /// Makes an executor for a shard, with buffers for writes to the log.
     pub fn for_shard() -> io::Result<Self> {
         Self::make(choice().io, SHARD_BUFFER_BYTES)
     }
 
-    /// As [`Executor::new`], of this kind.
+    /// Makes an executor of the kind `io`, whichever the process has chosen.
     pub fn of(io: Io) -> io::Result<Self> {
         Self::make(io, OTHER_BUFFER_BYTES)
     }

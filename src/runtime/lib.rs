@@ -14,8 +14,8 @@
 //!
 //! # What it may know
 //!
-//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only this crate and the log's disk name
-//! glommio.
+//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only this crate and the log's disk
+//! name glommio.
 //!
 //! # What always holds
 //!

@@ -212,7 +212,7 @@ pub struct LeaseCheckpoints {
 /// Leases that the leader found expired. Missing ones are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseExpiry {
-    /// As in [`LeaseCheckpoints`].
+    /// The last entry that the leader had applied when it found the leases expired. A lease that was granted later stays.
     #[prost(uint64, tag = "1")]
     pub as_of: u64,
     #[prost(int64, repeated, tag = "2")]

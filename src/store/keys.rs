@@ -66,7 +66,7 @@ pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
 
-/// Before all tables of v2.
+/// The lower bound of the keys in all tables of v2.
 pub(super) const V2_BEGIN: &[u8] = &[V2_EXPIRING];
 
 pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {

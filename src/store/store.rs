@@ -27,9 +27,9 @@ use super::view::{Compaction, Parts, State, View};
 #[derive(Debug, Default)]
 pub struct Store {
     pub(super) engine: Engine,
-    /// As of the last applied entry.
+    /// The state as of the last applied entry.
     pub(super) state: State,
-    /// As of the last publication.
+    /// The state as of the last publication.
     published: State,
     /// Superseded changes before this revision may be missing, because their removal has begun.
     pub(super) started_compaction: Revision,
@@ -41,7 +41,7 @@ pub struct Store {
     pub(super) changes: u64,
     /// The last entry's changes of leases.
     pub(super) lease_changes: Vec<LeaseChange>,
-    /// As in the tables.
+    /// The raised alarms, as the tables have them.
     pub(super) alarms: Raised,
     /// The last entry's logins and changes that end tokens.
     pub(super) auth_changes: Vec<auth::Change>,

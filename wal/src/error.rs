@@ -113,7 +113,7 @@ pub enum ReadError {
     /// Before the first entry. A follower that needs it must get a snapshot.
     #[error("entry {index} has been trimmed, the first is {first}")]
     Trimmed { index: u64, first: u64 },
-    /// After the last entry.
+    /// The index is after the last entry.
     #[error("entry {index} is not there, the last is {last}")]
     Beyond { index: u64, last: u64 },
     /// The entry's write is still in flight; the caller that appended it has it in memory.

@@ -549,7 +549,7 @@ impl<D: Disk> Log<D> {
         };
         assert!(
             (self.index.first()..=self.index.last() + 1).contains(&first.index),
-            "invariant: no gap, but an append at {} to a log of entries {}..={}",
+            "invariant: an append at {} to a log of entries {}..={} must continue or replace them",
             first.index,
             self.index.first(),
             self.index.last(),

@@ -52,7 +52,7 @@ impl Entry<'_> {
 /// The contents of one write, in the order of their layout.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Batch<'a> {
-    /// Only in the first write of a segment.
+    /// Where the log ended before this segment. Only the first write of a segment has it.
     pub(crate) start: Option<Start>,
     pub(crate) hard_state: Option<&'a [u8]>,
     /// The log continues after this index.

@@ -228,7 +228,7 @@ pub(in crate::api) async fn is_root<N: Log>(node: &Rc<N>, token: Option<Bytes>) 
 /// Access of a token's user to information about the cluster, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::api) enum Rank {
-    /// Only what needs no user.
+    /// The caller may do only what needs no user.
     Nobody,
     /// The members and alarms.
     User,

@@ -199,7 +199,6 @@ async fn hashed_change<N: Tasks>(
     Ok(request)
 }
 
-/// `Authenticate`.
 async fn authenticate<N: Log>(
     node: &Rc<N>,
     message: &Bytes,

@@ -34,7 +34,6 @@ const NO_LEARNER: Status = Status {
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),
 };
 
-/// `MemberAdd`.
 pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let mut auto_promotes = false;
     let checked = decode::<MemberAddRequest>(message).and_then(|request| {
@@ -66,12 +65,10 @@ pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) 
     });
 }
 
-/// `MemberRemove`.
 pub fn member_remove<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     reconfigure(node, decode::<MemberRemoveRequest>(message).map(Command::MemberRemove), reply);
 }
 
-/// `MemberPromote`.
 pub fn member_promote<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     reconfigure(node, decode::<MemberPromoteRequest>(message).map(Command::MemberPromote), reply);
 }
@@ -122,7 +119,6 @@ fn checked_urls(peer_urls: &[String]) -> Result<Vec<String>, Status> {
     url::peer_urls(peer_urls).map_err(|_| Rejected::MemberBadUrls.into())
 }
 
-/// `MemberList`.
 pub fn member_list<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<MemberListRequest>(message) {
         Ok(request) if request.linearizable => node.read(Read::MemberList(reply)),

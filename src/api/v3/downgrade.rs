@@ -20,7 +20,6 @@ use crate::api::node::{Log, header, linearizable};
 use crate::api::reply::Reply;
 use crate::api::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
 
-/// `Downgrade`.
 pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request: DowngradeRequest = match decode(message) {
         Ok(request) => request,

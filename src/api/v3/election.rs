@@ -105,7 +105,6 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| failed("\"leader\" field must be provided"))
 }
 
-/// `Proclaim`.
 async fn proclaim<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
     let leader = named(leader)?;
@@ -127,7 +126,6 @@ async fn resign<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, S
     Ok(Encoded::new(&ResignResponse { header: answer.header }))
 }
 
-/// `Leader`.
 async fn leader<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let LeaderRequest { name } = decode(message)?;
     let found: RangeResponse = agent.call(Method::Range, &first_in(&prefix_of(&name))).await?;

@@ -63,7 +63,6 @@ fn permit_range(view: &View, reply: &dyn Reply, request: &RangeRequest) -> Resul
     auth.check_range(reader.as_ref(), &request.key, &request.range_end)
 }
 
-/// `Put`.
 pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<PutRequest>(message)
         .and_then(|request| {
@@ -83,7 +82,6 @@ pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
-/// `DeleteRange`.
 pub fn delete_range<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<DeleteRangeRequest>(message)
         .and_then(|request| Ok(validate::delete_range(&request)?))
@@ -163,7 +161,6 @@ pub fn compact<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
-/// `Range`.
 pub fn range<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match checked_range(message) {
         Ok(request) if request.serializable => answer_range(node, request, reply),

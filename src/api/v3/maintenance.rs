@@ -27,7 +27,6 @@ use crate::fair::Share;
 /// Interval at which a call checks whether its defragmentation has ended.
 const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);
 
-/// `Status`.
 pub fn status<N: State>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<StatusRequest>(message) {
         return reply.fail(status);
@@ -70,7 +69,7 @@ pub fn status<N: State>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }));
 }
 
-/// As in etcd's logs.
+/// Describes an alarm as etcd's logs do.
 fn describe_alarm(alarm: &AlarmMember) -> String {
     format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name())
 }
@@ -79,7 +78,6 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// `Alarm`.
 pub fn alarm<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<AlarmRequest>(message) {
         Ok(request) => request,

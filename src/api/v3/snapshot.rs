@@ -30,7 +30,6 @@ const BLOB_FIELD: u32 = 3;
 /// Space for the other fields of a `SnapshotResponse`.
 const HEAD_BYTES: usize = 64;
 
-/// `Snapshot`.
 pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<SnapshotRequest>(message) {
         return reply.fail(status);

@@ -17,7 +17,7 @@ const QUOTED_CHARS_MAX: usize = 300;
 #[derive(Debug)]
 pub(super) struct Certificate {
     pub(super) der: Vec<u8>,
-    /// Without leading zeros.
+    /// The serial number, without leading zeros.
     pub(super) serial: Vec<u8>,
     /// Issuer and subject are DER. As in Go, they are compared byte by byte.
     pub(super) issuer: Vec<u8>,

@@ -51,7 +51,7 @@ pub enum Cause {
         path: PathBuf,
         error: io::Error,
     },
-    /// It has no block of the kind that is needed.
+    /// The file has no block of the kind that is needed.
     #[error("it has no PEM block \"{expected}\"{found}")]
     NoBlock {
         expected: &'static str,

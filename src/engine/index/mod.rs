@@ -25,7 +25,7 @@ pub(crate) struct Index {
     cells: Vec<u8>,
     /// The number of live keys.
     pub(crate) live: u64,
-    /// Only the writer and its snapshots share it.
+    /// The identity of the index: only the writer and its snapshots share this allocation.
     lineage: Arc<()>,
     pub(crate) found: Option<Found>,
 }

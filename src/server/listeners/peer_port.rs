@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 struct PeerPort {
     options: ListenerOptions,
     transport: Rc<Transport>,
-    /// Without it, HTTP is not served.
+    /// Serves HTTP on this port. With `None`, HTTP is not served.
     frontend: Option<Rc<Frontend>>,
     handshakes: Cell<usize>,
 }

@@ -29,7 +29,7 @@ const FAULTS_TO_BEGIN: u64 = 4;
 const REVISIONS_PER_READ: u64 = 250;
 /// The time in which faults and reads are counted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Memory is not short any more after this long without a read. Prefetching ends after as long with too few.
+/// Memory pressure ends after this long without a read. Prefetching ends after as long with too few.
 const QUIET: Duration = Duration::from_secs(2);
 /// Threads that prefetch for the member.
 const PREFETCH_THREADS: usize = 16;
@@ -106,7 +106,7 @@ struct Pressure {
     looked: Option<Instant>,
     /// The begin of the window.
     window: Option<Look>,
-    /// The last look that found a read; `None` if memory is not short.
+    /// The last look that found a read; `None` without memory pressure.
     read: Option<Look>,
     /// The last look that found frequent reads; `None` if prefetching is off.
     read_often: Option<Look>,

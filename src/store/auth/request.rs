@@ -81,7 +81,7 @@ pub enum Change {
     Disabled,
 }
 
-/// Without the token.
+/// Prints a change without its token.
 impl fmt::Debug for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

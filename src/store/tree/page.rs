@@ -22,7 +22,7 @@ use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
 
 /// Size of a page in memory.
 pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;
-/// Before the slots: see the `*_AT` constants.
+/// Bytes before the slots. The `*_AT` constants are the offsets of their fields.
 pub(super) const HEADER_BYTES: usize = 26;
 /// Head (4), offset (2).
 pub(super) const SLOT_BYTES: usize = 6;

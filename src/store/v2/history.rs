@@ -32,7 +32,7 @@ struct Head {
     was_dir: bool,
 }
 
-/// The other fields.
+/// The fields of a stored event that are encoded as a protobuf message.
 #[derive(Clone, PartialEq, Message)]
 struct Body {
     #[prost(message, optional, tag = "5")]

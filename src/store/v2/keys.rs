@@ -8,7 +8,7 @@ const CLIENTS: u8 = b'1';
 /// The space of users and roles.
 const AUTH: u8 = b'2';
 
-/// Before each part of a path.
+/// The byte before each part of a path.
 const SEPARATOR: u8 = 0x00;
 /// Before the encoding of [`SEPARATOR`] or of itself.
 const ESCAPE: u8 = 0x01;

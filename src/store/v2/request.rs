@@ -89,7 +89,7 @@ pub struct Expiry {
     /// The most nodes to remove, including those in directories. One directory may exceed it.
     #[prost(uint64, tag = "2")]
     pub nodes_max: u64,
-    /// As in [`Request`].
+    /// How many events to keep: the proposer's `--v2-history`.
     #[prost(uint64, tag = "3")]
     pub history: u64,
 }

@@ -47,7 +47,6 @@ const REQUESTS_PER_PASS: usize = 64;
 /// A large request counts as one more for each multiple of this size.
 const REQUEST_BYTES: usize = 16 * 1024;
 
-/// `Watch`.
 pub fn watch<N: Leader + Watching>(
     node: &Rc<N>,
     needs_leader: bool,

@@ -36,7 +36,7 @@ impl Owner {
 pub(super) enum State {
     /// It has been sent all events that the hub has read, or will be in the current delivery.
     Synced,
-    /// It reads on from the history.
+    /// The watcher reads on from the history.
     Behind,
     /// It begins at a revision that the hub has not reached.
     Waiting,
@@ -62,7 +62,7 @@ pub(super) struct Watcher {
     pub(super) group: u32,
     pub(super) state: State,
     pub(super) progress: Progress,
-    /// It takes large responses in fragments.
+    /// The watcher takes large responses in fragments.
     pub(super) fragment: bool,
     /// The watcher's request named the revision `next`, which did not exist yet.
     pub(super) is_early: bool,

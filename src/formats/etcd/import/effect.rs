@@ -57,7 +57,7 @@ pub(super) struct LearnerLimit {
 
 /// Decodes the entries in their order.
 pub(super) struct Decoder {
-    /// As of the last decoded entry.
+    /// The members as of the last decoded entry.
     pub(super) members: Members,
     /// The time from which the remaining TTLs in v2's events count, in nanoseconds of Unix time.
     pub(super) now: i64,

@@ -112,7 +112,7 @@ pub struct Attributes {
     pub client_urls: Vec<String>,
 }
 
-/// The content of an entry.
+/// The decoded request in an entry of etcd's log.
 pub enum EntryContent {
     /// A request of the v3 API, with its caller if it has one.
     V3(Command, Option<Caller>),

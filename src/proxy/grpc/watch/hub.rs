@@ -46,7 +46,7 @@ pub(super) struct Watcher {
     pub(super) batch: u64,
     /// Whether it has requested progress notifications.
     pub(super) progress: bool,
-    /// It takes large responses in fragments.
+    /// The watcher takes large responses in fragments.
     fragment: bool,
     /// The client has got the response that the watcher is created.
     pub(super) is_created: bool,
