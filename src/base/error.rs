@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`Rejected`] | the request is invalid, or does not fit the store; every member decides alike | correct the request |
 //! | [`Unavailable`] | this member cannot serve the request now | retry, perhaps at another member; a write only if it [was not applied](Unavailable::leaves_outcome_open) |
-//! | corrupt | damaged log or store ([`urd_wal`]'s errors have file, offset, expected and actual value) | the member stops |
+//! | corrupt | damaged log or store (`urd_wal`'s errors have file, offset, expected and actual value) | the member stops |
 //! | bug | a broken invariant | the process panics and ends |
 //!
 //! `api::status` maps these errors to the texts and gRPC codes of etcd.

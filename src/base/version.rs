@@ -6,7 +6,7 @@
 //! that members exchange: frames, entries, records of the store and files. A release understands all versions of its
 //! [`Range`].
 //!
-//! - **On a connection** two members use the highest version that both understand ([`Transport`](urd::peer::Transport)).
+//! - **On a connection** two members use the highest version that both understand (`urd::peer::Transport`).
 //! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
 //!   (the store's `Members::version`). The leader proposes an entry that raises it once all
 //!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the
@@ -37,7 +37,7 @@
 //!    the store. Until that is true, work without the feature, or reject the client's request with an error that names the
 //!    version. Code that applies entries must use the members of the store, so that all members decide alike.
 //! 4. For frames and requests to one peer, check
-//!    [`Transport::highest_version`](urd::peer::Transport::highest_version) instead. Every version responds to
+//!    `Transport::highest_version` instead. Every version responds to
 //!    unknown requests with an error.
 //! 5. An older release can open a directory with a new table. If that is harmful, for example because it would ignore users
 //!    and roles, change the format of the checkpoint too: an older release rejects an unknown format.
@@ -97,7 +97,7 @@ pub enum Feature {
     GuestsOfV2,
     /// The mark of an entry from etcd's log. A cluster that has taken over etcd's data begins with this version.
     EntriesOfEtcd,
-    /// Snapshots for other members that consist of the files of the [engine](urd_engine).
+    /// Snapshots for other members that consist of the files of the engine.
     FileSnapshots,
     /// The entry that ends a migration whose source is lost (`urd_store::mirror::Failover`).
     Failover,
