@@ -132,14 +132,14 @@ struct Open {
 
 impl Sampler {
     /// Counts a call, if it is its turn.
-    pub fn note(&self, call: &Call) {
+    pub fn count_call(&self, call: &Call) {
         match self.left.get() {
             0 => self.sample(call, Instant::now()),
             left => self.left.set(left - 1),
         }
     }
 
-    /// See [`Busiest::rates`].
+    /// The busiest prefixes and clients of all shards, as of now.
     #[must_use]
     pub fn rates(&self) -> (Rates, Rates) {
         self.busiest.rates(Instant::now())

@@ -1,7 +1,7 @@
 //! Warnings about slow requests, with the messages and field names of etcd's log: `request stats` for calls, and
 //! `apply request took too long` for commands and reads.
 //!
-//! The codec measures each call anyway, for the metrics, and notes the slow ones in its shard's [`SlowCalls`]. The
+//! The codec measures each call anyway, for the metrics, and records the slow ones in its shard's [`SlowCalls`]. The
 //! service that has just answered the call adds the request's content, so nothing is kept for calls that are fast.
 //! Values and passwords are never logged, only their sizes. All shards share one [`SlowLog`], which bounds the number
 //! of lines.
@@ -130,7 +130,7 @@ impl Budget {
 #[derive(Debug)]
 pub struct SlowCall {
     pub method: Method,
-    /// From the arrival of the whole request to the response, with the precision of the metrics' clock.
+    /// Time from the arrival of the whole request to the response, with the precision of the metrics' clock.
     pub took: Duration,
     /// `None` for a unix socket.
     pub client: Option<SocketAddr>,
@@ -143,13 +143,13 @@ pub struct SlowCall {
 /// The stages of a write, as measured by the member that sends the response.
 #[derive(Clone, Copy, Debug)]
 pub struct Stages {
-    /// Until it was proposed.
+    /// Time until the request was proposed.
     pub queue: Duration,
     /// While this member wrote it to its log.
     pub log_write: Duration,
     /// After that, until a majority of the members had written it.
     pub replication: Duration,
-    /// Until it was applied and published.
+    /// Time until the request was applied and published.
     pub apply: Duration,
 }
 
@@ -179,7 +179,7 @@ impl Details {
         }
     }
 
-    /// For transactions that only read.
+    /// The details of a transaction that only reads.
     pub fn of_txn(request: &TxnRequest) -> Self {
         Self { content: content::of_txn(request), ..Self::default() }
     }
@@ -221,7 +221,7 @@ impl SlowCalls {
 
     /// Takes a call whose response was just sent. Streams are ignored.
     #[cold]
-    pub fn note(&self, call: SlowCall) {
+    pub fn record(&self, call: SlowCall) {
         if call.method.streaming() != Streaming::Unary {
             return;
         }
@@ -242,7 +242,8 @@ impl SlowCalls {
         self.answer_measured(None, answer, details);
     }
 
-    /// The same with another duration than the codec's, which includes the time in which the client read the response.
+    /// Runs `answer`, which sends the response of a call, and can replace the duration that the codec measures. The codec's
+    /// includes the time in which the client read the response.
     #[inline]
     pub fn answer_measured(
         &self,

@@ -17,7 +17,7 @@ use crate::auth::Authenticator;
 use crate::fair::Turns;
 use crate::migrate::Migration;
 
-/// See the module's page.
+/// The state that all services of one shard share.
 pub struct ShardState {
     pub identity: Identity,
     pub limits: Limits,
@@ -35,7 +35,6 @@ pub struct ShardState {
     pub large_responses: Cell<usize>,
     /// v3's watchers.
     pub watchers: RefCell<Hub>,
-    /// v2's watchers.
     pub v2_watchers: RefCell<v2_hub::Hub>,
     /// Passwords of v2's users that this shard has verified.
     pub v2_logins: Logins,

@@ -7,7 +7,7 @@ use urd_store::auth::Caller;
 
 use super::AuditLog;
 use super::changes;
-use super::queue::{Actor, Outcome, Record, Request};
+use super::queue::{Actor, AuditedRequest, Outcome, Record};
 use crate::api::observed::{End, Observed, Observer};
 use crate::api::{Call, Method};
 
@@ -29,7 +29,7 @@ fn is_change(method: Method) -> bool {
         | Method::MemberRemove
         | Method::MemberUpdate
         | Method::MemberPromote
-        // The same holds for a request that only lists alarms.
+        // A request that only lists alarms is left out later.
         | Method::Alarm
         | Method::Defragment
         | Method::Scrub
@@ -82,7 +82,7 @@ fn is_change(method: Method) -> bool {
     }
 }
 
-/// Has the audit log follow a call, if it may change something.
+/// Has the audit log record a call at its end, if the call may change something.
 pub fn follow(log: &Arc<AuditLog>, mut call: Call) -> Call {
     if !is_change(call.method) {
         return call;
@@ -123,10 +123,10 @@ impl Observer for Entry {
             End::Dropped => Outcome::Refused("there was no response".into()),
         };
         let request = if message.len() <= COPIED_BYTES_MAX {
-            Request::Call(method, Bytes::copy_from_slice(&message))
+            AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
         } else {
             match changes::describe(method, &message, outcome.response()) {
-                Some(fields) => Request::Described(method, fields),
+                Some(fields) => AuditedRequest::Described(method, fields),
                 None => return,
             }
         };

@@ -1,4 +1,5 @@
-//! A client of etcd's v3 API. Its calls can be awaited on any executor.
+//! A client of etcd's v3 API, with the TLS and the name resolution that servers and tools share. Its calls can be awaited on any
+//! executor.
 //!
 //! ```text
 //! shards, log shard ── Client (channels) ──> thread `urd-client` (tokio) ── tonic ──> etcd
@@ -11,6 +12,25 @@
 //! the call times out. If the connection breaks during a read, the read is sent again to the next endpoint. A write is not,
 //! because it may have been carried out: its status is `Unavailable` with a text that says so. A broken stream is
 //! not opened again.
+//!
+//! | modules | what they do |
+//! |---|---|
+//! | `link`, `members` | choose an endpoint, log in, fail over, and learn endpoints from the list of members |
+//! | [`connect`] | opens connections for tonic: TCP or a unix socket, with or without TLS |
+//! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
+//! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
+//! | [`dns`] | finds the servers of a service by their SRV records |
+//! | [`lookup`] | resolves host names and addresses with the system's resolver |
+//!
+//! # What it may know
+//!
+//! `urd_base`, and etcd's messages in `urd_proto`. It knows neither the store nor the server's executors, so a tool that uses it
+//! builds neither.
+//!
+//! # What always holds
+//!
+//! - A write that may have been carried out is not sent again.
+//! - The system's resolver runs on separate threads, so it blocks no executor.
 
 pub mod connect;
 pub mod dns;
@@ -107,7 +127,7 @@ pub struct Login {
 /// A password, or where it is.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Password {
-    /// Not shown by `Debug`.
+    /// The text itself, which `Debug` does not show.
     Text(String),
     /// A file that has only the password. A line feed at its end is ignored.
     File(PathBuf),
@@ -167,7 +187,7 @@ impl Client {
         Client::start_with(source, false, Timing::default())
     }
 
-    /// As [`Client::start`], with other timeouts.
+    /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
     pub fn start_timed(source: &Source, timing: Timing) -> Result<Client, StartError> {
         Client::start_with(source, false, timing)
     }
@@ -213,7 +233,7 @@ impl Client {
         self.unary_within(CALL_TIMEOUT, path, request).await
     }
 
-    /// As [`Client::unary`], with another timeout.
+    /// Makes a call as [`Client::unary`] does, with another timeout.
     pub async fn unary_within<Q, A>(
         &self,
         timeout: Duration,
@@ -438,7 +458,7 @@ impl<A> Responses<A> {
         self.0.recv().await
     }
 
-    /// As [`Responses::next`], for `poll` functions.
+    /// Polls for the next response, which [`Responses::next`] awaits.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<A, Status>>> {
         self.0.poll_recv(context)
     }

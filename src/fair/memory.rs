@@ -1,7 +1,7 @@
 //! The budget of memory for the requests and responses of all connections.
 //!
 //! Connections count what they hold. If they hold too much together, each may hold less from then on ([`Level`]), large
-//! reads wait, and large requests are refused. Small requests always find room.
+//! reads wait, and large requests are refused. Small requests are always accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -132,7 +132,7 @@ impl Held {
         Self { memory, counted: 0, is_in_call: false }
     }
 
-    /// For memory that a call gives back only when it ends, which may take turns of a large read.
+    /// Counts memory that a call gives back only when it ends, which may take turns of a large read.
     pub fn until_the_end(memory: Arc<Memory>) -> Self {
         Self { memory, counted: 0, is_in_call: true }
     }
@@ -209,15 +209,15 @@ pub fn counted(memory: &Arc<Memory>, bytes: Bytes) -> Bytes {
     }
     let mut held = Held::new(Arc::clone(memory));
     held.set(bytes.len());
-    Bytes::from_owner(Counted { bytes, _held: held })
+    Bytes::from_owner(HeldBytes { bytes, _held: held })
 }
 
-struct Counted {
+struct HeldBytes {
     bytes: Bytes,
     _held: Held,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for HeldBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

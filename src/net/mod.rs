@@ -23,6 +23,7 @@
 //!
 //! gzip is the only compression. The service bounds the size of a response, and `server` assigns connections to shards.
 
+mod busy_poll;
 mod connections;
 mod deadline;
 mod gateway;
@@ -32,7 +33,6 @@ mod handshakes;
 mod held_acks;
 mod http1;
 mod http2;
-mod linger;
 mod listener;
 mod options;
 mod sniff;
@@ -82,7 +82,7 @@ pub async fn serve<S: Service>(
     let open = connections.open();
     let stream = match &listener.identity {
         None => Stream::Plain(stream),
-        // Boxed, so that connections without TLS need no room for a handshake.
+        // Boxed, so that connections without TLS need no space for a handshake.
         Some(identity) => match Box::pin(encrypt(stream, identity, &listener, &open)).await {
             Ok(stream) => stream,
             Err(error) => {

@@ -35,7 +35,7 @@ impl From<Broken> for Ended {
     }
 }
 
-/// Connects to `address` and sends `hello`. Returns the versions that the other program understands as well, and its priority.
+/// Connects to `address` and sends `hello`. Returns the versions that the other release understands as well, and its priority.
 pub(super) async fn dial(
     address: &Address,
     identity: Option<&Identity>,
@@ -221,7 +221,7 @@ impl Remote {
                 Kind::Pong => {
                     let Some(sent) = body.first_chunk::<8>() else { continue };
                     let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
-                    self.statistics.note_round_trip(Duration::from_nanos(took));
+                    self.statistics.record_round_trip(Duration::from_nanos(took));
                 }
                 Kind::Response => {
                     let response = Numbered::decode(body)?;

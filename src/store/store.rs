@@ -27,13 +27,13 @@ use super::view::{Compaction, Parts, State, View};
 #[derive(Debug, Default)]
 pub struct Store {
     pub(super) engine: Engine,
-    /// As of the last applied entry.
+    /// The state as of the last applied entry.
     pub(super) state: State,
-    /// As of the last publication.
+    /// The state as of the last publication.
     published: State,
-    /// See [`View::started_compaction`].
+    /// Superseded changes before this revision may be missing, because their removal has begun.
     pub(super) started_compaction: Revision,
-    /// See [`View::compacted_before`].
+    /// The last compaction since the store was opened, with the compacted revision before it.
     compaction: Option<Compaction>,
     pub(super) scratch: Scratch,
     pub(super) application: Application,
@@ -41,7 +41,7 @@ pub struct Store {
     pub(super) changes: u64,
     /// The last entry's changes of leases.
     pub(super) lease_changes: Vec<LeaseChange>,
-    /// As in the tables.
+    /// The raised alarms, as the tables have them.
     pub(super) alarms: Raised,
     /// The last entry's logins and changes that end tokens.
     pub(super) auth_changes: Vec<auth::Change>,
@@ -96,7 +96,7 @@ impl Store {
     }
 
     /// Records that the store may have compressed values.
-    pub(super) fn note_compressed(&mut self) {
+    pub(super) fn mark_compressed(&mut self) {
         if !self.state.has_compressed {
             self.state.has_compressed = true;
             self.engine.insert(COMPRESSED_KEY, &[]);
@@ -126,6 +126,7 @@ impl Store {
 
     /// Sets the position of a store in a log that begins after it.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
+        assert!(!self.is_applying(), "invariant: the position changes between entries");
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }
 
@@ -141,6 +142,12 @@ impl Store {
     /// The next background job of the engine. All applied entries must be published.
     pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         self.assert_published();
+        debug_assert!(
+            wanted
+                .compacted
+                .is_none_or(|target| target.cast_signed() <= self.state.meta.compacted.0),
+            "invariant: only compacted changes are removed"
+        );
         self.engine.next_job(wanted)
     }
 

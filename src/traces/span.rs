@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::Place;
+use super::SpanContext;
 use super::export::Exporter;
 use super::operation::{self, Operation};
 use super::otlp::{self, Attribute, SpanKind, SpanStatus};
@@ -16,15 +16,15 @@ use crate::api::{Call, Code, Method, Status};
 /// Requests of a stream that may wait for their response. The spans of others end at once.
 const WAITING_MAX: usize = 16;
 
-/// See the module's page.
+/// The span of one sampled call, from its beginning to its end.
 pub(super) struct Span {
     exporter: Exporter,
-    place: Place,
+    place: SpanContext,
     id: [u8; 8],
     method: Method,
     /// The request. Empty if the method streams requests.
     message: Bytes,
-    /// The same moment on two clocks.
+    /// When the call began, on the wall clock and on the monotonic clock.
     begun: (SystemTime, Instant),
     /// The stages of a write, and when it was published.
     written: Option<(Stages, Instant)>,
@@ -34,7 +34,7 @@ pub(super) struct Span {
 
 impl Span {
     /// Begins the span of a call.
-    pub(super) fn begin(exporter: Exporter, place: Place, call: &Call) -> Self {
+    pub(super) fn begin(exporter: Exporter, place: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
             place,

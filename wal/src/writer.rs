@@ -52,7 +52,7 @@ impl Entry<'_> {
 /// The contents of one write, in the order of their layout.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Batch<'a> {
-    /// Only in the first write of a segment.
+    /// Where the log ended before this segment. Only the first write of a segment has it.
     pub(crate) start: Option<Start>,
     pub(crate) hard_state: Option<&'a [u8]>,
     /// The log continues after this index.
@@ -111,6 +111,11 @@ impl Batch<'_> {
             let offset = encoder.frame(Kind::Entry, entry.index, entry.payload);
             place(entry.index, locate(seat.at, offset, entry.payload_bytes()));
         }
+        assert_eq!(
+            encoder.bytes(),
+            bytes as usize,
+            "invariant: a write has the length in its head"
+        );
         encoder.finish()
     }
 }
@@ -159,7 +164,7 @@ impl Window {
 
     /// Adds a write that ends at `end`, and numbers it.
     pub(crate) fn submit(&mut self, end: Position) -> WriteNumber {
-        debug_assert!(end > self.end(), "writes are laid out in order");
+        assert!(end > self.end(), "invariant: writes are laid out in order");
         self.in_flight.push_back(InFlight { end, done: false });
         self.last()
     }
@@ -172,7 +177,7 @@ impl Window {
         self.in_flight.back().map_or(self.durable_end, |write| write.end)
     }
 
-    /// Notes that a write is durable and moves the boundary up to the first write that is not.
+    /// Records that a write is durable and moves the boundary up to the first write that is not.
     pub(crate) fn complete(&mut self, number: WriteNumber) -> WriteNumber {
         let nth =
             number.0.checked_sub(self.durable.0 + 1).and_then(|nth| usize::try_from(nth).ok());

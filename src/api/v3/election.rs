@@ -105,7 +105,6 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| failed("\"leader\" field must be provided"))
 }
 
-/// `Proclaim`.
 async fn proclaim<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
     let leader = named(leader)?;
@@ -127,7 +126,6 @@ async fn resign<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, S
     Ok(Encoded::new(&ResignResponse { header: answer.header }))
 }
 
-/// `Leader`.
 async fn leader<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let LeaderRequest { name } = decode(message)?;
     let found: RangeResponse = agent.call(Method::Range, &first_in(&prefix_of(&name))).await?;
@@ -216,7 +214,7 @@ impl Leaders {
                         };
                         let revision = kv.mod_revision;
                         let header = response.header.map(|it| ResponseHeader { revision, ..it });
-                        self.follow(agent, LeaderResponse { header, kv: Some(kv) });
+                        self.report_leader(agent, LeaderResponse { header, kv: Some(kv) });
                     }
                 },
             }
@@ -227,7 +225,9 @@ impl Leaders {
     async fn look<N: Node>(&mut self, agent: &Agent<N>) -> Result<(), Status> {
         let found: RangeResponse = agent.call(Method::Range, &first_in(&self.prefix)).await?;
         match found.kvs.into_iter().next() {
-            Some(kv) => self.follow(agent, LeaderResponse { header: found.header, kv: Some(kv) }),
+            Some(kv) => {
+                self.report_leader(agent, LeaderResponse { header: found.header, kv: Some(kv) })
+            }
             None => {
                 let request = WatchCreateRequest {
                     key: self.prefix.clone(),
@@ -243,7 +243,7 @@ impl Leaders {
     }
 
     /// Reports a leader, and watches its key from then on.
-    fn follow<N: Node>(&mut self, agent: &Agent<N>, leader: LeaderResponse) {
+    fn report_leader<N: Node>(&mut self, agent: &Agent<N>, leader: LeaderResponse) {
         let request = WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,

@@ -27,10 +27,9 @@ use crate::fair::Share;
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 /// `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
-/// Room for the other fields of a `SnapshotResponse`.
+/// Space for the other fields of a `SnapshotResponse`.
 const HEAD_BYTES: usize = 64;
 
-/// `Snapshot`.
 pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<SnapshotRequest>(message) {
         return reply.fail(status);

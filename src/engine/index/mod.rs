@@ -25,7 +25,7 @@ pub(crate) struct Index {
     cells: Vec<u8>,
     /// The number of live keys.
     pub(crate) live: u64,
-    /// Only the writer and its snapshots share it.
+    /// The identity of the index: only the writer and its snapshots share this allocation.
     lineage: Arc<()>,
     pub(crate) found: Option<Found>,
 }
@@ -42,6 +42,15 @@ impl Index {
         assert!(self.slots.is_empty(), "invariant: pending entries are sealed first");
         let (runs, lineage) = (self.runs.clone(), Arc::clone(&self.lineage));
         Self { runs, slots: Vec::new(), cells: Vec::new(), live: self.live, lineage, found: None }
+    }
+
+    /// Asserts, in debug builds, that [`Index::of`] would count the same keys. No entry may be pending.
+    pub(crate) fn check_count(&self) {
+        debug_assert_eq!(
+            self.runs.iter().fold(0, |sum: u64, run| sum.wrapping_add_signed(run.footer.weight)),
+            self.live,
+            "invariant: the weights of the runs add up to the live keys"
+        );
     }
 
     fn pending(&self) -> Node<'_> {

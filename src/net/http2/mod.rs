@@ -45,10 +45,10 @@ use self::failure::Failure;
 use self::guard::{Guard, Limits};
 use self::head::{Metadata, Target};
 use self::session::{Event, Session, Shutdown};
+use super::busy_poll::{BUSY_POLL, BusyPoll};
 use super::connections::{Connections, Control, Phase};
 use super::gateway;
 use super::gateway::too_many_requests;
-use super::linger::{LINGER, Linger};
 use super::options::{
     Allowance, IDLE_FRAMES_PER_SECOND, POLL_REQUEST_BYTES, POLL_REQUESTS, RESETS_PER_SECOND,
 };
@@ -90,7 +90,7 @@ pub(super) async fn serve<S: Service>(
         requests: 0,
         now: None,
         has_sent: false,
-        linger: Linger::default(),
+        busy_poll: BusyPoll::default(),
     };
     let end = poll_fn(|context| connection.poll(context)).await;
 
@@ -125,7 +125,7 @@ struct Connection<S> {
     unread: Vec<u8>,
     /// Incomplete requests that began in this poll.
     opened: Vec<usize>,
-    /// Complete requests that wait for room, by slot and stream id. The slot may have a new stream by then.
+    /// Complete requests that wait for capacity, by slot and stream id. The slot may have a new stream by then.
     parked: VecDeque<(usize, u32)>,
     /// Requests that this poll has passed to the service.
     requests: usize,
@@ -133,7 +133,7 @@ struct Connection<S> {
     now: Option<Instant>,
     /// Whether this poll has sent frames.
     has_sent: bool,
-    linger: Linger,
+    busy_poll: BusyPoll,
 }
 
 /// The body of a plain request that is passed on as it arrives.
@@ -161,7 +161,7 @@ impl<S: Service> Connection<S> {
         self.now = None;
         self.requests = 0;
         self.has_sent = false;
-        let is_alone = self.connections.last_polled.note(self.calls.client().connection);
+        let is_alone = self.connections.last_polled.record(self.calls.client().connection);
         if self.control.close.get() {
             return Poll::Ready(End::Done);
         }
@@ -175,7 +175,7 @@ impl<S: Service> Connection<S> {
         match (received, sent) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
             (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(&self.control),
-            // The poll has stopped reading for want of room, so no event of the socket will wake the task.
+            // The poll has stopped reading because the connection is at its limits, so no event of the socket will wake the task.
             _ if stopped && self.calls.session().sender.has_room() => context.waker().wake_by_ref(),
             (Ok(false), Ok(false)) => {}
         }
@@ -188,18 +188,18 @@ impl<S: Service> Connection<S> {
             context.waker().wake_by_ref();
         }
         if is_alone && self.has_sent {
-            self.linger(context);
+            self.busy_poll(context);
         }
         Poll::Pending
     }
 
     /// Waits for the next request, if the client has none open and is quick.
-    fn linger(&mut self, context: &Context<'_>) {
+    fn busy_poll(&mut self, context: &Context<'_>) {
         let is_idle = self.unread.is_empty() && self.calls.session().open.is_empty();
-        if is_idle && !self.transport.is_encrypted() && self.linger.is_due() {
+        if is_idle && !self.transport.is_encrypted() && self.busy_poll.is_due() {
             let unread = &mut self.unread;
-            let came = self.transport.wait(LINGER, |bytes| unread.extend_from_slice(bytes));
-            self.linger.note(came);
+            let came = self.transport.wait(BUSY_POLL, |bytes| unread.extend_from_slice(bytes));
+            self.busy_poll.record(came);
             if came {
                 context.waker().wake_by_ref();
             }
@@ -317,7 +317,7 @@ impl<S: Service> Connection<S> {
                 self.requests += 1;
                 return self.start_call(key, method, metadata, Bytes::new());
             }
-            // The same for a request stream of the JSON gateway.
+            // The JSON gateway gets a request stream now, and its messages as they arrive.
             Some(Target::Http(_)) if stream.request.messages.is_some() => {
                 let id = stream.id;
                 let Some(Target::Http(parts)) = stream.request.target.take() else { return };
@@ -356,7 +356,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Passes parked requests to the service while there is room.
+    /// Passes parked requests to the service while there is capacity.
     fn unpark(&mut self) {
         while self.requests < POLL_REQUESTS && self.calls.has_room() {
             let Some((key, stream)) = self.parked.pop_front() else { break };

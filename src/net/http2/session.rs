@@ -32,7 +32,7 @@ use super::guard::Guard;
 use super::head::{self, Head, Target};
 use super::incoming::{Incoming, check_length};
 use super::sender::Sender;
-use super::stream::{CallState, Request, Response, Stream, Window};
+use super::stream::{CallState, IncomingRequest, Response, Stream, Window};
 use crate::api::{Code, Status, gateway};
 use crate::fair::Level;
 use crate::net::grpc::{Assembler, Deframer};
@@ -93,7 +93,7 @@ pub(super) struct Session {
     pub(super) bodies_bytes: usize,
 
     pub(super) sender: Sender,
-    /// Slots of streams that can write pending data when there is room.
+    /// Slots of streams that can write pending data when there is space.
     pub(super) ready: VecDeque<usize>,
     /// Bytes of pending data of all streams.
     pub(super) queued: usize,
@@ -374,7 +374,7 @@ impl Session {
         let window = Window::new(STREAM_WINDOW_BYTES);
         let key = self.streams.insert(Stream {
             id,
-            request: Request {
+            request: IncomingRequest {
                 target: Some(target),
                 body,
                 window,

@@ -50,7 +50,7 @@ impl Window {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) id: u32,
-    pub(super) request: Request,
+    pub(super) request: IncomingRequest,
     pub(super) response: Response,
     pub(super) call: CallState,
     /// The client or the server has reset the stream.
@@ -58,7 +58,7 @@ pub(super) struct Stream {
 }
 
 #[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct IncomingRequest {
     /// Taken when the request is passed on.
     pub(super) target: Option<Target>,
     pub(super) body: Assembler,
@@ -71,7 +71,7 @@ pub(super) struct Request {
     pub(super) ended: bool,
 }
 
-impl Request {
+impl IncomingRequest {
     pub(super) fn held(&self) -> usize {
         self.body.len() + self.messages.as_ref().map_or(0, Deframer::len)
     }
@@ -84,7 +84,7 @@ pub(super) struct Response {
     pub(super) begun: bool,
     /// Encoding of the messages: that of the request.
     pub(super) encoding: Encoding,
-    /// Data that waits for a window or for room in the send buffer.
+    /// Data that waits for a window or for space in the send buffer.
     pub(super) pending: VecDeque<Bytes>,
     /// Bytes of a message in parts that the service has not passed yet.
     pub(super) missing: usize,

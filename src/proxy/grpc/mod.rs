@@ -47,7 +47,6 @@ pub struct GrpcProxy {
     /// `--endpoints-auto-sync-interval`; zero means never.
     pub sync_interval: Duration,
     pub connections: net::Options,
-    /// See [`Settings`].
     pub settings: Settings,
 }
 
@@ -99,7 +98,7 @@ impl GrpcProxy {
         }
         let client = Client::start_passing(&self.cluster)?;
         if !self.sync_interval.is_zero() {
-            client.follow_members(self.sync_interval);
+            client.sync_endpoints(self.sync_interval);
         }
         let settings = self.settings;
         let serving = standalone::serve(listeners, self.connections, move |front| {

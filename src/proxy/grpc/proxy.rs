@@ -23,7 +23,7 @@ pub struct Proxy {
     pub(super) client: Client,
     pub(super) settings: Settings,
     pub(super) hub: RefCell<Hub>,
-    /// By token.
+    /// The lease renewals of clients, by their token.
     pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, Rc<Renewals>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,
@@ -106,7 +106,7 @@ impl Proxy {
         let response = response.map_err(|status| Status::from(&status))?;
         self.check_response(&response)?;
         if let Some(revision) = revision(&response) {
-            self.hub.borrow_mut().note_revision(revision);
+            self.hub.borrow_mut().raise_revision(revision);
         }
         namespace.response(method, response)
     }

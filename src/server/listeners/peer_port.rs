@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 struct PeerPort {
     options: ListenerOptions,
     transport: Rc<Transport>,
-    /// Without it, HTTP is not served.
+    /// Serves HTTP on this port. With `None`, HTTP is not served.
     frontend: Option<Rc<Frontend>>,
     handshakes: Cell<usize>,
 }
@@ -63,7 +63,7 @@ pub async fn finish(accepting: Vec<Task<()>>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    /// That of members.
+    /// The frames that members exchange.
     Frames,
     Tls,
 }

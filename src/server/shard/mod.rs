@@ -58,12 +58,12 @@ use crate::fair::Turns;
 use crate::metrics::Calls;
 
 /// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
-/// find room.
+/// find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
 /// Interval at which requests are checked for timeouts.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// See the module's page.
+/// The state of one executor that serves clients, with the requests that it has sent to the log shard.
 pub struct Shard {
     id: usize,
     shared: Arc<Shared>,
@@ -162,7 +162,7 @@ impl Shard {
                 let leader = shard.shared.published.load().leader;
                 // As in etcd.
                 let patience = 3 * shard.shared.limits.election_timeout;
-                shard.leader.note(leader, now, patience);
+                shard.leader.record(leader, now, patience);
             }
         })
         .detach();
@@ -271,7 +271,7 @@ impl Shard {
     }
 
     /// Sends the events of a newly published state to watchers.
-    pub fn follow_published(&self) {
+    pub fn wake_watchers(&self) {
         self.news.set();
     }
 
@@ -367,7 +367,7 @@ impl Service for Shard {
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());
-        let entry = audit.and_then(|audit| audit::requests::follow(audit, client, &mut request));
+        let entry = audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
         let response = http::serve(self, scope, client, request).await;
         if let Some(entry) = entry {
             entry.end(&response);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// For each shard, when it was last seen to run.
 pub struct Progress {
     start: Instant,
-    /// In milliseconds since `start`.
+    /// When each shard last ran, in milliseconds since `start`.
     shards: Vec<AtomicU64>,
     /// When the oldest incomplete write to the log began, in the same unit; [`u64::MAX`] if there
     /// is none.
@@ -20,15 +20,15 @@ impl Progress {
         Self { start: Instant::now(), shards, write: AtomicU64::new(u64::MAX) }
     }
 
-    /// Notes that a shard was running at `now`.
+    /// Records that a shard was running at `now`.
     pub fn note_shard(&self, shard: usize, now: Instant) {
         if let Some(noted) = self.shards.get(shard) {
             noted.store(self.milliseconds(now), Ordering::Relaxed);
         }
     }
 
-    /// Notes when the oldest incomplete write to the log began, if there is one.
-    pub fn note_write(&self, begun: Option<Instant>) {
+    /// Records when the oldest incomplete write to the log began, if there is one.
+    pub fn record_write(&self, begun: Option<Instant>) {
         let begun = begun.map_or(u64::MAX, |begun| self.milliseconds(begun));
         self.write.store(begun, Ordering::Relaxed);
     }
@@ -69,9 +69,9 @@ mod tests {
         let progress = Progress::new(1);
         let after = |seconds| progress.start + Duration::from_secs(seconds);
         progress.note_shard(0, after(60));
-        progress.note_write(Some(after(50)));
+        progress.record_write(Some(after(50)));
         assert!(!progress.is_steady(after(60), Duration::from_secs(5)));
-        progress.note_write(None);
+        progress.record_write(None);
         assert!(progress.is_steady(after(60), Duration::from_secs(5)));
     }
 }

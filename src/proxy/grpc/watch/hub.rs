@@ -31,7 +31,7 @@ use crate::proxy::grpc::users::Identity;
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;
 
-/// See [`Hub::is_full`].
+/// Short responses that may be queued for a stream before it stops accepting requests.
 const RESPONSES_MAX: usize = 1024;
 /// Responses of this size are sent in fragments to watchers that accept them, as a member does by default.
 const FRAGMENT_BYTES: usize = 2 << 20;
@@ -46,7 +46,7 @@ pub(super) struct Watcher {
     pub(super) batch: u64,
     /// Whether it has requested progress notifications.
     pub(super) progress: bool,
-    /// It takes large responses in fragments.
+    /// The watcher takes large responses in fragments.
     fragment: bool,
     /// The client has got the response that the watcher is created.
     pub(super) is_created: bool,
@@ -133,8 +133,8 @@ impl Hub {
         Watched { watchers, feeds, events_saved: self.events_saved }
     }
 
-    /// Notes the revision of a response of the cluster. Later watchers begin after it.
-    pub fn note_revision(&mut self, revision: i64) {
+    /// Records the revision of a response of the cluster. Later watchers begin after it.
+    pub fn raise_revision(&mut self, revision: i64) {
         self.header.revision = self.header.revision.max(revision);
     }
 
