@@ -21,7 +21,7 @@ mod traces;
 /// The command line of the binary, for its manual pages and completion scripts.
 #[must_use]
 pub fn command() -> clap::Command {
-    urd_base::manual::Request::add_to(config::command().subcommands(proxy::commands()))
+    urd_base::manual::ManualCommand::add_to(config::command().subcommands(proxy::commands()))
 }
 
 #[cfg(test)]

@@ -111,12 +111,12 @@ pub trait Leader: Log {
 
 /// Notifications for watchers.
 pub trait Watching: State {
-    /// Whether [`follow`](super::v3::watch::follow) is to be called after each change of the published state.
+    /// Whether [`deliver_events`](super::v3::watch::deliver_events) is to be called after each change of the published state.
     fn set_watching(&self, watching: bool);
-    /// Whether the function for [v2's watches](super::v2::follow) is to be called after each change of the published state.
+    /// Whether the function for [v2's watches](super::v2::deliver_events) is to be called after each change of the published state.
     fn set_v2_watching(&self, watching: bool);
     /// Reports that this shard's watchers need no event before `next` any more, so that it may be compacted.
-    fn note_watched(&self, next: Revision);
+    fn set_watched(&self, next: Revision);
 }
 
 /// A read of the store whose duration is a metric.
@@ -144,7 +144,7 @@ pub trait Upkeep: Tasks {
     fn snapshot_begun(&self) -> u64;
     fn snapshot_ended(&self, number: u64);
     /// Counts a health check: one of `/livez` or `/readyz`, or `/health`.
-    fn note_check(&self, endpoint: &'static str, check: &'static str, passes: bool);
+    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool);
     /// The newest reports of all members. There are none until shortly after the first call.
     fn member_reports(&self) -> Arc<Vec<Reported>>;
     /// The samples of the load after a time in milliseconds of Unix time, the oldest first.

@@ -83,7 +83,7 @@ fn is_change(method: Method) -> bool {
 }
 
 /// Has the audit log record a call at its end, if the call may change something.
-pub fn follow(log: &Arc<AuditLog>, mut call: Call) -> Call {
+pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
     if !is_change(call.method) {
         return call;
     }

@@ -16,7 +16,7 @@ use crate::command_line::is_called;
 
 /// The commands for manual pages and completion scripts.
 #[derive(Debug, Subcommand)]
-pub enum Request {
+pub enum ManualCommand {
     /// Print a completion script for a shell
     Completion {
         /// The shell
@@ -29,7 +29,7 @@ pub enum Request {
     },
 }
 
-impl Request {
+impl ManualCommand {
     /// Adds these commands to those of a program.
     #[must_use]
     pub fn add_to(program: Command) -> Command {
@@ -52,14 +52,14 @@ impl Request {
 
     fn write(&self, mut program: Command) -> io::Result<()> {
         match self {
-            Request::Completion { shell } => {
+            ManualCommand::Completion { shell } => {
                 let (own, mut script) = (program.get_name(), Vec::new());
                 let of_etcd = own.replace("urd", "etcd");
                 let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);
                 io::stdout().write_all(&script)
             }
-            Request::Manual { directory } => {
+            ManualCommand::Manual { directory } => {
                 let mut program = program.disable_help_subcommand(true);
                 program.build();
                 let written = fs::create_dir_all(directory);
@@ -91,10 +91,10 @@ pub fn is_meant(arguments: &[OsString]) -> bool {
 #[must_use]
 pub fn run(program: Command, arguments: &[OsString]) -> ExitCode {
     let name = program.get_name().to_owned();
-    let requests = Request::augment_subcommands(Command::new(name.clone()));
+    let requests = ManualCommand::augment_subcommands(Command::new(name.clone()));
     let line = [OsString::from(&name)].into_iter().chain(arguments.iter().cloned());
     let matches = requests.try_get_matches_from(line);
-    match matches.and_then(|matches| Request::from_arg_matches(&matches)) {
+    match matches.and_then(|matches| ManualCommand::from_arg_matches(&matches)) {
         Ok(request) => request.serve(program),
         Err(error) => error.exit(),
     }

@@ -130,13 +130,6 @@ impl Manifest {
     }
 }
 
-/// Whether the first page has its checksum once the format is set to this release's. A newer release has not written it then.
-pub(crate) fn has_damaged_format(own: &Blob) -> bool {
-    let mut page = own.all()[..crate::blob::PAGE_BYTES].to_vec();
-    page[MAGIC.len()..][..4].copy_from_slice(&FORMAT.to_le_bytes());
-    own.len() > 0 && own.is_intact(0, &page)
-}
-
 fn part(listed: &Listed, blob: Blob, before: Option<&Part>) -> Checked<Part> {
     let mut part = Part::new(Segment::open(blob)?);
     let (segment, records) = (&part.segment, part.segment.records().len());

@@ -460,7 +460,7 @@ impl<W: World> Member<W> {
     /// Responds to those whose requests were applied or lost, and whose reads may go on.
     fn respond(&mut self, applied: Applied, (published, took): (Instant, Duration)) {
         if !applied.logins.is_empty() {
-            self.world.follow_logins(applied.logins);
+            self.world.update_tokens(applied.logins);
         }
         for (Proposal { parts, origin }, outcomes) in applied.outcomes {
             let stages = origin.as_ref().map(|origin| self.stages(origin, published, took));

@@ -220,7 +220,7 @@ pub trait World: 'static {
     fn publish(&self, published: Published);
     /// Logins, and changes that end tokens, in entries that were published. It comes before the responses that depend on
     /// them.
-    fn follow_logins(&self, changes: Vec<auth::Change>);
+    fn update_tokens(&self, changes: Vec<auth::Change>);
     /// Whether a watcher may still need changes before `revision`.
     fn has_watchers_before(&self, revision: Revision) -> bool;
 

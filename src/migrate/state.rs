@@ -148,7 +148,7 @@ impl Migration {
 
     /// Updates the progress from a published view. Only needed if the view has a [`Mirror`](urd_store::mirror::Mirror), or
     /// while [`Migration::is_on`].
-    pub fn note(&self, view: &View) {
+    pub fn update_progress(&self, view: &View) {
         let begins = self.client.is_some() && is_empty(view);
         let copied = view.mirror().map(|mirror| mirror.cluster_id);
         let cluster = copied.or(view.hold().map(|hold| hold.cluster_id));

@@ -452,7 +452,7 @@ fn listen_address(flag: &str, text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory, Parser};
-    use urd_client::tls::authority::{Authority, Request};
+    use urd_client::tls::authority::{Authority, CertificateRequest};
 
     use super::*;
 
@@ -499,7 +499,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let authority = Authority::new("test").unwrap();
         for (name, is_accepted) in [("root", false), ("", true)] {
-            let issued = authority.issue(&Request::new(name, &["localhost"])).unwrap();
+            let issued = authority.issue(&CertificateRequest::new(name, &["localhost"])).unwrap();
             let path = directory.path().join("proxy.pem");
             std::fs::write(&path, issued.certificate).unwrap();
             let read = read(&[&format!("--cert={}", path.display()), "--key=x"]);

@@ -6,7 +6,7 @@
 //!    ├─ queue   ├─ log   ├─ replicate   └─ apply     where the time of a write went
 //! ```
 //!
-//! [`Tracer::follow`] decides about each call. The parent comes from the call's metadata
+//! [`Tracer::observe`] decides about each call. The parent comes from the call's metadata
 //! ([`TraceParent`](crate::api::trace_parent::TraceParent)). `span` follows a sampled call, `operation` has the names and
 //! attributes, and `export` sends the spans from a separate thread. `otlp` has the messages of the collector's protocol.
 //!
@@ -94,7 +94,7 @@ impl Tracer {
     }
 
     /// Traces a call if it is sampled.
-    pub fn follow(&self, mut call: Call) -> Call {
+    pub fn observe(&self, mut call: Call) -> Call {
         if let Some(place) = self.place(&call) {
             let span = Span::begin(self.exporter.clone(), place, &call);
             call.reply = Observed::reply(span, call.reply);

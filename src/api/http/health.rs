@@ -123,7 +123,7 @@ impl Checks {
                 continue;
             }
             let outcome = check.run(node).await;
-            node.note_check(endpoint, check.name(), outcome.is_ok());
+            node.count_check(endpoint, check.name(), outcome.is_ok());
             let is_hint = check == Check::DiskSpace && !is_one;
             match outcome {
                 Ok(()) if is_hint => Ok(()),
@@ -166,7 +166,7 @@ pub(super) async fn health<N: Log + Upkeep>(
     parameters: &Parameters<'_>,
 ) -> Response<Bytes> {
     let reason = find_fault(node, parameters).await;
-    node.note_check("health", "", reason.is_empty());
+    node.count_check("health", "", reason.is_empty());
     let healthy = if reason.is_empty() { "true" } else { "false" };
     // Written by hand, in the order of etcd's fields.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));

@@ -31,7 +31,7 @@ pub(crate) use auth::access::ProvenUser;
 pub(super) use auth::access::is_root;
 pub use guard::is_open_to_guests;
 pub use hub::Tally;
-pub use watch::follow;
+pub use watch::deliver_events;
 
 use self::guard::Part;
 use self::refusal::Refusal;

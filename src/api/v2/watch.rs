@@ -22,7 +22,7 @@ use crate::api::node::{State, Tasks, Watching};
 const EVENTS_PER_SLICE: usize = 1024;
 
 /// Sends some of the new events to this shard's watches. Returns whether there are more.
-pub fn follow<N: State>(node: &N) -> bool {
+pub fn deliver_events<N: State>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
     !hub.is_empty() && hub.deliver(&node.published().view)
 }

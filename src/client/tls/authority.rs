@@ -32,7 +32,7 @@ pub struct Authority {
 
 /// The contents of a new certificate. By default it is valid for a year, for servers and clients, and has a P-256 key.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct CertificateRequest {
     /// Common name; none if empty.
     pub common_name: String,
     pub hosts: Vec<String>,
@@ -44,7 +44,7 @@ pub struct Request {
     pub algorithm: &'static SignatureAlgorithm,
 }
 
-impl Request {
+impl CertificateRequest {
     /// The default with these names.
     pub fn new(common_name: &str, hosts: &[&str]) -> Self {
         let now = SystemTime::now();
@@ -105,7 +105,7 @@ impl Authority {
     }
 
     fn params(common_name: &str, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
-        let request = Request::new(common_name, &[]);
+        let request = CertificateRequest::new(common_name, &[]);
         let mut params = request.params()?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -133,7 +133,7 @@ impl Authority {
     ///
     /// # Errors
     /// A host name is invalid, or the kind of the key is not supported.
-    pub fn issue(&self, request: &Request) -> Result<Issued, AuthorityError> {
+    pub fn issue(&self, request: &CertificateRequest) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate_for(request.algorithm)?;
         let serial = random_serial()?;
         let mut params = request.params()?;
@@ -170,7 +170,7 @@ impl Authority {
 
 /// A self-signed certificate, for servers whose clients do not verify it.
 pub fn self_signed(hosts: &[&str], years: u32) -> Result<Issued, AuthorityError> {
-    let mut request = Request::new("", hosts);
+    let mut request = CertificateRequest::new("", hosts);
     request.not_after = SystemTime::now() + years * YEAR;
     let serial = random_serial()?;
     let mut params = request.params()?;

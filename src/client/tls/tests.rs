@@ -8,7 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::authority::{Authority, Issued, Request};
+use super::authority::{Authority, CertificateRequest, Issued};
 use super::{Identity, Settings};
 
 /// An authority, and a directory for the files of a test.
@@ -33,7 +33,7 @@ impl Files {
 
     /// A certificate with the common name `name`, for `localhost` and 127.0.0.1.
     fn issue(&self, name: &str) -> Issued {
-        self.authority.issue(&Request::new(name, &["localhost", "127.0.0.1"])).unwrap()
+        self.authority.issue(&CertificateRequest::new(name, &["localhost", "127.0.0.1"])).unwrap()
     }
 
     /// Writes a certificate and its key. Returns settings with them and the authority.

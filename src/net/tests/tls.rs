@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_lite::io::AsyncWriteExt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use urd_client::tls::authority::{Authority, Request, self_signed};
+use urd_client::tls::authority::{Authority, CertificateRequest, self_signed};
 use urd_client::tls::{Identity, Settings, Stream};
 use urd_runtime as runtime;
 
@@ -99,7 +99,7 @@ fn only_metrics_addresses_check_the_address_in_a_certificate() {
         Some(path)
     };
     let load = |address: &str, skip_client_san_verification| {
-        let issued = authority.issue(&Request::new("", &[address])).unwrap();
+        let issued = authority.issue(&CertificateRequest::new("", &[address])).unwrap();
         let settings = Settings {
             cert_file: file("cert", issued.certificate),
             key_file: file("key", issued.key),

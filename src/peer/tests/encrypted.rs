@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::Arc;
 
 use urd_base::limits;
-use urd_client::tls::authority::{Authority, Issued, Request};
+use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 use urd_client::tls::{Identity, Settings};
 use urd_runtime::unix as socket;
 
@@ -26,7 +26,7 @@ impl Issuer {
     }
 
     fn issue(&self, name: &str, hosts: &[&str]) -> Issued {
-        self.authority.issue(&Request::new(name, hosts)).unwrap()
+        self.authority.issue(&CertificateRequest::new(name, hosts)).unwrap()
     }
 
     /// Trusts this CA, and has a certificate of `issuer` for `hosts`.

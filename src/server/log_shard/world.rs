@@ -186,7 +186,7 @@ impl World for ServerWorld {
         shared.published.store(Arc::new(published));
         shared.is_auth_enabled.store(now.auth.0, Relaxed);
         if is_migrating {
-            shared.migration.note(&shared.published.load().view);
+            shared.migration.update_progress(&shared.published.load().view);
         }
         // A watcher's user may have lost a permission.
         let has_news = (now.revision, now.auth) != (last.revision, last.auth);
@@ -196,7 +196,7 @@ impl World for ServerWorld {
         }
     }
 
-    fn follow_logins(&self, changes: Vec<Change>) {
+    fn update_tokens(&self, changes: Vec<Change>) {
         let published = self.shared.published.load();
         let (tokens, has_ended) = tokens::after(changes, published.view.auth(), Instant::now());
         if tokens.is_empty() && !has_ended {

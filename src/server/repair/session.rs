@@ -110,7 +110,7 @@ pub fn run(
             Err(RecvTimeoutError::Timeout) => stop.check()?,
         }
         manager.starting(STATUS);
-        manager.note_waiting();
+        manager.ping_watchdog_if_set();
     }
 }
 

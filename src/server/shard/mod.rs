@@ -120,7 +120,7 @@ impl Shard {
             loop {
                 shard.news.wait().await;
                 shard.watching().is_notified.store(false, SeqCst);
-                while v3::watch::follow(&*shard) | v2::follow(&*shard) {
+                while v3::watch::deliver_events(&*shard) | v2::deliver_events(&*shard) {
                     slices::pause().await;
                 }
             }
@@ -354,7 +354,7 @@ impl Service for Shard {
     fn call(self: &Rc<Self>, call: Call) {
         let Some(call) = v3::cost::admit(&**self, call) else { return };
         let call = match &self.shared.observers {
-            Some(observers) => observers.follow(call),
+            Some(observers) => observers.observe(call),
             None => call,
         };
         v3::dispatch(self, call);

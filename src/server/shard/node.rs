@@ -221,7 +221,7 @@ impl Watching for Shard {
         self.news.set();
     }
 
-    fn note_watched(&self, next: Revision) {
+    fn set_watched(&self, next: Revision) {
         self.watching().next.store(next.0, SeqCst);
     }
 }
@@ -264,7 +264,7 @@ impl Upkeep for Shard {
         self.shared.metrics.snapshot_ended(number);
     }
 
-    fn note_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
+    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
         self.shared.metrics.health_checked(endpoint, check, passes);
     }
 

@@ -252,7 +252,7 @@ impl Prepared {
         let cpu = *self.cpus.get(id).ok_or_else(cpus::none)?;
         let options = options::net(&self.config, shared);
         let (shared, progress) = (Arc::clone(shared), Arc::clone(shared));
-        let on_wake = move || progress.progress.note_shard(id, Instant::now());
+        let on_wake = move || progress.progress.record_shard(id, Instant::now());
         spawn("urd-shard", cpu, &self.stop, on_wake, move || async move {
             // Each end waits for the other, so both directions are connected at once.
             let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
@@ -275,7 +275,7 @@ fn spawn_log_shard(
     log_ends: Vec<LogEnd>,
 ) -> Result<JoinHandle<()>, RunError> {
     let (reports, progress) = (log.reports.clone(), Arc::clone(&log.shared));
-    let on_wake = move || progress.progress.note_shard(0, Instant::now());
+    let on_wake = move || progress.progress.record_shard(0, Instant::now());
     spawn("urd-log", cpu, stop, on_wake, move || async move {
         let ended = log.run(log_ends).await;
         // The receiver has gone if the start was given up.

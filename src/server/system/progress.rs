@@ -21,7 +21,7 @@ impl Progress {
     }
 
     /// Records that a shard was running at `now`.
-    pub fn note_shard(&self, shard: usize, now: Instant) {
+    pub fn record_shard(&self, shard: usize, now: Instant) {
         if let Some(noted) = self.shards.get(shard) {
             noted.store(self.milliseconds(now), Ordering::Relaxed);
         }
@@ -57,9 +57,9 @@ mod tests {
         let after = |seconds| progress.start + Duration::from_secs(seconds);
         let period = Duration::from_secs(5);
         assert!(progress.is_steady(after(5), period));
-        progress.note_shard(0, after(6));
+        progress.record_shard(0, after(6));
         assert!(!progress.is_steady(after(6), period), "the second was last seen at 0");
-        progress.note_shard(1, after(4));
+        progress.record_shard(1, after(4));
         assert!(progress.is_steady(after(9), period));
         assert!(!progress.is_steady(after(10), period));
     }
@@ -68,7 +68,7 @@ mod tests {
     fn a_write_that_does_not_end_is_enough() {
         let progress = Progress::new(1);
         let after = |seconds| progress.start + Duration::from_secs(seconds);
-        progress.note_shard(0, after(60));
+        progress.record_shard(0, after(60));
         progress.record_write(Some(after(50)));
         assert!(!progress.is_steady(after(60), Duration::from_secs(5)));
         progress.record_write(None);

@@ -88,7 +88,7 @@ impl ServiceManager {
     }
 
     /// A process that waits after a restart for a repair is still watched.
-    pub fn note_waiting(&self) {
+    pub fn ping_watchdog_if_set(&self) {
         if self.watchdog.is_some() {
             self.ping_watchdog();
         }

@@ -78,7 +78,7 @@ impl Supervisor<'_> {
                 }
             }
             if !is_ready && restart::ORIGIN.has_opened {
-                self.manager.note_waiting();
+                self.manager.ping_watchdog_if_set();
             }
             if is_open {
                 self.manager.starting("waiting for a leader: most members have to run");

@@ -55,7 +55,7 @@ pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunE
 }
 
 fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunError> {
-    migration.note(view);
+    migration.update_progress(view);
     let mark = data_dir.join(MIGRATED);
     let Some(mirror) = view.mirror() else {
         if view.hold().is_some() {

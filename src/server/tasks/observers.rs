@@ -53,13 +53,13 @@ impl Observers {
 
     /// Follows a call from its arrival to its response.
     #[cold]
-    pub fn follow(&self, call: Call) -> Call {
+    pub fn observe(&self, call: Call) -> Call {
         let call = match &self.tracer {
-            Some(tracer) => tracer.follow(call),
+            Some(tracer) => tracer.observe(call),
             None => call,
         };
         match &self.audit {
-            Some(audit) => audit::calls::follow(audit, call),
+            Some(audit) => audit::calls::observe(audit, call),
             None => call,
         }
     }

@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use urd_client::tls::authority::{Authority, Issued, Request};
+use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 
 use crate::tls::TlsFlags;
 
@@ -49,15 +49,20 @@ impl Certificates {
         let peers = Authority::new("peers of a local cluster").map_err(io::Error::other)?;
         all.write(CLIENT_CA, &clients.certificate(), &clients.key())?;
         all.write(PEER_CA, &peers.certificate(), &peers.key())?;
-        all.issue(&clients, CLIENT, &Request::new(CLIENT_NAME, &[]))?;
+        all.issue(&clients, CLIENT, &CertificateRequest::new(CLIENT_NAME, &[]))?;
         for name in members {
-            all.issue(&clients, name, &Request::new(name, &HOSTS))?;
-            all.issue(&peers, &peer(name), &Request::new(name, &HOSTS))?;
+            all.issue(&clients, name, &CertificateRequest::new(name, &HOSTS))?;
+            all.issue(&peers, &peer(name), &CertificateRequest::new(name, &HOSTS))?;
         }
         Ok(all)
     }
 
-    fn issue(&self, authority: &Authority, name: &str, request: &Request) -> io::Result<()> {
+    fn issue(
+        &self,
+        authority: &Authority,
+        name: &str,
+        request: &CertificateRequest,
+    ) -> io::Result<()> {
         let Issued { certificate, key, .. } = authority.issue(request).map_err(io::Error::other)?;
         self.write(name, &certificate, &key)
     }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, FromArgMatches, Parser};
-use urd_base::manual::Request;
+use urd_base::manual::ManualCommand;
 pub use urd_base::values::duration;
 use urd_base::values::unsigned;
 
 /// Parses the command line. Exits with an error if it is invalid, or with the help if it asks for that.
 ///
-/// A program with commands also gets those of [`Request`]. They are served here.
+/// A program with commands also gets those of [`ManualCommand`]. They are served here.
 pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }
@@ -27,11 +27,11 @@ pub fn try_parse<C: Parser>(
 ) -> Result<C, clap::Error> {
     let program = || {
         let command = adapt(C::command());
-        if command.has_subcommands() { Request::add_to(command) } else { command }
+        if command.has_subcommands() { ManualCommand::add_to(command) } else { command }
     };
     let mut command = program();
     let parsed = command.try_get_matches_from_mut(line).and_then(|matches| {
-        if let Ok(request) = Request::from_arg_matches(&matches) {
+        if let Ok(request) = ManualCommand::from_arg_matches(&matches) {
             let is_served = request.serve(program()) == ExitCode::SUCCESS;
             exit(if is_served { 0 } else { 1 });
         }

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`.
 //!
 //! Each stream has a task that takes requests, lets unsynced watchers catch up, and sends responses. One task of the
-//! shard reads new events for all synced watchers ([`follow`]).
+//! shard reads new events for all synced watchers ([`deliver_events`]).
 
 mod catch_up;
 mod deliver;
@@ -159,12 +159,12 @@ impl Turn {
 }
 
 /// Sends new events to the synced watchers of this shard. Returns whether there are more.
-pub fn follow<N: Watching>(node: &N) -> bool {
+pub fn deliver_events<N: Watching>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     hub.set_header(header(&node.state().identity, &published, published.view.revision()));
     let more = !hub.step(&published.view);
-    node.note_watched(hub.next());
+    node.set_watched(hub.next());
     more
 }
 
@@ -280,7 +280,7 @@ fn take<N: Tasks + Watching>(
         node.set_watching(true);
     }
     // A watcher that is created while the hub is at work begins after the newest state all the same.
-    follow(&**node);
+    deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     match request.request_union {

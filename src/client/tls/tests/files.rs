@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::der_parser::parse_der;
 
 use super::Files;
-use crate::tls::authority::Request;
+use crate::tls::authority::CertificateRequest;
 use crate::tls::watch::Watched;
 use crate::tls::{Identity, Settings};
 
@@ -43,7 +43,8 @@ fn all_kinds_of_keys_are_read() {
         ("p521", &rcgen::PKCS_ECDSA_P521_SHA512),
         ("ed25519", &rcgen::PKCS_ED25519),
     ] {
-        let request = Request { algorithm, ..Request::new(name, &["localhost"]) };
+        let request =
+            CertificateRequest { algorithm, ..CertificateRequest::new(name, &["localhost"]) };
         let mut issued = files.authority.issue(&request).unwrap();
         Identity::load(&files.settings(name, &issued)).expect(name);
         if name != "ed25519" {
@@ -149,7 +150,14 @@ fn a_file_with_a_flaw_is_used_at_the_start_but_replaces_no_good_one() {
     let files = Files::new();
     let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3600));
     let dated = |not_before, not_after| {
-        files.authority.issue(&Request { not_before, not_after, ..Request::new("a", &[]) }).unwrap()
+        files
+            .authority
+            .issue(&CertificateRequest {
+                not_before,
+                not_after,
+                ..CertificateRequest::new("a", &[])
+            })
+            .unwrap()
     };
     let (good, ca) = (files.issue("a"), files.authority.certificate());
     let mut cut = good.clone();

@@ -17,7 +17,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConfig};
 
 use super::Files;
 use super::pipe::{End, pipe};
-use crate::tls::authority::{Authority, Issued, Request, self_signed};
+use crate::tls::authority::{Authority, CertificateRequest, Issued, self_signed};
 use crate::tls::certificate::Certificate;
 use crate::tls::extensions::Purpose;
 use crate::tls::server_name::{self, Hello};
@@ -105,7 +105,8 @@ fn clients_need_a_certificate_that_the_rules_allow() {
     let alice = files.issue("alice");
     let client = Identity::load(&files.settings("alice", &alice)).unwrap();
 
-    let other = Authority::new("other CA").unwrap().issue(&Request::new("alice", &[])).unwrap();
+    let other =
+        Authority::new("other CA").unwrap().issue(&CertificateRequest::new("alice", &[])).unwrap();
     let unknown = Identity::load(&files.settings("unknown", &other)).unwrap();
     let nobody =
         Settings { trusted_ca_file: server.trusted_ca_file.clone(), ..Settings::default() };
@@ -138,7 +139,7 @@ fn a_revoked_intermediate_revokes_its_certificates() {
     let files = Files::new();
     let server = files.settings("server", &files.issue("server"));
     let intermediate = files.authority.intermediate("below").unwrap();
-    let mut issued = intermediate.issue(&Request::new("alice", &[])).unwrap();
+    let mut issued = intermediate.issue(&CertificateRequest::new("alice", &[])).unwrap();
     issued.certificate += &intermediate.certificate();
     let client = Identity::load(&files.settings("alice", &issued)).unwrap();
     let accepts = Identity::load(&server).unwrap();

@@ -134,7 +134,7 @@ impl Member {
             tasks.append(&mut all);
             *all = tasks;
             drop(all);
-            while v3::watch::follow(&**self) | v2::follow(&**self) {}
+            while v3::watch::deliver_events(&**self) | v2::deliver_events(&**self) {}
             while self.state.turns.grant() {}
             let was_woken = woken.0.swap(false, Ordering::Relaxed);
             if !was_woken && !has_spawned && self.reads.borrow().is_empty() {
@@ -362,7 +362,7 @@ impl Watching for Member {
 
     fn set_v2_watching(&self, _: bool) {}
 
-    fn note_watched(&self, _: urd_base::ids::Revision) {}
+    fn set_watched(&self, _: urd_base::ids::Revision) {}
 }
 
 impl Upkeep for Member {
@@ -392,7 +392,7 @@ impl Upkeep for Member {
 
     fn snapshot_ended(&self, _: u64) {}
 
-    fn note_check(&self, _: &'static str, _: &'static str, _: bool) {}
+    fn count_check(&self, _: &'static str, _: &'static str, _: bool) {}
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         Arc::default()

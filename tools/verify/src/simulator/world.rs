@@ -288,7 +288,7 @@ impl World for SimulatedWorld {
         }
     }
 
-    fn follow_logins(&self, _: Vec<Change>) {}
+    fn update_tokens(&self, _: Vec<Change>) {}
 
     fn has_watchers_before(&self, revision: Revision) -> bool {
         self.watched_from.get().is_some_and(|next| next < revision)

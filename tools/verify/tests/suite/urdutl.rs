@@ -420,6 +420,9 @@ async fn data_of_a_newer_version_are_not_changed() {
         if let Some(identity) = bytes.strip_prefix(b"{\n  \"format\": 2") {
             return [b"{\n  \"format\": 9", identity].concat();
         }
+        if bytes.ends_with(b"urdf") {
+            bytes.push(0);
+        }
         // The log's segments and the manifest have the format's number, and then another layout.
         for page in bytes.chunks_mut(4096).take(2) {
             if page.starts_with(b"urd-wal\n") || page.starts_with(b"urd-tree") {

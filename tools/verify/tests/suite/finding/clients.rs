@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use urd_client::tls::authority::{Authority, Request};
+use urd_client::tls::authority::{Authority, CertificateRequest};
 use urd_tools::process::Child;
 
 use super::{Member, address, wait_for_health, wait_until_healthy};
@@ -43,7 +43,8 @@ fn urdctl_finds_endpoints_in_dns() {
         let file = |name: &str| directory.path().join(name).display().to_string();
         let authority = Authority::new("servers").expect("make a CA");
         let write_certificate = |hosts: &[&str]| {
-            let issued = authority.issue(&Request::new("", hosts)).expect("make a certificate");
+            let issued =
+                authority.issue(&CertificateRequest::new("", hosts)).expect("make a certificate");
             std::fs::write(file("own.crt"), issued.certificate).expect("write a file of ours");
             std::fs::write(file("own.key"), issued.key).expect("write a file of ours");
         };

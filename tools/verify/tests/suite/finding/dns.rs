@@ -1,6 +1,6 @@
 //! Members that find each other by SRV records.
 
-use urd_client::tls::authority::{Authority, Request};
+use urd_client::tls::authority::{Authority, CertificateRequest};
 
 use super::{Member, address, members, refused, wait_until_healthy};
 use crate::harness::names::{Names, Record, with_names};
@@ -66,7 +66,8 @@ fn certificates_name_the_domain() {
         names.set_system_authorities(&authority.certificate());
         let directory = scratch_directory();
         let issue = |file: &str, name: &str| {
-            let issued = authority.issue(&Request::new("", &[name])).expect("make a certificate");
+            let issued =
+                authority.issue(&CertificateRequest::new("", &[name])).expect("make a certificate");
             let path = directory.path().join(file);
             std::fs::write(path.with_extension("crt"), issued.certificate).expect("write a file");
             std::fs::write(path.with_extension("key"), issued.key).expect("write a file");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use urd_client::tls::authority::{Authority, Request};
+use urd_client::tls::authority::{Authority, CertificateRequest};
 
 use super::{Member, address, members, refused, wait_until_healthy};
 use crate::harness::names::with_names;
@@ -23,7 +23,8 @@ fn members_find_each_other_with_tls() {
         // The source address of connections on the loopback device.
         hosts.push("127.0.0.1".to_owned());
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
-        let issued = authority.issue(&Request::new("", &hosts)).expect("make a certificate");
+        let issued =
+            authority.issue(&CertificateRequest::new("", &hosts)).expect("make a certificate");
         let contents = [&authority.certificate(), &issued.certificate, &issued.key];
         for (file, text) in ["ca.crt", "own.crt", "own.key"].into_iter().zip(contents) {
             std::fs::write(directory.path().join(file), text).expect("write a file of ours");

@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
-use urd_client::tls::authority::{Authority, Issued, Request};
+use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 
 use crate::harness::{Launch, Program, Server, etcdctl_path, ports, scratch_directory};
 
@@ -64,7 +64,7 @@ impl Files {
 
     /// Issues a certificate for this machine's host names.
     pub(super) fn issue(&self, common_name: &str) -> Certificate {
-        let request = Request::new(common_name, &HOSTS);
+        let request = CertificateRequest::new(common_name, &HOSTS);
         let Issued { certificate, key, serial } =
             self.authority.issue(&request).expect("a certificate");
         let path = |ending| self.directory.path().join(format!("{common_name}.{ending}"));
