@@ -288,7 +288,7 @@ impl Config {
     }
 
     fn checked(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
-        settings.follow_renames(warnings)?;
+        settings.apply_renames(warnings)?;
         settings.check_support(warnings)?;
         let config = build::config(settings, warnings)?;
         config.validate()?;

@@ -95,7 +95,7 @@ impl Settings {
 
     /// Moves the values of flags with old names to the current names, as etcd 3.6 does. etcd 3.7 ignores variables and keys with
     /// old names, so they are no errors here: one that is invalid or contradicts the current name is left out.
-    pub(super) fn follow_renames(&mut self, warnings: &mut Vec<String>) -> Result<(), Failure> {
+    pub(super) fn apply_renames(&mut self, warnings: &mut Vec<String>) -> Result<(), Failure> {
         for flag in FLAGS {
             let Some(setting) = self.values.get(flag.name).cloned() else { continue };
             let (name, from) = (flag.name, setting.origin.suffix());
@@ -188,7 +188,7 @@ impl Settings {
             }
             let from = setting.origin.suffix();
             match flag.support {
-                // `follow_renames` has replaced the old names.
+                // `apply_renames` has replaced the old names.
                 Support::Used { .. } | Support::Renamed { .. } | Support::Gate { .. } => {}
                 Support::Idle { why } => {
                     warnings.push(format!("--{name}{from} has no effect: {why}"));

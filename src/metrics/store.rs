@@ -15,7 +15,7 @@ use crate::api::v3::watch::Watched;
 /// etcd's bounds for pauses of a compaction. The metric is in milliseconds and [`Histogram`] prints seconds, so a second
 /// here is a millisecond there.
 const PAUSE_BOUNDS: [Duration; 13] = doubling(Duration::from_secs(1));
-/// The same for whole compactions.
+/// etcd's bounds for whole compactions, with a second for each millisecond.
 const COMPACTION_BOUNDS: [Duration; 14] = doubling(Duration::from_secs(100));
 /// From a second to three months.
 const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));

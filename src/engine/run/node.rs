@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[should_panic(expected = "damaged at offset 3: an invalid cell; restore the member")]
+    #[should_panic(expected = "damaged at offset 3: an invalid cell; ")]
     fn a_cell_that_changes_after_its_checksum_was_verified_is_damage() {
         let (mut builder, mut bytes) = (NodeBuilder::default(), vec![0; 3]);
         let id = ChangeId::default();

@@ -136,7 +136,7 @@ impl Work {
             let time = Time::now();
             let records = self.arrivals.take();
             let is_busy = !records.is_empty();
-            writer.follow(&view, time, records, Instant::now());
+            writer.add_applied(&view, time, records, Instant::now());
             self.status.compare(view.applied(), time);
             drop(view);
             let begun = Instant::now();

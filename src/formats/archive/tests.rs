@@ -137,7 +137,7 @@ impl Lab {
     fn archive(&mut self) {
         let view = self.store.publish();
         let time = Time(view.applied().0 * STEP);
-        self.writer.follow(&view, time, std::mem::take(&mut self.records), Instant::now());
+        self.writer.add_applied(&view, time, std::mem::take(&mut self.records), Instant::now());
         while self.writer.write_base(Instant::now()) {}
     }
 

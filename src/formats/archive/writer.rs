@@ -84,7 +84,7 @@ impl Writer {
         if let Err(error) = writer.resume() {
             tracing::warn!("the archive continues with a new base: {error}");
         }
-        writer.note_needed();
+        writer.update_needed();
         writer
     }
 
@@ -120,7 +120,13 @@ impl Writer {
 
     /// Archives the entries that have arrived. `view` was published at `time`, before `records` were taken from the queue. So
     /// each entry in the view is in the archive or in `records`.
-    pub(super) fn follow(&mut self, view: &View, time: Time, records: Vec<Record>, now: Instant) {
+    pub(super) fn add_applied(
+        &mut self,
+        view: &View,
+        time: Time,
+        records: Vec<Record>,
+        now: Instant,
+    ) {
         let mut is_view_newest = true;
         for record in records {
             let index = record.moment.index;
@@ -156,11 +162,11 @@ impl Writer {
         if since.is_none_or(|since| since >= ARCHIVE_EXPIRY_INTERVAL) {
             self.expire(time, now);
         }
-        self.note_needed();
+        self.update_needed();
     }
 
     /// Keeps entries in the member's log until a complete file has them.
-    fn note_needed(&self) {
+    fn update_needed(&self) {
         self.needed.set(self.log.as_ref().map(LogWriter::first).or(self.next));
     }
 
@@ -274,7 +280,7 @@ impl Writer {
                     Err(error) => self.fail_base(&error, now),
                 },
                 Ok(None) => match base.finish(&self.directory.path) {
-                    Ok((piece, bytes)) => self.note_base(piece, bytes, now),
+                    Ok((piece, bytes)) => self.record_base(piece, bytes, now),
                     Err(error) => self.fail_base(&error, now),
                 },
                 Err(damage) => self.fail_base(&Error::damaged(&self.directory.path, damage), now),
@@ -283,7 +289,7 @@ impl Writer {
         true
     }
 
-    fn note_base(&mut self, piece: Piece, bytes: u64, now: Instant) {
+    fn record_base(&mut self, piece: Piece, bytes: u64, now: Instant) {
         tracing::info!(index = %piece.end.index, revision = %piece.end.revision, bytes, "archived a base");
         self.directory.catalogue.add(piece);
         self.bytes = (bytes, 0);

@@ -122,7 +122,7 @@ impl NewMember {
     /// Builds the store. `build` gets a function that writes what an empty engine has collected in memory, if that is much.
     ///
     /// # Errors
-    /// Those of `build`, or an error of the disk.
+    /// `build` fails, or the disk does.
     pub fn build<E: From<Error>>(
         &self,
         build: impl FnOnce(&mut dyn FnMut(&mut Engine) -> io::Result<()>) -> Result<Store, E>,

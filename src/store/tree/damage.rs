@@ -29,7 +29,7 @@ impl Mismatch {
         Mismatch { expected: expected.to_string(), found: found.to_string() }
     }
 
-    /// The same, of page `page`.
+    /// This mismatch as damage of `page`.
     pub(super) fn at(self, page: PageId) -> Damage {
         Damage { page, expected: self.expected, found: self.found }
     }

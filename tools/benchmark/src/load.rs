@@ -425,7 +425,7 @@ impl Load {
             match received {
                 Poll::Pending => {
                     if self.failover.is_some() {
-                        line.note_silence(link.connection.calls_open() > 0);
+                        line.record_silence(link.connection.calls_open() > 0);
                     }
                     line.sleep(cx);
                     return Poll::Pending;
@@ -498,7 +498,7 @@ impl Line {
         }
     }
 
-    fn note_silence(&self, calls_open: bool) {
+    fn record_silence(&self, calls_open: bool) {
         if !calls_open {
             self.silent_since.set(None);
         } else if self.silent_since.get().is_none() {

@@ -107,7 +107,7 @@ impl Member {
         verified(self.checkpoint()?)
     }
 
-    /// The same after the log was applied: the data of a server after its start.
+    /// The store after the log was applied: the data of a server after its start.
     pub(crate) fn replayed(&self) -> Result<Store, Failure> {
         let mut store = self.store()?;
         replay(self.identity()?.as_ref(), &self.log()?, &mut store)?;

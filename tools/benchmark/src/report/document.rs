@@ -28,7 +28,7 @@ pub(super) type Curve = Vec<u64>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Run {
-    /// That of the page's file, without its ending.
+    /// The name of the page's file, without its ending.
     pub(super) name: String,
     pub(super) setup: Setup,
     /// Without histograms and seconds.

@@ -30,7 +30,6 @@ use std::time::Instant;
 /// The running part of one thread.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
-/// See the module's documentation.
 pub(crate) trait Scenario: Send + Sync {
     /// Prepares, calls [`Site::begin`], and runs the load.
     ///

@@ -66,7 +66,6 @@ pub(crate) struct SitePlan {
     pub(crate) record: Record,
 }
 
-/// See the module's documentation.
 pub(crate) struct Site {
     pub(crate) thread: usize,
     pub(crate) threads: usize,

@@ -52,7 +52,6 @@ pub struct Message {
     pub bytes: Vec<u8>,
 }
 
-/// See the module's documentation.
 pub struct Channel {
     shared: Rc<Shared>,
     /// Cancelled when dropped.

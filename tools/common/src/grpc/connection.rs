@@ -123,7 +123,6 @@ impl Hasher for StreamIdHasher {
 
 type StreamMap<T> = HashMap<u32, Incoming<T>, BuildHasherDefault<StreamIdHasher>>;
 
-/// See the module's documentation.
 pub struct Connection<T> {
     head: HeadEncoder,
     peer: Peer,

@@ -20,7 +20,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a task checks whether another task's login has ended.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// See the module's page.
 #[derive(Debug)]
 pub struct Login {
     credentials: Credentials,

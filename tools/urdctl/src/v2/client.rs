@@ -91,7 +91,7 @@ impl Client {
         self.send_for(request, false)
     }
 
-    /// The same. A request that waits for a change has no timeout.
+    /// Sends a request. One that waits for a change has no timeout.
     pub(crate) fn send_for(&self, request: &Request, waits: bool) -> Result<Answer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {

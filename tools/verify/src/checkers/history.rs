@@ -253,7 +253,7 @@ impl Timeline {
         Ok(timeline)
     }
 
-    /// The same from single events, as a watch delivers them.
+    /// A timeline from single events, as a watch delivers them.
     pub fn of_events(events: impl IntoIterator<Item = Event>) -> Result<Timeline, Violation> {
         let mut revisions: Vec<(i64, Vec<Event>)> = Vec::new();
         for event in events {

@@ -13,7 +13,6 @@ use urd_proto::mvccpb::{Event, KeyValue};
 use super::execute::{Executed, Point, Refusal, State, end_lease, execute};
 use super::history::{FIRST_REVISION, Request, Timeline, in_range, key_of, revision_of};
 
-/// See the module's documentation.
 #[derive(Clone, Debug)]
 pub struct Model {
     revision: i64,

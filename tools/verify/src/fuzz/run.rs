@@ -171,14 +171,14 @@ fn install_hook() {
     ONCE.call_once(|| {
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            if !CURRENT.with_borrow_mut(|current| note_panic(current.as_mut(), info)) {
+            if !CURRENT.with_borrow_mut(|current| record_panic(current.as_mut(), info)) {
                 before(info);
             }
         }));
     });
 }
 
-fn note_panic(current: Option<&mut Current>, info: &PanicHookInfo<'_>) -> bool {
+fn record_panic(current: Option<&mut Current>, info: &PanicHookInfo<'_>) -> bool {
     let Some(Current { target, seed, input, message }) = current else { return false };
     let text = info.payload_as_str().unwrap_or("panic without a message");
     let place = info.location().map_or_else(String::new, |location| {

@@ -294,7 +294,6 @@ pub(super) struct Judged {
     pub(super) is_answered: bool,
 }
 
-/// See the module's page.
 pub(super) struct Judge {
     model: Model,
     /// Index of the next entry to follow.

@@ -29,7 +29,6 @@ pub(super) fn publication(id: u64) -> Command {
     Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })
 }
 
-/// See the module's page.
 #[derive(Debug)]
 pub(super) struct Admin {
     /// How many members there should be.

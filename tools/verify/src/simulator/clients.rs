@@ -60,7 +60,6 @@ pub(super) struct Heard {
     pub(super) is_done: bool,
 }
 
-/// See the module's page.
 #[derive(Debug)]
 pub(super) struct Clients {
     keys: u32,
@@ -162,13 +161,13 @@ impl Clients {
         match what {
             What::KeepAlive(lease) => {
                 if let Some(Reply::KeptAlive(Some(_))) = reply {
-                    self.note_alive(lease, begun)?;
+                    self.record_renewal(lease, begun)?;
                 }
             }
             What::Operation(request) => {
                 let answer = answer_of(reply)?;
                 if let (Answer::Done(_), Request::LeaseGrant(grant)) = (&answer, &request) {
-                    self.note_alive(grant.id, begun)?;
+                    self.record_renewal(grant.id, begun)?;
                 }
                 self.refused_for_space += u64::from(answer.is_refused_for_space());
                 let ended = (answer != Answer::Unknown).then_some(now * 1000);
@@ -182,14 +181,14 @@ impl Clients {
     }
 
     /// A lease was renewed by a request that began at `begun`.
-    fn note_alive(&mut self, lease: i64, begun: Time) -> Result<(), String> {
+    fn record_renewal(&mut self, lease: i64, begun: Time) -> Result<(), String> {
         let Some(held) = self.leases.get_mut(&lease) else { return Ok(()) };
         held.lives_until = held.lives_until.max(begun + held.ttl);
         check_lease(lease, held)
     }
 
     /// A member has revoked a lease because it expired.
-    pub(super) fn note_expired(&mut self, lease: i64, now: Time) -> Result<(), String> {
+    pub(super) fn record_expiry(&mut self, lease: i64, now: Time) -> Result<(), String> {
         let Some(held) = self.leases.get_mut(&lease) else { return Ok(()) };
         held.expired.get_or_insert(now);
         check_lease(lease, held)

@@ -120,7 +120,6 @@ enum Event {
     Admin,
 }
 
-/// See the module's page.
 pub(super) struct Cluster {
     settings: Rc<Settings>,
     first: Vec<Record>,
@@ -402,7 +401,7 @@ impl Cluster {
         }
         for change in leases {
             if let LeaseChange::Revoked { id, expired: true } = change {
-                self.clients.note_expired(id.0, self.now)?;
+                self.clients.record_expiry(id.0, self.now)?;
             }
         }
         if dies && !self.is_calm {

@@ -7,7 +7,6 @@ use std::task::Poll;
 use urd_member::Event;
 use urd_wal::disk::memory::MemoryDisk;
 
-/// See the module's page.
 pub(super) struct Job {
     /// Each poll is a step, which the cluster makes at a time of its choice.
     pub(super) future: Pin<Box<dyn Future<Output = Option<Event<MemoryDisk>>>>>,

@@ -53,7 +53,6 @@ pub(super) enum Start {
     Refused(String),
 }
 
-/// See the module's page.
 pub(super) struct Member {
     pub(super) id: u64,
     pub(super) disk: MemoryDisk,

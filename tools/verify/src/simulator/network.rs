@@ -35,7 +35,6 @@ pub(super) fn cross(message: &Message, bytewise: bool) -> Result<Message, String
 /// Sender and receiver.
 type Link = (u64, u64);
 
-/// See the module's page.
 #[derive(Debug)]
 pub(super) struct Network {
     links: Links,

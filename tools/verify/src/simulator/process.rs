@@ -61,7 +61,6 @@ impl From<Failure> for End {
     }
 }
 
-/// See the module's page.
 pub(super) struct Process {
     settings: Rc<Settings>,
     sites: Rc<Sites>,
@@ -295,7 +294,7 @@ impl Process {
     /// A message of another member arrives, which runs `program`. Fails if the message has an entry that this member's program
     /// does not know.
     pub(super) fn step(&mut self, message: Message, program: Program) -> Result<(), End> {
-        self.world().note_peer(message.from, program.understands);
+        self.world().record_version(message.from, program.understands);
         let understands = self.member.settings().understands;
         let mut raises = message.entries.iter().filter_map(|entry| raised_version(&entry.data));
         if let Some(version) = raises.find(|version| *version > understands) {

@@ -119,7 +119,6 @@ pub struct Faults {
     pub back_at_once: bool,
 }
 
-/// See the module's page.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub seed: u64,

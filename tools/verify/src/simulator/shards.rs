@@ -65,7 +65,6 @@ pub(super) struct Results {
     pub(super) alarms: u64,
 }
 
-/// See the module's page.
 pub(super) struct Shards {
     member: u64,
     settings: Rc<Settings>,

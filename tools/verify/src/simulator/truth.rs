@@ -11,7 +11,6 @@ use urd_store::{View, v2};
 /// The data of members are compared at indexes that are multiples of this.
 const COMPARE_EVERY: u64 = 5;
 
-/// See the module's page.
 #[derive(Debug, Default)]
 pub(super) struct Truth {
     /// From revision 2 on, without gaps.

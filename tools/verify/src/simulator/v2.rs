@@ -38,7 +38,7 @@ pub(super) fn unix(begin: Instant, now: Instant) -> i64 {
     BEGIN.saturating_add(i64::try_from(since).unwrap_or(i64::MAX))
 }
 
-/// See the module's page. It has a separate random sequence.
+/// The requests about v2's keys, with a separate random sequence.
 #[derive(Debug)]
 pub(super) struct Traffic {
     rng: Rng,

@@ -39,7 +39,6 @@ pub(super) struct Watcher {
     reads_from: Time,
 }
 
-/// See the module's page.
 #[derive(Debug)]
 pub(super) struct Watchers {
     watchers: Vec<Watcher>,

@@ -83,7 +83,6 @@ pub(super) struct Effects {
     pub(super) views: Vec<View>,
 }
 
-/// See the module's page.
 pub(super) struct SimulatedWorld {
     settings: Rc<Settings>,
     sites: Rc<Sites>,
@@ -163,7 +162,7 @@ impl SimulatedWorld {
     }
 
     /// A member that runs this version has sent a message.
-    pub(super) fn note_peer(&self, peer: u64, version: Version) {
+    pub(super) fn record_version(&self, peer: u64, version: Version) {
         self.peers.borrow_mut().insert(peer, (version, self.now.get()));
     }
 

@@ -136,7 +136,7 @@ async fn acknowledged_writes_survive_kills() {
     kill_again_and_again(Launch::new(Program::Subject), Beside::Nothing).await;
 }
 
-/// The same with checkpoints every few entries, so that some kills happen during one, and with compactions, which free
+/// Kills a member with checkpoints every few entries, so that some kills happen during one, and with compactions, which free
 /// and rewrite pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_kills_in_checkpoints() {
@@ -144,7 +144,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints() {
     kill_again_and_again(launch, Beside::Nothing).await;
 }
 
-/// The same with continuous defragmentations, and an alarm that is raised during the kill.
+/// Kills a member with continuous defragmentations, and an alarm that is raised during the kill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_kills_in_defragmentations() {
     let launch = Launch::new(Program::Subject).argument("--snapshot-count=7");

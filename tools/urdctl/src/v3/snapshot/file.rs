@@ -23,7 +23,6 @@ const PIECES_WAITING_MAX: usize = 16;
 /// Bytes written between two syncs.
 const SYNC_BYTES: u64 = 32 << 20;
 
-/// See the module's page.
 #[derive(Debug)]
 pub(super) struct Writer {
     pieces: mpsc::Sender<Bytes>,

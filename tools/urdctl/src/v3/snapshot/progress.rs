@@ -8,7 +8,6 @@ use crate::go;
 const INTERVAL: Duration = Duration::from_millis(100);
 const BAR_CHARACTERS: usize = 30;
 
-/// See the module's page.
 #[derive(Debug)]
 pub(super) struct Progress {
     is_shown: bool,

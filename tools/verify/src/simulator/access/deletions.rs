@@ -50,7 +50,6 @@ impl Cause {
     }
 }
 
-/// See the module's page.
 #[derive(Default)]
 pub(super) struct Deletions {
     /// By the index of the entry.

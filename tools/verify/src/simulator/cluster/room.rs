@@ -23,7 +23,6 @@ enum Step {
     Waiting(u32),
 }
 
-/// See the module's page.
 #[derive(Debug, Default)]
 pub(super) struct Room {
     step: Step,

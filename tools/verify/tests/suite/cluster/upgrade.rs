@@ -20,7 +20,7 @@ use crate::urdutl;
 const WRITERS: usize = 4;
 /// Values of the first release's leader, and their number. Together they are more than it keeps in memory for lagging members.
 const LARGE: (usize, usize) = (1 << 20, 72);
-/// Those of a leader with [`FEW_ENTRIES`].
+/// Size and number of the values of a leader with [`FEW_ENTRIES`].
 const SMALL: (usize, usize) = (1 << 10, MANY_PUTS);
 /// The puts use few keys, so that the snapshot is small.
 const KEYS: usize = 8;

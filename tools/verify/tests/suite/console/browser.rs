@@ -95,7 +95,7 @@ impl Browser {
         self.request(method, parameters).unwrap_or_else(|error| panic!("{method}: {error}"))
     }
 
-    /// The same. Returns an error of the browser.
+    /// Sends a command. Returns its result, or the browser's error.
     fn request(&self, method: &str, parameters: &Value) -> Result<Value, Value> {
         let id = *self.last.borrow() + 1;
         *self.last.borrow_mut() = id;

@@ -49,7 +49,7 @@ impl Cluster {
         Self::start_in(program, members, None, arguments, &|_| {})
     }
 
-    /// The same, and calls `prepare` for each member before its start, which may fill its data directory.
+    /// Starts a cluster, and calls `prepare` for each member before its start, which may fill its data directory.
     pub(crate) fn start_prepared(
         program: Program,
         members: usize,
@@ -58,7 +58,7 @@ impl Cluster {
         Self::start_in(program, members, None, &[], &prepare)
     }
 
-    /// The same, with each member in a namespace.
+    /// Starts a cluster with each member in a namespace.
     pub(crate) fn start_in_network(program: Program, network: Network) -> Cluster {
         Self::start_in(program, network.members(), Some(network), &[], &|_| {})
     }
@@ -225,7 +225,7 @@ impl Cluster {
         self.launch_with(name, &[]);
     }
 
-    /// The same with further arguments for this start.
+    /// Launches a member with further arguments for this start.
     pub(crate) fn launch_with(&mut self, name: &str, more: &[&str]) {
         let place = self.place(name);
         let program = self.others.get(name).copied().unwrap_or(self.program);

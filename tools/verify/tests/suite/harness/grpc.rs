@@ -158,7 +158,7 @@ impl Client {
         Ok(self.grpc.server_streaming(request, path, codec).await?.into_inner())
     }
 
-    /// The same. Returns all responses.
+    /// Returns all responses of a streaming call.
     pub(crate) async fn collect<Q, A>(
         &mut self,
         path: &'static str,
@@ -176,7 +176,7 @@ impl Client {
         Ok(messages)
     }
 
-    /// The same. Returns the first response.
+    /// Returns the first response of a streaming call.
     pub(crate) async fn first<Q, A>(&mut self, path: &'static str, request: Q) -> Result<A, Status>
     where
         Q: Message + Send + Sync + 'static,

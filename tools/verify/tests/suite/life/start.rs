@@ -96,7 +96,7 @@ fn refuses(arguments: &[&str], words: &[&str]) {
     refuses_to_start(launch, words);
 }
 
-/// The same for any launch.
+/// Checks that a launch fails with these words.
 pub(super) fn refuses_to_start(launch: Launch, words: &[&str]) {
     let arguments = format!("{:?}", launch.command());
     let ended = launch.run();

@@ -50,7 +50,6 @@ pub(super) async fn fill(client: &mut Client) {
     }
 }
 
-/// See the module's page.
 #[derive(Debug, PartialEq)]
 pub(super) struct Contents {
     hash: pb::HashKvResponse,

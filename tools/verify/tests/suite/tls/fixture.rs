@@ -98,7 +98,7 @@ impl Secured {
         Secured { _server: launch.start(), endpoint }
     }
 
-    /// The same, and requires certificates of the same CA from clients.
+    /// Starts a server that requires certificates of the same CA from clients.
     pub(super) fn start_for_certificates(files: &Files, arguments: &[String]) -> Secured {
         let mut all = vec![
             "--client-cert-auth".to_owned(),
@@ -127,7 +127,7 @@ impl Secured {
         command.output().unwrap_or_else(|error| panic!("start {command:?}: {error}"))
     }
 
-    /// The same. It must succeed. Returns the output.
+    /// Runs etcdctl, which must succeed. Returns the output.
     pub(super) fn ask(
         &self,
         files: &Files,
@@ -141,7 +141,7 @@ impl Secured {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// The same. It must fail. Returns the errors.
+    /// Runs etcdctl, which must fail. Returns the errors.
     pub(super) fn refused(
         &self,
         files: &Files,

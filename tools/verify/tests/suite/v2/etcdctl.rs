@@ -66,7 +66,7 @@ const COMMANDS: &str = r#"
     -o json watch --after-index 3 /message
 "#;
 
-/// The same for users and roles.
+/// Commands about users and roles.
 const AUTH_COMMANDS: &str = r#"
     user list
     role list
