@@ -4,9 +4,8 @@ use bytes::Bytes;
 use urd_store::lease::LeaseChange;
 use urd_store::{Outcome, auth};
 
-use super::proposals::Proposal;
-use super::reads::Reader;
 use crate::raft::pending::UnknownOutcome;
+use crate::waiters::{Proposal, Reader};
 
 /// See the module's page.
 #[derive(Default)]

@@ -10,7 +10,8 @@ use slab::Slab;
 use urd_base::limits;
 use urd_store::command::BatchBuilder;
 
-use super::{Key, Request};
+use crate::waiters::Key;
+use crate::world::Request;
 
 /// Batches of writes that may wait for their outcome. Beyond that, requests gather in the open one.
 const BATCHES_SENT_MAX: usize = 16;

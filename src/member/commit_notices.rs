@@ -11,9 +11,6 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::Index;
 
-use super::Member;
-use super::world::World;
-
 /// Delay of a message that only carries the commit index. If an entry follows within this time, the entry's message
 /// carries it instead.
 const NOTICE_DELAY: Duration = Duration::from_micros(200);
@@ -33,7 +30,7 @@ pub(super) struct CommitNotices {
 
 impl CommitNotices {
     /// Another member has forwarded the entries up to `index`.
-    pub(super) fn note_forwarded(&mut self, index: Index) {
+    pub(super) fn record_forwarded(&mut self, index: Index) {
         self.forwarded = self.forwarded.max(index);
     }
 
@@ -70,38 +67,19 @@ impl CommitNotices {
     }
 
     /// The held messages, if their time has come.
-    fn release(&mut self, now: Instant) -> Vec<Message> {
+    pub(super) fn release(&mut self, now: Instant) -> Vec<Message> {
         match self.since {
             Some(since) if now.duration_since(since) >= NOTICE_DELAY => self.release_all(),
             _ => Vec::new(),
         }
     }
 
-    fn release_all(&mut self) -> Vec<Message> {
+    pub(super) fn release_all(&mut self) -> Vec<Message> {
         self.since = None;
         let released: Vec<Message> = std::mem::take(&mut self.held).into_values().collect();
         let sent = released.iter().map(|message| Index(message.commit)).max();
         self.sent = self.sent.max(sent.unwrap_or_default());
         released
-    }
-}
-
-impl<W: World> Member<W> {
-    pub(super) fn send_notices(&mut self) {
-        let released = self.notices.release(self.world.now());
-        if !released.is_empty() {
-            self.world.send(released);
-        }
-    }
-
-    /// The members have changed. A removed member has no connection afterwards, so what is held back leaves now.
-    pub(super) fn follow_members(&mut self) {
-        self.world.send(self.notices.release_all());
-        let view = self.driver.published();
-        self.world.follow_members(view.members(), self.driver.leads());
-        if view.is_removed(self.settings.member) {
-            self.membership.note_removed();
-        }
     }
 }
 
@@ -138,7 +116,7 @@ mod tests {
     fn a_notice_leaves_at_once_if_somebody_waits_for_it() {
         let (mut notices, now) = (CommitNotices::default(), Instant::now());
         let append = |commit| message(MessageType::MsgAppend, 2, commit, 0);
-        notices.note_forwarded(Index(7));
+        notices.record_forwarded(Index(7));
         assert_eq!(sent(&notices.hold_back(vec![append(6)], now)), [(2, 6)], "7 is still to come");
         assert_eq!(sent(&notices.hold_back(vec![append(7)], now)), [(2, 7)]);
         assert_eq!(notices.hold_back(vec![append(8)], now), []);

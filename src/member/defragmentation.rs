@@ -2,8 +2,15 @@
 //!
 //! Requests that arrive during a defragmentation get another one.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
+
+use urd_wal::disk::Disk;
+
+use crate::waiters::MemberDriver;
+use crate::world::{Measurement, World};
 
 /// Requests of all shards for a defragmentation, and their outcome.
 #[derive(Default)]
@@ -26,15 +33,70 @@ impl Requests {
     }
 
     /// The number of the newest request, unless it has an outcome.
-    pub(super) fn newest(&self) -> Option<u64> {
+    fn newest(&self) -> Option<u64> {
         Some(self.asked.load(SeqCst)).filter(|asked| *asked > self.done.load(SeqCst))
     }
 
     /// Reports the outcome of the requests up to `number`.
-    pub(super) fn end(&self, number: u64, is_done: bool) {
+    fn end(&self, number: u64, is_done: bool) {
         if !is_done {
             self.failed.store(number, SeqCst);
         }
         self.done.store(number, SeqCst);
+    }
+}
+
+/// The member's side of [`Requests`]: runs one defragmentation at a time.
+pub(super) struct Defragmentation {
+    /// Defragmentations that shards have requested.
+    requests: Arc<Requests>,
+    /// The begin of the defragmentation under way, and the newest request that it is for.
+    running: Option<(Instant, u64)>,
+    /// The request of one that has ended and is not reported yet, and whether it was completed.
+    ended: Option<(u64, bool)>,
+}
+
+impl Defragmentation {
+    pub(super) fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, running: None, ended: None }
+    }
+
+    /// Begins a defragmentation if one is requested and the last one is reported. Returns whether it began.
+    pub(super) fn begin(
+        &mut self,
+        now: Instant,
+        world: &impl World,
+        driver: &mut MemberDriver<impl Disk>,
+    ) -> bool {
+        if self.running.is_some() || self.ended.is_some() {
+            return false;
+        }
+        let Some(request) = self.requests.newest() else { return false };
+        self.running = Some((now, request));
+        driver.set_defragmenting(true);
+        world.measure(Measurement::DefragmentationBegun);
+        true
+    }
+
+    /// Ends the running defragmentation, if there is one. Without `is_done` it found no space.
+    pub(super) fn end(
+        &mut self,
+        world: &impl World,
+        driver: &mut MemberDriver<impl Disk>,
+        is_done: bool,
+    ) {
+        if let Some((begun, request)) = self.running.take() {
+            driver.set_defragmenting(false);
+            self.ended = Some((request, is_done));
+            world.measure(Measurement::DefragmentationEnded(world.now().duration_since(begun)));
+        }
+    }
+
+    /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
+    /// of such a client must see the new size of the files, or that the disk is full.
+    pub(super) fn report(&mut self) {
+        if let Some((request, is_done)) = self.ended.take() {
+            self.requests.end(request, is_done);
+        }
     }
 }

@@ -14,10 +14,11 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use urd_base::ids::Term;
-use urd_wal::Prepared;
+use urd_wal::disk::Disk;
+use urd_wal::{Log, Prepared};
 
-use super::Member;
-use super::world::{Event, World};
+use crate::waiters::MemberDriver;
+use crate::world::{Event, World, priority_of};
 
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ pub(super) struct DiskSpace {
     /// When these writes are repeated.
     repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
-    is_tree_full: bool,
+    is_checkpoint_full: bool,
     /// The term in which this member transferred leadership because its log had no space.
     left_in: Option<Term>,
 }
@@ -61,18 +62,18 @@ impl DiskSpace {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.is_log_full() || self.is_tree_full
+        self.is_log_full() || self.is_checkpoint_full
     }
 
     /// Notes the result of a checkpoint: the error if it found no space.
-    pub(super) fn note_tree(&mut self, full: Option<&dyn Display>) {
-        self.note(full, |space| &mut space.is_tree_full);
+    pub(super) fn record_checkpoint(&mut self, full: Option<&dyn Display>) {
+        self.set_full(full, |space| &mut space.is_checkpoint_full);
     }
 
     /// Logs only when the disk becomes full, and when it has space again.
-    fn note(&mut self, full: Option<&dyn Display>, place: fn(&mut Self) -> &mut bool) {
+    fn set_full(&mut self, full: Option<&dyn Display>, flag: fn(&mut Self) -> &mut bool) {
         let was_full = self.is_full();
-        *place(self) = full.is_some();
+        *flag(self) = full.is_some();
         match full {
             Some(error) if !was_full => tracing::error!(
                 "the disk is full: {error}; free some space: reads continue, writes only as long as the log has room"
@@ -81,61 +82,65 @@ impl DiskSpace {
             _ => {}
         }
     }
-}
 
-impl<W: World> Member<W> {
     /// Starts to prepare the next segment of the log, if it needs one.
-    pub(super) fn prepare_segment(&mut self) {
-        let space = &mut self.upkeep.space;
-        if space.is_preparing || space.retry_at.is_some_and(|at| self.world.now() < at) {
+    pub(super) fn prepare_segment<W: World>(&mut self, world: &W, log: &mut Log<W::Disk>) {
+        if self.is_preparing || self.retry_at.is_some_and(|at| world.now() < at) {
             return;
         }
-        space.retry_at = None;
-        let Some(prepare) = self.driver.log().prepare() else { return };
-        space.is_preparing = true;
-        self.world.spawn(async move { Event::SegmentPrepared(prepare.run().await) });
+        self.retry_at = None;
+        let Some(prepare) = log.prepare() else { return };
+        self.is_preparing = true;
+        world.spawn(async move { Event::SegmentPrepared(prepare.run().await) });
     }
 
-    pub(super) fn segment_prepared(&mut self, prepared: Prepared<W::Disk>) {
-        let space = &mut self.upkeep.space;
-        space.is_preparing = false;
-        let Err(error) = self.driver.log().prepared(prepared) else {
-            space.note(None, |space| &mut space.is_log_full);
-            space.left_in = space.left_in.filter(|_| space.is_write_waiting);
+    pub(super) fn segment_prepared<D: Disk>(
+        &mut self,
+        world: &impl World,
+        log: &mut Log<D>,
+        prepared: Prepared<D>,
+    ) {
+        self.is_preparing = false;
+        let Err(error) = log.prepared(prepared) else {
+            self.set_full(None, |it| &mut it.is_log_full);
+            self.left_in = self.left_in.filter(|_| self.is_write_waiting);
             return;
         };
-        space.retry_at = Some(self.world.now() + FULL_DISK_RETRY);
+        self.retry_at = Some(world.now() + FULL_DISK_RETRY);
         match error.is_full() {
-            true => space.note(Some(&error), |space| &mut space.is_log_full),
+            true => self.set_full(Some(&error), |it| &mut it.is_log_full),
             false => tracing::warn!("cannot prepare the next log segment, trying again: {error}"),
         }
     }
 
     /// Notices writes that wait for space, and lets those of the log try again.
-    pub(super) fn watch_waiting_writes(&mut self, now: Instant) {
-        let (log, space) = (self.driver.log(), &mut self.upkeep.space);
+    pub(super) fn retry_waiting_writes(&mut self, now: Instant, log: &mut Log<impl Disk>) {
         let error = log.waits_for_space();
-        space.note(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);
+        self.set_full(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);
         if error.is_none() {
-            space.repeat_at = None;
-            space.left_in = space.left_in.filter(|_| space.is_log_full);
-        } else if space.repeat_at.is_none_or(|at| at <= now) {
-            space.repeat_at = Some(now + FULL_DISK_RETRY);
+            self.repeat_at = None;
+            self.left_in = self.left_in.filter(|_| self.is_log_full);
+        } else if self.repeat_at.is_none_or(|at| at <= now) {
+            self.repeat_at = Some(now + FULL_DISK_RETRY);
             log.repeat_writes();
         }
     }
 
     /// Transfers leadership if the log cannot grow.
-    pub(super) fn leave_a_full_disk(&mut self) {
-        let (term, space) = (self.driver.term(), &self.upkeep.space);
-        if space.is_log_full()
-            && space.left_in.is_none_or(|left_in| left_in == term)
-            && !self.driver.is_transferring()
-            && let Some(successor) = self.driver.successor(|id| self.priority_of(id))
+    pub(super) fn leave_a_full_disk(
+        &mut self,
+        world: &impl World,
+        driver: &mut MemberDriver<impl Disk>,
+    ) {
+        let term = driver.term();
+        if self.is_log_full()
+            && self.left_in.is_none_or(|left_in| left_in == term)
+            && !driver.is_transferring()
+            && let Some(successor) = driver.successor(|id| priority_of(world, id))
         {
             tracing::warn!(%successor, "the disk is full: transferring leadership");
-            self.upkeep.space.left_in = Some(term);
-            self.driver.transfer_leader(successor);
+            self.left_in = Some(term);
+            driver.transfer_leader(successor);
         }
     }
 }

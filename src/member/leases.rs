@@ -5,15 +5,16 @@ use std::time::Instant;
 use slab::Slab;
 use urd_base::error::Unavailable;
 use urd_base::ids::Term;
-use urd_base::limits;
 use urd_store::lease::LeaseChange;
+use urd_wal::disk::Disk;
 
-use super::Member;
-use super::lessor::Lessor;
-use super::peer_request::PeerResponse;
-use super::proposals::Owner;
-use super::world::{Key, Measurement, Response, Ticket, World};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
+use crate::lessor::Lessor;
+use crate::peer_request::PeerResponse;
+use crate::prefetch::Prefetch;
+use crate::proposals::Proposals;
+use crate::waiters::{Key, MemberDriver, Owner, Ticket};
+use crate::world::{Measurement, Response, World};
 
 /// The sender of a request about a lease.
 #[derive(Clone, Copy, Debug)]
@@ -140,77 +141,63 @@ impl Leases {
         let PeerCall { ticket, responses } = self.calls.remove(call);
         Some((ticket, responses.into_iter().flatten().collect()))
     }
-}
 
-impl<W: World> Member<W> {
     /// Queues the lessor's next entry, if one is due. Returns whether the lessor has more timers to look at.
-    pub(super) fn propose_lease_changes(&mut self) -> bool {
-        // The messages of this pass may have announced a new leader, with which leases were renewed while this process was
-        // paused. The lessor's entries would be forwarded to it, and end these leases.
-        self.end_former_leadership();
-        let now = self.world.now();
-        let has_more = self.leases.lessor.advance(now);
-        if self.leases.wants_to_propose(now) && self.has_prefetched_leases() {
-            let term = self.leases.term;
-            if let Some(batch) = self.leases.lessor.propose(now, self.driver.published()) {
-                self.proposals.push(now, Owner::Lessor(term), batch);
+    pub(super) fn propose(
+        &mut self,
+        world: &impl World,
+        driver: &MemberDriver<impl Disk>,
+        prefetch: &mut Prefetch,
+        proposals: &mut Proposals,
+    ) -> bool {
+        let now = world.now();
+        let has_more = self.lessor.advance(now);
+        if self.wants_to_propose(now)
+            && prefetch.has_leases(world, driver.published(), self.lessor.due())
+        {
+            let term = self.term;
+            if let Some(batch) = self.lessor.propose(now, driver.published()) {
+                proposals.push(now, Owner::Lessor(term), batch);
             }
         }
         has_more
     }
 
-    /// Prefetches the leases that the lessor is about to revoke.
-    fn has_prefetched_leases(&mut self) -> bool {
-        let due = self.leases.lessor.due();
-        due.is_empty()
-            || self.are_leases_prefetched(move |view| {
-                view.prefetch_leases(&due, limits::LEASE_KEYS_PER_EXPIRY + 1);
-            })
-    }
-
     /// Informs the lessor of leadership and of leases that were granted or revoked.
-    pub(super) fn follow_leases(&mut self, changes: &[LeaseChange]) {
-        self.end_former_leadership();
-        let now = self.world.now();
-        let lessor = &mut self.leases.lessor;
-        match (self.driver.leads(), lessor.leads()) {
-            (true, true) => changes.iter().for_each(|change| lessor.follow(now, *change)),
+    pub(super) fn update_lessor(
+        &mut self,
+        now: Instant,
+        driver: &MemberDriver<impl Disk>,
+        changes: &[LeaseChange],
+    ) {
+        let lessor = &mut self.lessor;
+        match (driver.leads(), lessor.leads()) {
+            (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
             (true, false) => {
-                let (term, view) = (self.driver.term(), self.driver.published());
+                let (term, view) = (driver.term(), driver.published());
                 // As long as this cluster follows an etcd, that decides about leases.
                 let decides = view.mirror().is_none();
                 if decides && lessor.promote(now, term, view) {
-                    self.leases.term = term;
+                    self.term = term;
                 }
             }
             (false, _) => {}
         }
     }
 
-    /// Ends the lessor's leadership if this member does not lead any more, or leads in another term: another member may have
-    /// led in between.
-    fn end_former_leadership(&mut self) {
-        let still_leads = self.driver.leads() && self.driver.term() == self.leases.term;
-        if self.leases.leads() && !still_leads {
-            self.leases.lessor.demote(self.world.now());
-            let dropped = self.proposals.take_lessors();
-            self.fail(dropped, Unavailable::NoLeader);
-        }
-    }
-
     /// Sends the lessor's responses.
-    pub(super) fn respond_about_leases(&mut self) {
-        let renewed = self.leases.lessor.take_renewed();
+    pub(super) fn respond(&mut self, world: &impl World) {
+        let renewed = self.lessor.take_renewed();
         if renewed > 0 {
-            self.world.measure(Measurement::LeasesRenewed(renewed));
+            world.measure(Measurement::LeasesRenewed(renewed));
         }
         let mut responses: Vec<Vec<(Key, LeaseResponse)>> = Vec::new();
-        for (client, response) in self.leases.lessor.take_answers() {
+        for (client, response) in self.lessor.take_answers() {
             let (shard, key) = match client {
                 Client::Shard { shard, key } => (shard, key),
                 Client::Peer { call, position } => {
-                    if let Some((ticket, all)) = self.leases.complete(call, position, response) {
-                        self.world.respond_to_peer(ticket, PeerResponse::Leases(all));
+                    if let Some((ticket, all)) = self.complete(call, position, response) {
+                        world.respond_to_peer(ticket, PeerResponse::Leases(all));
                     }
                     continue;
                 }
@@ -223,18 +210,37 @@ impl<W: World> Member<W> {
             }
         }
         for (shard, own) in responses.into_iter().enumerate().filter(|(_, own)| !own.is_empty()) {
-            self.world.respond(shard, Response::Leases(own));
+            world.respond(shard, Response::Leases(own));
         }
     }
 
     /// The leader has responded to forwarded requests, or has not: then `responses` are none.
-    pub(super) fn respond_about_forwarded(&mut self, number: usize, responses: Vec<LeaseResponse>) {
-        let Some((shard, keys)) = self.leases.forwarded.try_remove(number) else { return };
+    pub(super) fn end_forwarded(
+        &mut self,
+        world: &impl World,
+        number: usize,
+        responses: Vec<LeaseResponse>,
+    ) {
+        let Some((shard, keys)) = self.forwarded.try_remove(number) else { return };
         let responses = match responses.len() == keys.len() {
             true => responses,
             // A lease may have been renewed. To renew it again does no harm.
             false => vec![Err(Unavailable::LeaderChanged); keys.len()],
         };
-        self.world.respond(shard, Response::Leases(keys.into_iter().zip(responses).collect()));
+        world.respond(shard, Response::Leases(keys.into_iter().zip(responses).collect()));
+    }
+
+    /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in
+    /// between. Returns whether it was demoted.
+    pub(super) fn demote_if_deposed(
+        &mut self,
+        world: &impl World,
+        driver: &MemberDriver<impl Disk>,
+    ) -> bool {
+        let is_deposed = self.leads() && !(driver.leads() && driver.term() == self.term);
+        if is_deposed {
+            self.lessor.demote(world.now());
+        }
+        is_deposed
     }
 }

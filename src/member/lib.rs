@@ -26,14 +26,17 @@
 
 mod applied;
 pub mod batches;
-pub(crate) mod checkpoints;
+mod change_check;
+mod checkpoints;
 mod commit_notices;
 pub mod defragmentation;
 mod disk_space;
+mod failure;
 pub mod lease_request;
 pub mod leases;
-pub(crate) mod lessor;
+mod lessor;
 mod membership;
+mod pass;
 pub mod peer_request;
 mod peers;
 pub mod prefetch;
@@ -45,143 +48,50 @@ mod quota;
 pub mod raft;
 mod reads;
 pub mod repair;
+mod settings;
 pub mod slow;
 pub mod snapshots;
 pub mod stages;
 mod stopping;
 mod timings;
+mod transfers;
 mod upkeep;
-pub(crate) mod v2_expiry;
+mod v2_expiry;
+mod waiters;
 mod world;
 mod write_times;
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use urd_wal::{Waiting, WriteError};
-
 pub use self::applied::Applied;
-use self::checkpoints::Checkpoints;
-use self::commit_notices::CommitNotices;
-use self::defragmentation::Requests;
-use self::leases::Leases;
-use self::membership::Membership;
-use self::peers::Peers;
-use self::prefetch::Prefetch;
-pub use self::proposals::Proposal;
-use self::proposals::{Owner, Part, Proposals};
-pub use self::quota::Quota;
-pub use self::reads::Reader;
-use self::reads::{Purpose, Reads};
-use self::snapshots::Snapshots;
+pub use self::failure::Failure;
+pub use self::pass::Next;
+pub use self::settings::{Bounds, Quota, Settings};
 pub use self::stopping::End;
-use self::stopping::Stopping;
-use self::timings::Timings;
-use self::upkeep::Upkeep;
-use self::v2_expiry::V2Expiry;
+pub use self::waiters::{Key, MemberDriver, Proposal, Reader, Ticket};
 pub use self::world::{
-    Connection, Event, Key, Measurement, PeerEvent, Request, RequestId, Response, Ticket, World,
-    Written,
+    Connection, Event, Measurement, PeerEvent, Request, RequestId, Response, World, Written,
 };
+
+use std::sync::Arc;
+
 use urd_base::error::Unavailable;
-use urd_base::ids::MemberId;
-use urd_base::limits;
-use urd_base::version::Version;
-use urd_store::storage;
+use urd_wal::Waiting;
 
-use crate::published::Published;
-use crate::raft::{Driver, Fatal, Write};
-
-/// A pass begins no turn of applying entries after this long.
-const TURNS_TIME: Duration = Duration::from_millis(5);
-
-/// Settings, which do not change while a member runs.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    pub member: MemberId,
-    /// Number of shards.
-    pub shards: usize,
-    /// The highest cluster version that this program understands.
-    pub understands: Version,
-    /// How long a request may take before it fails.
-    pub request_timeout: Duration,
-    /// How long a leader may be silent.
-    pub election_timeout: Duration,
-    /// `--strict-reconfig-check`.
-    pub strict_reconfig_check: bool,
-    /// The feature gate `AutoPromoteLearners`: all learners become voters once they have caught up.
-    pub promotes_learners: bool,
-    /// `--leader-priority`.
-    pub priority: u32,
-    /// `--v2-history`.
-    pub v2_history: u64,
-    /// `--snapshot-count`.
-    pub checkpoint_entries: u64,
-    pub quota: Quota,
-    /// All members must have understood a higher cluster version for this long before the leader raises it.
-    pub upgrade_after: Duration,
-    /// Requests that take longer are logged.
-    pub slow_request: Duration,
-    pub bounds: Bounds,
-}
-
-/// How much is done at once. Only tests change it.
-#[derive(Clone, Copy, Debug)]
-pub struct Bounds {
-    pub entry_bytes: usize,
-    pub entry_requests: usize,
-    /// See [`limits::APPLY_WORK_PER_PASS`]. At least 1.
-    pub apply_work: usize,
-    /// Memory of unwritten changes after which a checkpoint begins.
-    pub heap_bytes: u64,
-    /// The size from which an entry is worth waking another thread to [prepare](prefetch) it.
-    pub prepared_bytes: usize,
-}
-
-impl Default for Bounds {
-    fn default() -> Self {
-        Self {
-            entry_bytes: limits::BATCH_BYTES,
-            entry_requests: limits::BATCH_REQUESTS_MAX,
-            apply_work: limits::APPLY_WORK_PER_PASS,
-            heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
-            prepared_bytes: 8 << 10,
-        }
-    }
-}
-
-/// Why a member has to end. Its data on disk are unknown or unusable, so it must not respond any more.
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    #[error(transparent)]
-    Driver(#[from] Fatal),
-    #[error("write to the log: {0}")]
-    Write(#[from] WriteError),
-    #[error("checkpoint: {0}")]
-    Checkpoint(#[from] storage::Failure),
-    /// A snapshot of another member could not replace the checkpoint.
-    #[error("install a snapshot: {0}")]
-    Install(String),
-    #[error("close the log: {0}")]
-    Close(urd_wal::CloseError),
-}
-
-/// When the next pass is due, if no event comes earlier.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Next {
-    /// There is background work left. Events that have arrived come first.
-    pub is_now: bool,
-    pub at: Option<Instant>,
-}
-
-impl Next {
-    fn not_after(&mut self, at: Option<Instant>) {
-        self.at = [self.at, at].into_iter().flatten().min();
-    }
-}
-
-/// The driver of a member's raft.
-pub type MemberDriver<D> = Driver<D, Proposal, Reader>;
+use crate::checkpoints::Checkpoints;
+use crate::commit_notices::CommitNotices;
+use crate::defragmentation::Requests;
+use crate::leases::Leases;
+use crate::membership::{Membership, unconnected_followers};
+use crate::peers::Peers;
+use crate::prefetch::Prefetch;
+use crate::proposals::Proposals;
+use crate::raft::Write;
+use crate::reads::{Reads, end_read};
+use crate::snapshots::Snapshots;
+use crate::stopping::Stopping;
+use crate::timings::Timings;
+use crate::upkeep::Upkeep;
+use crate::v2_expiry::V2Expiry;
+use crate::waiters::{Owner, Part, Purpose};
 
 /// See the module's page.
 pub struct Member<W: World> {
@@ -236,7 +146,7 @@ impl<W: World> Member<W> {
             driver,
         };
         if member.driver.is_leaving() {
-            member.membership.note_removed();
+            member.membership.mark_removed();
         }
         Ok(member)
     }
@@ -246,97 +156,50 @@ impl<W: World> Member<W> {
     /// # Errors
     /// The member has to end.
     pub fn receive(&mut self, event: Event<W::Disk>) -> Result<(), Failure> {
+        let Self { world, driver, .. } = self;
         match event {
-            Event::Request { shard, request } => self.take_request(shard, request),
+            Event::Request { shard, request } => self.queue_request(shard, request),
             Event::Peer(event) => self.peers.push(event),
             Event::Written(written) => self.written(written)?,
-            Event::SegmentPrepared(prepared) => self.segment_prepared(prepared),
-            Event::JobDone(done) => self.job_done(*done)?,
+            Event::SegmentPrepared(prepared) => {
+                self.upkeep.space.segment_prepared(world, driver.log(), prepared)
+            }
+            Event::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
             Event::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
             Event::SnapshotInstalled(installed) => {
-                self.install(*installed.map_err(Failure::Install)?)?;
+                self.snapshots.finish_install(
+                    world,
+                    driver,
+                    *installed.map_err(Failure::Install)?,
+                )?;
             }
-            Event::SnapshotDiscarded => self.snapshot_discarded(),
-            Event::Prefetched(job) => self.prefetched(job),
+            Event::SnapshotDiscarded => {
+                world.end_snapshot(Err("this member has received the entries meanwhile".to_owned()))
+            }
+            Event::Prefetched(job) => self.prefetch.finish(driver, job),
         }
         Ok(())
     }
 
-    fn take_request(&mut self, shard: usize, request: Request) {
+    fn queue_request(&mut self, shard: usize, request: Request) {
         let now = self.world.now();
         match request {
             Request::Propose { key, since, batch } => {
                 self.proposals.push(since, Owner::Shard { shard, key }, batch);
             }
             Request::ChangeMembers { key, change } => {
-                self.membership.wants(now, (shard, key), change);
+                self.membership.queue(now, (shard, key), change);
             }
-            Request::MoveLeader { key, to } => self.move_leader(shard, key, to),
+            Request::MoveLeader { key, to } => {
+                let Self { world, settings, driver, .. } = self;
+                self.membership.transfers.begin(world, settings, driver, (shard, key), to);
+            }
             Request::ReadIndex { key } => self.reads.push(now, Purpose::Reads { shard, key }),
             Request::Leases(requests) => self.reads.push(now, Purpose::Leases { shard, requests }),
             // The pass looks for new ones.
             Request::Defragment => {}
-            Request::Drained => self.stopping.note_drained(),
+            Request::Drained => self.stopping.count_drained(),
         }
-    }
-
-    /// Runs a pass; see the module's page.
-    ///
-    /// # Errors
-    /// The member has to end.
-    pub fn pass(&mut self) -> Result<Next, Failure> {
-        let mut next = Next::default();
-        if self.snapshots.is_installing() {
-            // Raft has agreed to the snapshot, so it must not step anything before it is installed.
-            return Ok(next);
-        }
-        self.timings.has_served_reads = self.world.has_served_reads();
-        next.is_now |= self.step_messages()?;
-        self.limit_apply();
-        self.timings.turns_until = self.world.now() + TURNS_TIME;
-        self.driver.set_apply_work(self.settings.bounds.apply_work);
-        let mut applied = Applied::default();
-        let waiting = if self.is_lone_append() { Waiting::Thread } else { Waiting::Task };
-        self.drive(waiting, &mut applied)?;
-        self.request_read_index();
-        next.is_now |= self.propose_lease_changes();
-        self.propose_v2_expiry();
-        self.propose_member_changes();
-        loop {
-            let waiting = if self.is_lone_request() { Waiting::Thread } else { Waiting::Task };
-            let has_proposed = self.propose();
-            self.drive(waiting, &mut applied)?;
-            if !has_proposed {
-                break;
-            }
-        }
-        next.is_now |= self.prefetch_entries();
-        next.is_now |= self.driver.has_entry_to_apply();
-        let is_between_entries = !self.driver.is_applying();
-        self.publish();
-        let published = self.measure(&applied);
-        if applied.has_member_changes {
-            self.follow_members();
-        }
-        self.follow_leases(&applied.leases);
-        next.is_now |= self.propose_again(std::mem::take(&mut applied.not_applied));
-        self.respond(applied, published);
-        self.respond_about_leases();
-        self.send_notices();
-        self.send_offered_snapshots();
-        self.report_defragmentation();
-        self.follow_transfers();
-        self.prepare_segment();
-        if is_between_entries {
-            self.begin_install()?;
-            if !self.snapshots.is_waiting() {
-                next.not_after(self.start_jobs());
-            }
-        }
-        next.is_now |= self.has_due_proposals();
-        next.not_after(self.notices.release_at());
-        next.not_after(self.proposals.paused_until(self.world.now()));
-        Ok(next)
     }
 
     /// Advances raft's clock by one heartbeat interval, and ends what has waited for too long.
@@ -348,7 +211,8 @@ impl<W: World> Member<W> {
             return Ok(());
         }
         let now = self.world.now();
-        self.note_connections();
+        let unconnected = unconnected_followers(&self.world, &self.settings, &self.driver);
+        self.driver.set_unconnected(unconnected);
         let (late, again) = self.driver.tick();
         for (unavailable, proposal) in late {
             self.fail(proposal.parts, unavailable);
@@ -362,52 +226,27 @@ impl<W: World> Member<W> {
         let late = self.reads.take_overdue(now, timeout);
         self.world.measure(Measurement::ReadsFailed(late.len()));
         for reader in late {
-            self.end_read(reader, Err(Unavailable::TimedOut));
+            end_read(
+                &self.world,
+                &self.driver,
+                &mut self.leases,
+                reader,
+                Err(Unavailable::TimedOut),
+            );
         }
         let late = self.proposals.take_overdue(now, timeout);
         self.fail(late, Unavailable::TimedOut);
-        self.end_overdue_changes(now);
-        self.raise_version(now);
-        self.watch_waiting_writes(now);
-        self.leave_a_full_disk();
-        self.watch_quota(now);
-        self.promote_learners(now);
+        let Self { world, settings, driver, membership, upkeep, .. } = self;
+        membership.end_overdue(now, world, settings);
+        membership.raise_version(now, world, settings, driver);
+        upkeep.space.retry_waiting_writes(now, driver.log());
+        upkeep.space.leave_a_full_disk(world, driver);
+        if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
+            self.proposals.push(now, Owner::Quota, batch);
+        }
+        membership.promote_learners(now, world, settings, driver);
         self.transfer_by_priority(now);
         Ok(())
-    }
-
-    /// Drives raft until it has nothing to do.
-    fn drive(&mut self, waiting: Waiting, applied: &mut Applied) -> Result<(), Failure> {
-        loop {
-            if self.driver.committed() > self.driver.applied() {
-                self.timings.commit.begin(|| self.world.now());
-            }
-            if self.driver.wants_turn() && self.world.now() < self.timings.turns_until {
-                self.driver.grant_turn();
-            }
-            let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
-            // These do not depend on this member's disk. Most are a leader's new entries.
-            let messages = self.notices.hold_back(ready.messages, self.world.now());
-            let has_messages = !messages.is_empty();
-            self.world.require_version(self.driver.required_version());
-            self.world.send(messages);
-            if let Some(write) = ready.write {
-                self.write(write, waiting, has_messages)?;
-            }
-            for (message, view) in ready.snapshots {
-                self.world.send_snapshot(message, view);
-            }
-            applied.outcomes.extend(ready.outcomes);
-            applied.other_outcomes.extend(ready.other_outcomes);
-            applied.leases.extend(ready.lease_changes);
-            applied.logins.extend(ready.auth_changes);
-            applied.has_member_changes |= ready.members_changed;
-            applied.not_applied.extend(ready.not_applied);
-            applied.lost.extend(ready.unknown_outcomes);
-            applied.readable.extend(ready.released_reads);
-            // Their leader is gone. They are requested again as soon as there is a new one.
-            self.reads.extend(ready.failed_reads);
-        }
     }
 
     fn write(
@@ -424,75 +263,11 @@ impl<W: World> Member<W> {
     fn written(&mut self, written: Written) -> Result<(), Failure> {
         let Written { result, waiting, bytes, begun, ended } = written;
         let took = ended.duration_since(begun);
-        self.timings.writes.note(waiting, took, ended);
+        self.timings.writes.record(waiting, took, ended);
         self.world.measure(Measurement::LogWrite { took, bytes });
         let messages = self.driver.write_completed(result?);
         self.world.send(messages);
         Ok(())
-    }
-
-    fn publish(&mut self) {
-        let published = Published {
-            view: self.driver.publish(),
-            term: self.driver.term(),
-            leader: self.driver.leader(),
-            committed: self.driver.committed(),
-            sizes: self.driver.statistics(),
-            is_disk_full: self.upkeep.space.is_full(),
-            slow_disks: self.driver.slow_disks(),
-        };
-        self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
-        self.world.publish(published);
-    }
-
-    /// Measures how long the applied entries have waited to be published. Returns when they were, and the duration.
-    fn measure(&mut self, applied: &Applied) -> (Instant, Duration) {
-        let may_wait = self.prefetch.holds_entries() || self.driver.is_applying();
-        let now = self.world.now();
-        let took = self.timings.commit.end(now, self.driver.applied(), may_wait);
-        if took.is_published {
-            self.world.measure(Measurement::Commit(took.duration));
-        }
-        self.world.measure(Measurement::Applied { applied, took: took.duration });
-        (now, took.duration)
-    }
-
-    /// Responds to those whose requests were applied or lost, and whose reads may go on.
-    fn respond(&mut self, applied: Applied, (published, took): (Instant, Duration)) {
-        if !applied.logins.is_empty() {
-            self.world.follow_logins(applied.logins);
-        }
-        for (Proposal { parts, origin }, outcomes) in applied.outcomes {
-            let stages = origin.as_ref().map(|origin| self.stages(origin, published, took));
-            if let Some(stages) = stages {
-                self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
-            }
-            let slow = origin.zip(stages).and_then(|(it, stages)| self.slow_entry(it, stages));
-            let mut first = 0;
-            let mut outcomes = outcomes.into_iter();
-            for Part { owner, requests } in parts {
-                let outcomes = outcomes.by_ref().take(requests).collect();
-                let slow = slow.as_ref().map(|slow| slow.from(first));
-                first += requests;
-                match owner {
-                    Owner::Shard { shard, key } => {
-                        let view = self.driver.published().clone();
-                        let response = Response::Applied { key, outcomes, view, stages, slow };
-                        self.world.respond(shard, response);
-                    }
-                    Owner::Lessor(term) => self.leases.applied(term),
-                    Owner::V2Expiry => self.v2_expiry.applied(),
-                    Owner::Quota => self.upkeep.quota.disarmed(self.world.now()),
-                    Owner::Promotion => {}
-                }
-            }
-        }
-        for (unavailable, proposal) in applied.lost {
-            self.fail(proposal.parts, unavailable);
-        }
-        for reader in applied.readable {
-            self.end_read(reader, Ok(()));
-        }
     }
 
     /// Reports to all owners of a proposal that it failed.
@@ -511,26 +286,56 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Has nodes of v2 expire whose time is over.
-    fn propose_v2_expiry(&mut self) {
-        if self.driver.leads() {
-            let now = self.world.now();
-            self.v2_expiry.follow(self.driver.published());
-            if let Some(batch) = self.v2_expiry.propose(now, self.world.unix_nanoseconds()) {
-                self.proposals.push(now, Owner::V2Expiry, batch);
-            }
-        }
+    /// Whether this member was removed from the cluster, and so must stop.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.membership.is_removed()
     }
 
-    /// Whether leases or nodes of v2 have expired that this pass has not proposed.
-    fn has_due_proposals(&mut self) -> bool {
-        let now = self.world.now();
-        let has_leases = !self.prefetch.is_reading_leases() && self.leases.wants_to_propose(now);
-        if !self.driver.leads() {
-            return has_leases;
+    /// Continues a stop after a pass. Returns how the member ended, once the stop is complete. A removed member waits until
+    /// other members know of its removal. If a signal stops it earlier, the result is [`End::Stopped`], since the others may
+    /// still need its data.
+    pub fn stop(&mut self, is_signalled: bool) -> Option<End> {
+        if self.stopping.drained < self.settings.shards {
+            return None;
         }
-        self.v2_expiry.follow(self.driver.published());
-        has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds())
+        if self.membership.is_removed() {
+            let may_leave = self.membership.is_refused() || !self.driver.is_leaving();
+            let end = if may_leave { End::Removed } else { End::Stopped };
+            let is_over = (is_signalled || end == End::Removed) && self.is_disk_idle();
+            return is_over.then(|| {
+                self.world.send(self.driver.leave_now());
+                end
+            });
+        }
+        let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
+        let has_settled = !driver.leads()
+            || upkeep.space.is_write_waiting()
+            || stopping.has_saved_leases(driver, leases);
+        let is_over = has_settled
+            && stopping.has_transferred(world, settings, driver)
+            && stopping.has_last_checkpoint(world, driver, upkeep)
+            && self.is_idle();
+        is_over.then_some(End::Stopped)
+    }
+
+    /// Whether [`Member::stop`] has started something that needs a pass.
+    pub fn needs_pass(&mut self) -> bool {
+        std::mem::take(&mut self.stopping.needs_pass)
+    }
+
+    /// Whether nothing is left to wait for. Without a leader no request will have a response, so only the disk counts.
+    fn is_idle(&self) -> bool {
+        let has_requests = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
+        let is_hopeless = self.driver.leader().is_none() || self.upkeep.space.is_write_waiting();
+        self.is_disk_idle() && (is_hopeless || !has_requests)
+    }
+
+    fn is_disk_idle(&self) -> bool {
+        // Writes that wait for space are abandoned, as in a crash: none of them was acknowledged.
+        (self.driver.writes_in_flight() == 0 || self.upkeep.space.is_write_waiting())
+            && !self.upkeep.space.is_preparing()
+            && !self.snapshots.is_installing()
     }
 
     /// Whether the member has a leader, and so can serve clients.

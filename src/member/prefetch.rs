@@ -12,16 +12,20 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use raft::eraftpb::Entry;
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, LeaseId, Term};
 use urd_base::limits;
 use urd_engine::Medium;
 use urd_store::command::{Batch, Command};
 use urd_store::{self as store, View};
+use urd_wal::disk::Disk;
 
-use super::Member;
-use super::raft::Prepared;
-use super::raft::replay::decode_batch;
-use super::world::{Measurement, World};
+use crate::raft::Prepared;
+use crate::raft::replay::decode_batch;
+use crate::settings::Settings;
+use crate::waiters::MemberDriver;
+use crate::world::{Measurement, World};
+
+pub use crate::world::Prefetched;
 
 /// Bytes of pages that are prefetched for one request before it is applied.
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
@@ -31,15 +35,6 @@ const PARTS_MAX: usize = 16;
 const PUTS_PER_PART: usize = 128;
 /// Entries that are prepared and not applied, at most. Older look-ups save less, and all take memory.
 const ENTRIES_MAX: usize = 64;
-
-/// The result of another thread.
-#[derive(Debug)]
-pub enum Prefetched {
-    /// A part of an entry. Nothing is prepared for an invalid entry: it fails when it is applied.
-    Entry { index: Index, term: Term, prepared: Option<Prepared> },
-    /// The leases that expire next.
-    Leases,
-}
 
 /// How far the prefetch of the leases that expire next is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +68,85 @@ impl Prefetch {
     pub(super) fn holds_entries(&self) -> bool {
         self.is_on || self.entries.first_unready().is_some()
     }
+
+    /// Sets how far entries may be applied in this pass.
+    pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
+        self.is_on = world.is_short_of_memory(driver.published());
+        self.forget_gone_entries(driver);
+
+        let unseen = self.is_on.then(|| self.entries.next(driver.applied()));
+        let held = self.entries.first_unready().or(unseen);
+        driver.set_apply_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
+    }
+
+    /// Has other threads prepare the entries that are not applied yet. Returns whether one that was held back needs nothing.
+    pub(super) fn start(
+        &mut self,
+        world: &impl World,
+        settings: &Settings,
+        driver: &MemberDriver<impl Disk>,
+    ) -> bool {
+        let (is_on, mut needs_none) = (self.is_on, false);
+        self.forget_gone_entries(driver);
+        while (is_on || limits::is_log_shard_dedicated(settings.shards))
+            && self.entries.begun.len() < ENTRIES_MAX
+            && let index = self.entries.next(driver.applied())
+            && let Some(entry) = driver.unapplied_entry(index)
+        {
+            let parts = if is_on {
+                read_pages(world, driver.published(), entry)
+            } else {
+                prepare(world, settings, driver.published(), entry)
+            };
+            self.entries.begun.push_back(Begun { index, term: Term(entry.term), parts });
+            needs_none |= is_on && parts == 0;
+        }
+        needs_none
+    }
+
+    pub(super) fn finish(&mut self, driver: &mut MemberDriver<impl Disk>, result: Prefetched) {
+        let Prefetched::Entry { index, term, prepared } = result else {
+            self.leases = Progress::Done;
+            return;
+        };
+        self.entries.done(index, term);
+        let is_needed = driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
+        if let Some(prepared) = prepared.filter(|_| is_needed) {
+            driver.add_prepared(index, term, prepared);
+        }
+    }
+
+    /// Whether the pages of the `due` leases are in memory. If not, starts to read them. A pass
+    /// follows when it is done.
+    pub(super) fn has_leases(
+        &mut self,
+        world: &impl World,
+        view: &View,
+        due: Vec<LeaseId>,
+    ) -> bool {
+        let progress = &mut self.leases;
+        match progress {
+            _ if due.is_empty() || !self.is_on => true,
+            Progress::UnderWay => false,
+            Progress::Done => {
+                *progress = Progress::Idle;
+                true
+            }
+            Progress::Idle => {
+                *progress = Progress::UnderWay;
+                let view = view.clone();
+                world.prefetch(move || {
+                    view.prefetch_leases(&due, limits::LEASE_KEYS_PER_EXPIRY + 1);
+                    Prefetched::Leases
+                });
+                false
+            }
+        }
+    }
+
+    fn forget_gone_entries(&mut self, driver: &MemberDriver<impl Disk>) {
+        self.entries.forget_gone(|index| driver.unapplied_entry(index).map(|it| Term(it.term)));
+    }
 }
 
 /// Entries that are prefetched, in the log's order, until they are applied.
@@ -92,7 +166,7 @@ struct Begun {
 
 impl Entries {
     /// Forgets the entries that are applied, or that another leader has replaced. `term_at` knows all others.
-    fn follow(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
+    fn forget_gone(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
         let is_gone = |begun: &mut Begun| term_at(begun.index) != Some(begun.term);
         while self.begun.pop_back_if(is_gone).is_some() {}
         while self.begun.pop_front_if(is_gone).is_some() {}
@@ -115,112 +189,6 @@ impl Entries {
     }
 }
 
-impl<W: World> Member<W> {
-    /// Sets how far entries may be applied in this pass.
-    pub(super) fn limit_apply(&mut self) {
-        self.prefetch.is_on = self.world.is_short_of_memory(self.driver.published());
-        self.follow_entries();
-        let Prefetch { is_on, entries, .. } = &self.prefetch;
-        let unseen = is_on.then(|| entries.next(self.driver.applied()));
-        let held = entries.first_unready().or(unseen);
-        self.driver.set_apply_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
-    }
-
-    fn follow_entries(&mut self) {
-        let term_at = |index| self.driver.unapplied_entry(index).map(|entry| Term(entry.term));
-        self.prefetch.entries.follow(term_at);
-    }
-
-    /// Has other threads prepare the entries that are not applied yet. Returns whether one that was held back needs nothing.
-    pub(super) fn prefetch_entries(&mut self) -> bool {
-        let (is_on, mut needs_none) = (self.prefetch.is_on, false);
-        self.follow_entries();
-        while (is_on || limits::is_log_shard_dedicated(self.settings.shards))
-            && self.prefetch.entries.begun.len() < ENTRIES_MAX
-            && let index = self.prefetch.entries.next(self.driver.applied())
-            && let Some(entry) = self.driver.unapplied_entry(index)
-        {
-            let parts = if is_on { self.read_pages(entry) } else { self.prepare(entry) };
-            self.prefetch.entries.begun.push_back(Begun { index, term: Term(entry.term), parts });
-            needs_none |= is_on && parts == 0;
-        }
-        needs_none
-    }
-
-    /// Returns the number of parts.
-    fn prepare(&self, entry: &Entry) -> usize {
-        if entry.data.len() < self.settings.bounds.prepared_bytes {
-            return 0;
-        }
-        let (view, entry) = (self.driver.published().clone(), entry.clone());
-        self.world.prefetch(move || {
-            let (index, term) = (Index(entry.index), Term(entry.term));
-            let prepared = decode_batch(entry).ok().map(|batch| Prepared {
-                look_ups: view.look_up(&batch, 0..batch.len(), Medium::Memory),
-                batch: Arc::new(batch),
-            });
-            Prefetched::Entry { index, term, prepared }
-        });
-        1
-    }
-
-    /// Returns the number of parts that are read at the same time.
-    fn read_pages(&self, entry: &Entry) -> usize {
-        let (index, term) = (Index(entry.index), Term(entry.term));
-        let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
-        let is_put = |command: &&Command| matches!(command, Command::Put(_));
-        let puts = batch.commands().iter().filter(is_put).count();
-        let threads = (puts.div_ceil(PUTS_PER_PART) + batch.len() - puts).min(PARTS_MAX);
-        let part_len = batch.len().div_ceil(threads.max(1)).max(1);
-        self.world.measure(Measurement::EntryPrefetched);
-        for first in (0..batch.len()).step_by(part_len) {
-            let (view, batch) = (self.driver.published().clone(), Arc::clone(&batch));
-            let part = first..batch.len().min(first + part_len);
-            let prepared = move || Some(read_part(&view, batch, part));
-            self.world.prefetch(move || Prefetched::Entry { index, term, prepared: prepared() });
-        }
-        batch.len().div_ceil(part_len)
-    }
-
-    pub(super) fn prefetched(&mut self, result: Prefetched) {
-        let Prefetched::Entry { index, term, prepared } = result else {
-            self.prefetch.leases = Progress::Done;
-            return;
-        };
-        self.prefetch.entries.done(index, term);
-        let is_needed = self.driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
-        if let Some(prepared) = prepared.filter(|_| is_needed) {
-            self.driver.add_prepared(index, term, prepared);
-        }
-    }
-
-    /// Whether the pages of the leases that expire next are in memory. If not, starts `read`, which reads them. A pass
-    /// follows when it is done.
-    pub(super) fn are_leases_prefetched(
-        &mut self,
-        read: impl FnOnce(&View) + Send + 'static,
-    ) -> bool {
-        let progress = &mut self.prefetch.leases;
-        match progress {
-            _ if !self.prefetch.is_on => true,
-            Progress::UnderWay => false,
-            Progress::Done => {
-                *progress = Progress::Idle;
-                true
-            }
-            Progress::Idle => {
-                *progress = Progress::UnderWay;
-                let view = self.driver.published().clone();
-                self.world.prefetch(move || {
-                    read(&view);
-                    Prefetched::Leases
-                });
-                false
-            }
-        }
-    }
-}
-
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     // Other commands read the leaves of their keys again.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
@@ -231,6 +199,41 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
     }
     Prepared { batch, look_ups }
+}
+
+/// Returns the number of parts.
+fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) -> usize {
+    if entry.data.len() < settings.bounds.prepared_bytes {
+        return 0;
+    }
+    let (view, entry) = (view.clone(), entry.clone());
+    world.prefetch(move || {
+        let (index, term) = (Index(entry.index), Term(entry.term));
+        let prepared = decode_batch(entry).ok().map(|batch| Prepared {
+            look_ups: view.look_up(&batch, 0..batch.len(), Medium::Memory),
+            batch: Arc::new(batch),
+        });
+        Prefetched::Entry { index, term, prepared }
+    });
+    1
+}
+
+/// Returns the number of parts that are read at the same time.
+fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
+    let (index, term) = (Index(entry.index), Term(entry.term));
+    let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
+    let is_put = |command: &&Command| matches!(command, Command::Put(_));
+    let puts = batch.commands().iter().filter(is_put).count();
+    let threads = (puts.div_ceil(PUTS_PER_PART) + batch.len() - puts).min(PARTS_MAX);
+    let part_len = batch.len().div_ceil(threads.max(1)).max(1);
+    world.measure(Measurement::EntryPrefetched);
+    for first in (0..batch.len()).step_by(part_len) {
+        let (view, batch) = (view.clone(), Arc::clone(&batch));
+        let part = first..batch.len().min(first + part_len);
+        let prepared = move || Some(read_part(&view, batch, part));
+        world.prefetch(move || Prefetched::Entry { index, term, prepared: prepared() });
+    }
+    batch.len().div_ceil(part_len)
 }
 
 #[cfg(test)]
@@ -251,7 +254,7 @@ mod tests {
         assert_eq!(entries.first_unready(), Some(Index(10)));
 
         // Another leader replaces 10, after 8 was applied.
-        entries.follow(|index| [None, Some(term), Some(next)][index.0 as usize - 8]);
+        entries.forget_gone(|index| [None, Some(term), Some(next)][index.0 as usize - 8]);
         assert_eq!((entries.next(Index(8)), entries.begun.len()), (Index(10), 1));
         entries.begun.push_back(Begun { index: Index(10), term: next, parts: 1 });
         entries.done(Index(10), term);

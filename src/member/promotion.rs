@@ -12,54 +12,69 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{Member as Record, MemberPromoteRequest};
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::members::is_started;
+use urd_wal::disk::Disk;
 
-use super::Member;
-use super::proposals::{Owner, Part, Proposal};
-use super::world::World;
+use crate::change_check::check_change;
+use crate::settings::Settings;
+use crate::waiters::{MemberDriver, Owner, Part, Proposal};
+use crate::world::World;
 
 /// Time between two attempts, so that the log of a failed one does not grow fast.
 const RETRY: Duration = Duration::from_secs(1);
 
-impl<W: World> Member<W> {
+/// Paces the automatic promotion of learners.
+#[derive(Default)]
+pub(super) struct Promotion {
+    /// No attempt before this.
+    retry_at: Option<Instant>,
+}
+
+impl Promotion {
     /// Promotes a learner that has caught up and should become a voter by itself.
-    pub(super) fn promote_learners(&mut self, now: Instant) {
-        if !self.driver.leads()
-            || self.driver.has_pending_change()
-            || self.driver.is_transferring()
-            || !self.membership.may_promote(now)
+    pub(super) fn promote(
+        &mut self,
+        now: Instant,
+        world: &impl World,
+        settings: &Settings,
+        driver: &mut MemberDriver<impl Disk>,
+    ) {
+        if !driver.leads()
+            || driver.has_pending_change()
+            || driver.is_transferring()
+            || self.retry_at.is_some_and(|at| now < at)
         {
             return;
         }
-        let all = self.settings.promotes_learners;
+        let all = settings.promotes_learners;
         let is_due = |member: &&Record| {
-            member.is_learner && (all || member.urd_auto_promote) && self.is_ready(member)
+            member.is_learner && (all || member.urd_auto_promote) && is_ready(world, driver, member)
         };
-        let due = self.driver.members().iter().find(is_due).map(|member| member.id);
+        let due = driver.members().iter().find(is_due).map(|member| member.id);
         let Some(id) = due else { return };
         let mut batch = BatchBuilder::default();
         batch.append_command(&Command::MemberPromote(MemberPromoteRequest { id }));
         let batch = batch.finish();
-        if self.check_change(&batch).is_err() {
+        if check_change(world, settings, driver, &batch).is_err() {
             return;
         }
-        self.membership.promote_from = Some(now + RETRY);
+        self.retry_at = Some(now + RETRY);
         let parts = vec![Part { owner: Owner::Promotion, requests: 1 }];
-        let context = self.driver.register_change(&batch, Proposal { parts, origin: None });
-        match self.driver.propose_change(context.clone()) {
+        let context = driver.register_change(&batch, Proposal { parts, origin: None });
+        match driver.propose_change(context.clone()) {
             Ok(()) => {
                 let member = MemberId(id);
                 tracing::info!(%member, "a learner has caught up: making it a voter");
             }
-            Err(_) => _ = self.driver.unregister_change(&context),
+            Err(_) => _ = driver.unregister_change(&context),
         }
     }
+}
 
-    /// Whether a learner serves clients, and acknowledges entries.
-    fn is_ready(&self, learner: &Record) -> bool {
-        let id = MemberId(learner.id);
-        is_started(learner)
-            && self.world.connection(id).is_some()
-            && self.driver.follower(id).is_some_and(|follower| follower.is_active)
-            && self.driver.has_fast_disk(id)
-    }
+/// Whether a learner serves clients, and acknowledges entries.
+fn is_ready(world: &impl World, driver: &MemberDriver<impl Disk>, learner: &Record) -> bool {
+    let id = MemberId(learner.id);
+    is_started(learner)
+        && world.connection(id).is_some()
+        && driver.follower(id).is_some_and(|follower| follower.is_active)
+        && driver.has_fast_disk(id)
 }

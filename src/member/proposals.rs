@@ -7,66 +7,15 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use urd_base::error::Unavailable;
-use urd_base::ids::Term;
 use urd_base::limits;
 use urd_store::command::BatchBuilder;
+use urd_wal::disk::Disk;
 
-use super::world::{Key, World};
-use super::{Bounds, Member};
-
-/// Bytes of entries up to which a follower's log shard blocks during their write.
-const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
-
-/// Requests of an entry that have the same owner.
-pub struct Part {
-    pub(super) owner: Owner,
-    pub(super) requests: usize,
-}
-
-/// The owner of a batch. It gets the outcome.
-#[derive(Clone, Copy)]
-pub(super) enum Owner {
-    Shard {
-        shard: usize,
-        key: Key,
-    },
-    /// The lessor, in this term.
-    Lessor(Term),
-    V2Expiry,
-    /// The request to disarm an alarm.
-    Quota,
-    /// A learner becomes a voter by itself.
-    Promotion,
-}
-
-/// An entry of this member whose outcome is not known yet.
-pub struct Proposal {
-    pub(super) parts: Vec<Part>,
-    /// `None` for a change of the members.
-    pub(super) origin: Option<Origin>,
-}
-
-/// When an entry was proposed, and what is in it.
-pub(super) struct Origin {
-    /// When the first request of its oldest batch arrived.
-    pub(super) queued: Instant,
-    pub(super) proposed: Instant,
-    pub(super) entry: Bytes,
-}
-
-impl Proposal {
-    /// A change of the members, which a shard has requested.
-    pub(super) fn of_change(shard: usize, key: Key) -> Self {
-        let owner = Owner::Shard { shard, key };
-        Self { parts: vec![Part { owner, requests: 1 }], origin: None }
-    }
-
-    pub(super) fn entry(&self) -> Option<&Bytes> {
-        self.origin.as_ref().map(|origin| &origin.entry)
-    }
-}
+use crate::settings::{Bounds, Settings};
+use crate::upkeep::Upkeep;
+use crate::waiters::{MemberDriver, Origin, Owner, Part, Proposal};
+use crate::world::World;
 
 /// Batches that were joined.
 pub(super) struct Queued {
@@ -177,100 +126,88 @@ impl Proposals {
     pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }
-}
 
-impl<W: World> Member<W> {
-    /// Proposes one entry, if the queue is worth one. Returns whether something was taken out of the queue.
-    pub(super) fn propose(&mut self) -> bool {
-        let (writes, is_stuck) = (self.driver.writes_in_flight(), self.driver.is_disk_stuck());
+    /// Proposes one entry, if the queue is worth one. Returns whether it did.
+    ///
+    /// # Errors
+    /// Batches were taken out of the queue and refused. The caller notifies their owners.
+    pub(super) fn propose(
+        &mut self,
+        world: &impl World,
+        settings: &Settings,
+        driver: &mut MemberDriver<impl Disk>,
+        upkeep: &Upkeep<impl Disk>,
+    ) -> Result<bool, (Unavailable, Vec<Part>)> {
+        let (writes, is_stuck) = (driver.writes_in_flight(), driver.is_disk_stuck());
         // While writes wait for space, all batches are refused below.
-        let is_refused = self.upkeep.space.is_write_waiting();
-        if !self.driver.can_propose()
-            || !is_refused && (!self.proposals.is_worth_a_write(writes, is_stuck) || self.pauses())
+        let is_refused = upkeep.space.is_write_waiting();
+        if !driver.can_propose()
+            || !is_refused
+                && (!self.is_worth_a_write(writes, is_stuck)
+                    || self.pauses(world.now(), driver, upkeep))
         {
-            return false;
+            return Ok(false);
         }
-        let Some(queued) = self.proposals.join(self.settings.bounds) else { return false };
+        let Some(queued) = self.join(settings.bounds) else { return Ok(false) };
         // A follower sends the batch to the leader and needs no room for it, unless its log is full: then it could not append
         // the entry, and would never know the outcome.
-        let is_log_full = self.upkeep.space.is_log_full();
-        let needs_room = self.driver.leads() || is_log_full;
-        if needs_room && !self.driver.has_room(1, queued.batch.byte_len()) {
+        let is_log_full = upkeep.space.is_log_full();
+        let needs_room = driver.leads() || is_log_full;
+        if needs_room && !driver.has_room(1, queued.batch.byte_len()) {
             if is_log_full {
-                self.fail(queued.parts, Unavailable::DiskFull);
-                return true;
+                return Err((Unavailable::DiskFull, queued.parts));
             }
             // The next segment is being prepared. Its event starts another pass.
-            self.proposals.put_back(queued);
-            return false;
+            self.put_back(queued);
+            return Ok(false);
         }
         let Queued { since, parts, batch } = queued;
         let entry = batch.finish();
-        let origin = Origin { queued: since, proposed: self.world.now(), entry: entry.clone() };
+        let origin = Origin { queued: since, proposed: world.now(), entry: entry.clone() };
         let proposal = Proposal { parts, origin: Some(origin) };
-        if let Err((unavailable, proposal)) = self.driver.propose(entry, proposal) {
-            self.fail(proposal.parts, unavailable);
-        }
-        true
+        let proposed = driver.propose(entry, proposal);
+        proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
     }
 
     /// Queues entries again that were lost with their leader, before all others. Those with changes that the member itself has
-    /// proposed fail: they may be wrong in a later term. Returns whether there were any.
-    pub(super) fn propose_again(&mut self, lost: Vec<Proposal>) -> bool {
-        let has_lost = !lost.is_empty();
+    /// proposed may be wrong in a later term: returns their parts, which fail.
+    pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<Part> {
+        let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
             let is_of_clients = parts.iter().all(|part| matches!(part.owner, Owner::Shard { .. }));
             match origin.filter(|_| is_of_clients) {
                 Some(Origin { queued: since, entry, .. }) => {
                     let requests = parts.iter().map(|part| part.requests).sum();
                     let batch = BatchBuilder::of_entry(&entry, requests);
-                    self.proposals.put_back(Queued { since, parts, batch });
+                    self.put_back(Queued { since, parts, batch });
                 }
-                None => self.fail(parts, Unavailable::LeaderFailed),
+                None => failed.extend(parts),
             }
         }
-        has_lost
+        failed
     }
 
     /// Whether the next entry has to wait, because checkpoints do not keep up with the writes.
-    fn pauses(&mut self) -> bool {
-        let now = self.world.now();
-        if self.proposals.paused_until.is_some_and(|until| now < until) {
+    fn pauses(
+        &mut self,
+        now: Instant,
+        driver: &MemberDriver<impl Disk>,
+        upkeep: &Upkeep<impl Disk>,
+    ) -> bool {
+        if self.paused_until.is_some_and(|until| now < until) {
             return true;
         }
         // The pause follows this entry.
-        let pause = self.upkeep.checkpoints.pause(&self.driver.statistics());
-        self.proposals.paused_until = pause.map(|pause| now + pause);
+        let pause = upkeep.checkpoints.pause(&driver.statistics());
+        self.paused_until = pause.map(|pause| now + pause);
         false
-    }
-
-    /// Whether one request is all there is to do, and its write will be short. Then the thread waits for the write. A request
-    /// that arrives meanwhile loses nothing: a small write has to wait for the one before it anyway.
-    pub(super) fn is_lone_request(&self) -> bool {
-        self.proposals.has_one_request()
-            && (self.driver.is_alone() || self.driver.leads())
-            && self.may_wait_for_a_write()
-    }
-
-    /// Whether a few entries of the leader are all there is to do, and their write will be short. Then the thread waits for the
-    /// write, so that the acknowledgement leaves without a detour through io_uring and the executor.
-    pub(super) fn is_lone_append(&self) -> bool {
-        (1..=LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
-            && self.proposals.is_empty()
-            && !self.driver.leads()
-            && self.may_wait_for_a_write()
-    }
-
-    fn may_wait_for_a_write(&self) -> bool {
-        self.driver.writes_in_flight() == 0
-            && !self.prefetch.is_on()
-            && !self.timings.has_served_reads
-            && self.timings.writes.is_worth_the_thread(self.world.now())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use urd_base::ids::Term;
     use urd_store::command::Kind;
 
     use super::*;

@@ -17,10 +17,11 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_store::command::{BatchBuilder, Command};
+use urd_wal::disk::Disk;
 
-use super::Member;
-use super::proposals::Owner;
-use super::world::{Measurement, World};
+use crate::settings::{Quota, Settings};
+use crate::waiters::MemberDriver;
+use crate::world::{Measurement, World};
 
 /// Percentage of the quota at which the member warns, and below which a later use of it warns again.
 const WARNING: u64 = 80;
@@ -31,17 +32,6 @@ const MARGIN: u64 = 20;
 const RETRY: Duration = Duration::from_secs(1);
 /// How long an alarm from before the start stays if there is room.
 const FOUND_ALARM: Duration = Duration::from_secs(60);
-
-/// The quota of a member, which does not change while it runs.
-#[derive(Clone, Copy, Debug)]
-pub struct Quota {
-    /// `--quota-backend-bytes`. Not positive: no quota.
-    pub bytes: i64,
-    /// Upper bound of what a request costs; see `api::quota`.
-    pub request_cost: u64,
-    /// `--auto-disarm`.
-    pub disarms: bool,
-}
 
 impl Quota {
     fn bytes(self) -> Option<u64> {
@@ -75,7 +65,7 @@ impl QuotaWatch {
     }
 
     /// Notes how much is in use. Returns whether the quota is nearly used up, if that has changed.
-    fn note(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
+    fn update_usage(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
         let percentage = if self.is_nearly_used { WARNING_OVER } else { WARNING };
         let is_so = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);
         (std::mem::replace(&mut self.is_nearly_used, is_so) != is_so).then_some(is_so)
@@ -86,14 +76,18 @@ impl QuotaWatch {
         let is_due = self.was_full || now.duration_since(begun) >= FOUND_ALARM;
         is_due && !self.is_disarming && self.disarm_from.is_none_or(|from| now >= from)
     }
-}
 
-impl<W: World> Member<W> {
-    /// Warns if the quota is nearly used up, and disarms the alarm once there is room.
-    pub(super) fn watch_quota(&mut self, now: Instant) {
-        let (quota, in_use) = (self.settings.quota, self.driver.statistics().bytes_in_use);
-        if let Some(is_nearly_used) = self.upkeep.quota.note(quota, in_use) {
-            self.world.measure(Measurement::QuotaNearlyUsed(is_nearly_used));
+    /// Warns if the quota is nearly used up. Once there is free space, returns the batch that disarms the alarm.
+    pub(super) fn check(
+        &mut self,
+        now: Instant,
+        world: &impl World,
+        settings: &Settings,
+        driver: &MemberDriver<impl Disk>,
+    ) -> Option<BatchBuilder> {
+        let (quota, in_use) = (settings.quota, driver.statistics().bytes_in_use);
+        if let Some(is_nearly_used) = self.update_usage(quota, in_use) {
+            world.measure(Measurement::QuotaNearlyUsed(is_nearly_used));
             if is_nearly_used {
                 tracing::warn!(
                     quota = quota.bytes,
@@ -103,17 +97,18 @@ impl<W: World> Member<W> {
             }
         }
         if !quota.has_room(in_use) {
-            self.upkeep.quota.was_full = true;
-            return;
+            self.was_full = true;
+            return None;
         }
-        if !quota.disarms || !self.upkeep.quota.may_disarm(now) {
-            return;
+        if !quota.disarms || !self.may_disarm(now) {
+            return None;
         }
-        let alarms = self.driver.published().alarms(AlarmType::Nospace);
+        let alarms = driver.published().alarms(AlarmType::Nospace);
         let ids = alarms.into_iter().map(|alarm| MemberId(alarm.member_id));
-        let due: Vec<MemberId> = ids.filter(|member| self.disarms_for(*member)).collect();
-        if due.is_empty() || !self.driver.can_propose() {
-            return;
+        let due: Vec<MemberId> =
+            ids.filter(|member| disarms_for(world, settings, driver, *member)).collect();
+        if due.is_empty() || !driver.can_propose() {
+            return None;
         }
         let mut batch = BatchBuilder::default();
         for member in due {
@@ -125,20 +120,25 @@ impl<W: World> Member<W> {
                 alarm,
             }));
         }
-        self.upkeep.quota.is_disarming = true;
-        self.proposals.push(now, Owner::Quota, batch);
+        self.is_disarming = true;
+        Some(batch)
     }
+}
 
-    /// Whether this member disarms the alarm of `member`. An alarm of an id that was never a member is a client's.
-    fn disarms_for(&self, member: MemberId) -> bool {
-        if member == self.settings.member {
-            return true;
-        }
-        let view = self.driver.published();
-        let is_unconnected =
-            || view.members().get(member).is_some() && self.world.connection(member).is_none();
-        self.driver.leads() && (view.is_removed(member) || is_unconnected())
+/// Whether this member disarms the alarm of `member`. An alarm of an id that was never a member is a client's.
+fn disarms_for(
+    world: &impl World,
+    settings: &Settings,
+    driver: &MemberDriver<impl Disk>,
+    member: MemberId,
+) -> bool {
+    if member == settings.member {
+        return true;
     }
+    let view = driver.published();
+    let is_unconnected =
+        || view.members().get(member).is_some() && world.connection(member).is_none();
+    driver.leads() && (view.is_removed(member) || is_unconnected())
 }
 
 #[cfg(test)]
@@ -160,13 +160,13 @@ mod tests {
     #[test]
     fn the_warning_comes_once() {
         let mut watch = QuotaWatch::default();
-        let mut note = |in_use| watch.note(quota(1000), in_use);
-        assert_eq!(note(799), None);
-        assert_eq!(note(800), Some(true));
-        assert_eq!([note(900), note(790), note(800)], [None; 3]);
-        assert_eq!(note(749), Some(false));
-        assert_eq!(note(801), Some(true));
-        assert_eq!(QuotaWatch::default().note(quota(-1), 1 << 40), None);
+        let mut update_usage = |in_use| watch.update_usage(quota(1000), in_use);
+        assert_eq!(update_usage(799), None);
+        assert_eq!(update_usage(800), Some(true));
+        assert_eq!([update_usage(900), update_usage(790), update_usage(800)], [None; 3]);
+        assert_eq!(update_usage(749), Some(false));
+        assert_eq!(update_usage(801), Some(true));
+        assert_eq!(QuotaWatch::default().update_usage(quota(-1), 1 << 40), None);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Where the time of slow entries went, for warnings in the log.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use urd_store::command::{Batch, Command};
 
-use super::Member;
-use super::proposals::Origin;
-use super::stages::Stages;
-use super::world::World;
+use crate::stages::Stages;
+use crate::waiters::Origin;
 
 /// An entry with requests that may have been slow.
 #[derive(Clone, Debug)]
@@ -27,17 +27,15 @@ impl SlowEntry {
     }
 
     /// The same entry, for the shard whose requests begin at `first`.
-    pub(super) fn from(&self, first: usize) -> Box<Self> {
+    pub(super) fn starting_at(&self, first: usize) -> Box<Self> {
         Box::new(Self { first, ..self.clone() })
     }
-}
 
-impl<W: World> Member<W> {
     /// Keeps an entry for the log if its requests may have been slow.
-    pub(super) fn slow_entry(&self, origin: Origin, stages: Stages) -> Option<SlowEntry> {
+    pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
         // A request may have waited for its shard, too.
         let took = stages.published.duration_since(origin.queued);
-        let is_slow = took > self.settings.slow_request / 2;
-        is_slow.then_some(SlowEntry { entry: origin.entry, first: 0, stages })
+        let is_slow = took > slow_request / 2;
+        is_slow.then_some(Self { entry: origin.entry, first: 0, stages })
     }
 }

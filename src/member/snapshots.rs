@@ -19,28 +19,18 @@
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::MemberId;
-use urd_engine::{Engine, Incoming};
 use urd_store::Store;
 use urd_store::storage::Import;
 use urd_wal::disk::Disk;
 
-use super::repair::Orders;
-use super::world::{Event, Measurement, World};
-use super::{Failure, Member};
+use crate::defragmentation::Defragmentation;
+use crate::failure::Failure;
 use crate::raft::received_snapshot;
+use crate::repair::Orders;
+use crate::waiters::MemberDriver;
+use crate::world::{Event, Installed, Measurement, World};
 
-/// A snapshot that is durable beside the checkpoint.
-pub struct Arrived<D: Disk> {
-    /// The message that announced it.
-    pub message: Message,
-    pub incoming: Incoming<D>,
-}
-
-/// A snapshot that has replaced the checkpoint.
-pub struct Installed {
-    message: Message,
-    engine: Engine,
-}
+pub use crate::world::Arrived;
 
 /// See the module's page.
 pub(super) struct Snapshots<D: Disk> {
@@ -68,6 +58,63 @@ impl<D: Disk> Snapshots<D> {
     /// Whether raft has agreed to a snapshot that is not installed yet.
     pub(super) fn is_installing(&self) -> bool {
         self.is_installing
+    }
+
+    /// Begins to replace the checkpoint by a snapshot that has arrived, if raft will install it and nothing else uses the
+    /// files.
+    pub(super) fn begin_install(
+        &mut self,
+        world: &impl World<Disk = D>,
+        driver: &mut MemberDriver<D>,
+        defragmentation: &mut Defragmentation,
+    ) -> Result<(), Failure> {
+        if self.arrived.is_some() {
+            driver.engine().cancel(|_| true);
+        }
+        // The end of a write or a job starts another pass.
+        if driver.writes_in_flight() > 0 || driver.engine().has_jobs() {
+            return Ok(());
+        }
+        let Some(arrived) = self.arrived.take() else { return Ok(()) };
+        let Arrived { message, incoming } = *arrived;
+        if !driver.wants_snapshot(&message) {
+            // The log already has what the snapshot would bring. raft reports that to the leader.
+            if !message.reject {
+                driver.step(message)?;
+            }
+            world.spawn(async move {
+                // The next snapshot is written to files of the same names.
+                incoming.discard().await;
+                Event::SnapshotDiscarded
+            });
+            return Ok(());
+        }
+        self.is_installing = true;
+        world.measure(Measurement::Installing(true));
+        // The files that it was for are replaced.
+        defragmentation.end(world, driver, true);
+        world.spawn(async move {
+            let installed = incoming.install().await;
+            let installed = installed.map(|engine| Box::new(Installed { message, engine }));
+            Event::SnapshotInstalled(installed.map_err(|error| error.to_string()))
+        });
+        Ok(())
+    }
+
+    /// Continues with the data of a snapshot that has replaced the checkpoint.
+    pub(super) fn finish_install(
+        &mut self,
+        world: &impl World,
+        driver: &mut MemberDriver<D>,
+        installed: Installed,
+    ) -> Result<(), Failure> {
+        let Installed { message, engine } = installed;
+        let store = Store::open(engine).map_err(|fault| Failure::Install(fault.to_string()))?;
+        driver.install_snapshot(message, store)?;
+        self.is_installing = false;
+        world.measure(Measurement::Installing(false));
+        world.end_snapshot(Ok(()));
+        Ok(())
     }
 }
 
@@ -104,58 +151,4 @@ pub async fn receive<D: Disk>(
         return Err(reason);
     }
     Ok(Arrived { message, incoming })
-}
-
-impl<W: World> Member<W> {
-    /// Begins to replace the checkpoint by a snapshot that has arrived, if raft will install it and nothing else uses the
-    /// files.
-    pub(super) fn begin_install(&mut self) -> Result<(), Failure> {
-        if self.snapshots.arrived.is_some() {
-            self.driver.engine().cancel(|_| true);
-        }
-        // The end of a write or a job starts another pass.
-        if self.driver.writes_in_flight() > 0 || self.driver.engine().has_jobs() {
-            return Ok(());
-        }
-        let Some(arrived) = self.snapshots.arrived.take() else { return Ok(()) };
-        let Arrived { message, incoming } = *arrived;
-        if !self.driver.wants_snapshot(&message) {
-            // The log already has what the snapshot would bring. raft reports that to the leader.
-            if !message.reject {
-                self.driver.step(message)?;
-            }
-            self.world.spawn(async move {
-                // The next snapshot is written to files of the same names.
-                incoming.discard().await;
-                Event::SnapshotDiscarded
-            });
-            return Ok(());
-        }
-        self.snapshots.is_installing = true;
-        self.world.measure(Measurement::Installing(true));
-        // The files that it was for are replaced.
-        self.end_defragmentation(true);
-        self.world.spawn(async move {
-            let installed = incoming.install().await;
-            let installed = installed.map(|engine| Box::new(Installed { message, engine }));
-            Event::SnapshotInstalled(installed.map_err(|error| error.to_string()))
-        });
-        Ok(())
-    }
-
-    pub(super) fn snapshot_discarded(&mut self) {
-        let reason = "this member has received the entries meanwhile".to_owned();
-        self.world.end_snapshot(Err(reason));
-    }
-
-    /// Continues with the data of a snapshot that has replaced the checkpoint.
-    pub(super) fn install(&mut self, installed: Installed) -> Result<(), Failure> {
-        let Installed { message, engine } = installed;
-        let store = Store::open(engine).map_err(|fault| Failure::Install(fault.to_string()))?;
-        self.driver.install_snapshot(message, store)?;
-        self.snapshots.is_installing = false;
-        self.world.measure(Measurement::Installing(false));
-        self.world.end_snapshot(Ok(()));
-        Ok(())
-    }
 }

@@ -4,9 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::Member;
-use super::proposals::Origin;
-use super::world::World;
+use crate::waiters::Origin;
+use crate::write_times::WriteTimes;
 
 /// How long an entry spent in each stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,16 +22,21 @@ pub struct Stages {
     pub published: Instant,
 }
 
-impl<W: World> Member<W> {
+impl Stages {
     /// The stages of an entry that was published at `published`. Applying and publishing it took `apply`.
-    pub(super) fn stages(&self, origin: &Origin, published: Instant, apply: Duration) -> Stages {
+    pub(super) fn of(
+        origin: &Origin,
+        (published, apply): (Instant, Duration),
+        writes: &WriteTimes,
+        is_alone: bool,
+    ) -> Self {
         let Origin { queued, proposed, .. } = *origin;
         let rest = published.duration_since(proposed).saturating_sub(apply);
-        let write = self.timings.writes.first_since(proposed);
+        let write = writes.first_since(proposed);
         let written = write.map_or(Duration::ZERO, |ended| ended.duration_since(proposed));
         // A lone member replicates nothing: all the rest was its own write.
-        let log_write = if self.driver.is_alone() { rest } else { written.min(rest) };
+        let log_write = if is_alone { rest } else { written.min(rest) };
         let queue = proposed.duration_since(queued);
-        Stages { queue, log_write, replication: rest - log_write, apply, published }
+        Self { queue, log_write, replication: rest - log_write, apply, published }
     }
 }

@@ -36,7 +36,7 @@ impl V2Expiry {
     }
 
     /// Looks up the first node to expire in the newest view, if it may have changed.
-    pub fn follow(&mut self, view: &View) {
+    pub fn update_first(&mut self, view: &View) {
         // Each change of an expiration changes the index, too.
         if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
             self.first = view.v2_first_expiration();
@@ -98,7 +98,7 @@ mod tests {
         fn apply(&mut self, batch: BatchBuilder) {
             let batch = Batch::decode(batch.finish()).unwrap();
             self.store.apply(self.store.applied().next(), Term(1), &batch);
-            self.expiry.follow(&self.store.publish());
+            self.expiry.update_first(&self.store.publish());
         }
 
         fn set(&mut self, path: &str, expiration: i64) {

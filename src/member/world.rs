@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::error::{Error, Unavailable};
-use urd_base::ids::{Index, MemberId, Revision};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
+use urd_engine::{Engine, Incoming};
 use urd_store::auth;
 use urd_store::command::BatchBuilder;
 use urd_store::members::Members;
@@ -19,20 +20,14 @@ use urd_store::{Outcome, View};
 use urd_wal::disk::Disk;
 use urd_wal::{Completed, Prepared, Waiting, WriteError};
 
-use super::Applied;
-use super::peer_request::{PeerRequest, PeerResponse};
-use super::prefetch::Prefetched;
-use super::slow::SlowEntry;
-use super::snapshots::{Arrived, Installed};
-use super::stages::Stages;
+use crate::applied::Applied;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
+use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
 use crate::raft::Write;
-
-/// A shard's number for a batch or a request. The response has the same number.
-pub type Key = usize;
-/// The world's number for a request of a peer. The response has the same number.
-pub type Ticket = usize;
+use crate::slow::SlowEntry;
+use crate::stages::Stages;
+use crate::waiters::{Key, Ticket};
 
 /// This member's number for a request that it sent to a peer, by kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +101,28 @@ pub enum Event<D: Disk> {
     /// A snapshot that this member does not need was deleted.
     SnapshotDiscarded,
     Prefetched(Prefetched),
+}
+
+/// A snapshot that is durable beside the checkpoint.
+pub struct Arrived<D: Disk> {
+    /// The message that announced it.
+    pub message: Message,
+    pub incoming: Incoming<D>,
+}
+
+/// A snapshot that has replaced the checkpoint.
+pub struct Installed {
+    pub(super) message: Message,
+    pub(super) engine: Engine,
+}
+
+/// The result of another thread.
+#[derive(Debug)]
+pub enum Prefetched {
+    /// A part of an entry. Nothing is prepared for an invalid entry: it fails when it is applied.
+    Entry { index: Index, term: Term, prepared: Option<crate::raft::Prepared> },
+    /// The leases that expire next.
+    Leases,
 }
 
 /// A message or a request of another member, or the outcome of one that was sent to it.
@@ -242,4 +259,9 @@ pub trait World: 'static {
     fn require_version(&self, version: Version);
 
     fn measure(&self, measurement: Measurement<'_>);
+}
+
+/// The `--leader-priority` of another member, if it is connected.
+pub(super) fn priority_of(world: &impl World, member: MemberId) -> Option<u32> {
+    Some(world.connection(member)?.priority)
 }

@@ -43,16 +43,16 @@ impl WriteTimes {
 
     /// Notes the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
     /// thread's typical duration, and a slow write in the thread raises the task's.
-    pub(super) fn note(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
+    pub(super) fn record(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
         let (thread, task) = (self.thread.0, self.task.0);
         if waiting == Waiting::Thread {
             self.waited = ended;
         }
         if waiting == Waiting::Thread || took < thread {
-            self.thread.follow(took);
+            self.thread.move_towards(took);
         }
         if waiting == Waiting::Task || took > task {
-            self.task.follow(took);
+            self.task.move_towards(took);
         }
         if self.last.len() == WRITES_KEPT {
             self.last.pop_front();
@@ -78,7 +78,7 @@ impl Typical {
     }
 
     /// Raises or lowers the estimate by an eighth, towards `took`.
-    fn follow(&mut self, took: Duration) {
+    fn move_towards(&mut self, took: Duration) {
         self.0 = if took > self.0 { self.0 * 9 / 8 } else { self.0 * 7 / 8 };
     }
 }
@@ -96,7 +96,7 @@ mod tests {
             let (waiting, took) =
                 if is_waiting { (Waiting::Thread, thread) } else { (Waiting::Task, task) };
             *now += Duration::from_micros(took);
-            times.note(waiting, Duration::from_micros(took), *now);
+            times.record(waiting, Duration::from_micros(took), *now);
             waits.push(is_waiting);
         }
         waits.iter().skip(100).filter(|is_waiting| **is_waiting).count()

@@ -169,7 +169,7 @@ impl<A> Lessor<A> {
     }
 
     /// An applied entry has changed a lease.
-    pub fn follow(&mut self, now: Instant, change: LeaseChange) {
+    pub fn apply_change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let (ttl, stored) = (seconds(ttl), Stored::Whole);

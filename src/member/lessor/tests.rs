@@ -45,7 +45,7 @@ impl Bench {
         let batch = Batch::decode(batch.finish()).expect("own bytes");
         self.store.apply(self.index, Term(1), &batch);
         for change in self.store.lease_changes() {
-            self.lessor.follow(self.now, *change);
+            self.lessor.apply_change(self.now, *change);
         }
         self.store.publish();
     }

@@ -1,0 +1,37 @@
+//! Collects what the leader knows of the other members, and checks a membership change against it.
+
+use bytes::Bytes;
+use urd_base::error::Unavailable;
+use urd_base::ids::{Index, MemberId};
+use urd_store::command::Batch;
+use urd_wal::disk::Disk;
+
+use crate::peer_request::ChangeAnswer;
+use crate::raft::membership::{PeerStatus, ReconfigCheck};
+use crate::settings::Settings;
+use crate::waiters::MemberDriver;
+use crate::world::{Connection, World};
+
+/// Checks a change against what only the leader knows: which members are connected, and how far they are.
+pub(super) fn check_change(
+    world: &impl World,
+    settings: &Settings,
+    driver: &MemberDriver<impl Disk>,
+    batch: &Bytes,
+) -> ChangeAnswer {
+    let Ok(batch) = Batch::decode(batch.clone()) else { return Err(Unavailable::NoLeader) };
+    let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
+    let own = settings.member;
+    let members = driver.published().members();
+    let matched = |member| driver.follower(member).map_or(Index(0), |it| it.matched);
+    let others = members.iter().map(|member| MemberId(member.id)).filter(|id| *id != own);
+    let peers: Vec<PeerStatus> = others
+        .map(|member| PeerStatus {
+            member,
+            connected: world.connection(member).map(|Connection { age, .. }| age),
+            matched: matched(member),
+        })
+        .collect();
+    let strict = settings.strict_reconfig_check;
+    ReconfigCheck { own, own_matched: matched(own), members, peers: &peers, strict }.check(change)
+}

@@ -1,0 +1,22 @@
+//! Errors that end a member.
+
+use urd_store::storage;
+use urd_wal::WriteError;
+
+use crate::raft::Fatal;
+
+/// Why a member has to end. Its data on disk are unknown or unusable, so it must not respond any more.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error(transparent)]
+    Driver(#[from] Fatal),
+    #[error("write to the log: {0}")]
+    Write(#[from] WriteError),
+    #[error("checkpoint: {0}")]
+    Checkpoint(#[from] storage::Failure),
+    /// A snapshot of another member could not replace the checkpoint.
+    #[error("install a snapshot: {0}")]
+    Install(String),
+    #[error("close the log: {0}")]
+    Close(urd_wal::CloseError),
+}

@@ -1,0 +1,365 @@
+//! One pass of a member, in the steps that the [crate's page](crate#a-pass) describes.
+
+use std::time::{Duration, Instant};
+
+use raft::eraftpb::{Message, MessageType};
+use urd_base::error::Unavailable;
+use urd_wal::Waiting;
+
+use crate::Member;
+use crate::applied::Applied;
+use crate::failure::Failure;
+use crate::peer_request::{PeerRequest, PeerResponse};
+use crate::published::Published;
+use crate::reads::end_read;
+use crate::slow::SlowEntry;
+use crate::stages::Stages;
+use crate::waiters::{Owner, Part, Proposal, Purpose};
+use crate::world::{Measurement, PeerEvent, RequestId, Response, World};
+
+/// Bytes of entries up to which a follower's log shard blocks during their write.
+const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
+
+/// A pass begins no turn of applying entries after this long.
+const TURNS_TIME: Duration = Duration::from_millis(5);
+
+/// When the next pass is due, if no event comes earlier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Next {
+    /// There is background work left. Events that have arrived come first.
+    pub is_now: bool,
+    pub at: Option<Instant>,
+}
+
+impl Next {
+    fn not_after(&mut self, at: Option<Instant>) {
+        self.at = [self.at, at].into_iter().flatten().min();
+    }
+}
+
+impl<W: World> Member<W> {
+    /// Acts on all events since the last pass, and returns when the next one is due.
+    ///
+    /// # Errors
+    /// The member has to end.
+    pub fn pass(&mut self) -> Result<Next, Failure> {
+        let (mut next, mut applied) = (Next::default(), Applied::default());
+        if self.snapshots.is_installing() {
+            // Raft has agreed to the snapshot, so it must not step anything before it is installed.
+            return Ok(next);
+        }
+        self.timings.has_served_reads = self.world.has_served_reads();
+        self.step_peers(&mut applied, &mut next)?;
+        self.reads.request_index(&self.world, &self.settings, &mut self.driver, &mut self.leases);
+        self.queue_own_proposals(&mut next);
+        self.replicate(&mut applied, &mut next)?;
+        self.publish();
+        self.respond(applied, &mut next);
+        self.start_background_work(&mut next)?;
+        next.is_now |= self.has_due_proposals();
+        next.not_after(self.notices.release_at());
+        next.not_after(self.proposals.paused_until(self.world.now()));
+        Ok(next)
+    }
+
+    /// Handles what peers have sent, sets how much this pass may apply, and drives raft.
+    fn step_peers(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
+        self.peers.begin_pass();
+        while let Some(event) = self.peers.next(&self.driver, &self.upkeep.space) {
+            self.handle_peer_event(event)?;
+        }
+        next.is_now |= self.peers.has_more();
+        self.prefetch.limit_apply(&self.world, &mut self.driver);
+        self.timings.turns_until = self.world.now() + TURNS_TIME;
+        self.driver.set_apply_work(self.settings.bounds.apply_work);
+        let waiting = if self.is_lone_append() { Waiting::Thread } else { Waiting::Task };
+        self.drive(waiting, applied)
+    }
+
+    /// Queues the expiry of leases and of v2's nodes, and proposes membership changes.
+    fn queue_own_proposals(&mut self, next: &mut Next) {
+        // The messages of this pass may have announced a new leader, with which leases were renewed while this process was
+        // paused. The lessor's entries would be forwarded to it, and end these leases.
+        self.end_former_leadership();
+        let Self { world, driver, prefetch, proposals, .. } = self;
+        next.is_now |= self.leases.propose(world, driver, prefetch, proposals);
+        if driver.leads() {
+            let now = world.now();
+            self.v2_expiry.update_first(driver.published());
+            if let Some(batch) = self.v2_expiry.propose(now, world.unix_nanoseconds()) {
+                proposals.push(now, Owner::V2Expiry, batch);
+            }
+        }
+        if self.membership.is_removed() {
+            let dropped = proposals.take_all();
+            self.fail(dropped, Unavailable::Stopped);
+        }
+        self.membership.propose(&self.world, &self.settings, &mut self.driver, &self.upkeep.space);
+    }
+
+    /// Turns the queue into entries, and drives raft after each. Then other threads prepare the entries that are not applied.
+    fn replicate(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
+        loop {
+            let waiting = if self.is_lone_request() { Waiting::Thread } else { Waiting::Task };
+            let Self { world, settings, driver, upkeep, .. } = self;
+            let proposed = self.proposals.propose(world, settings, driver, upkeep);
+            let has_taken = proposed.unwrap_or_else(|(unavailable, parts)| {
+                self.fail(parts, unavailable);
+                true
+            });
+            self.drive(waiting, applied)?;
+            if !has_taken {
+                break;
+            }
+        }
+        next.is_now |= self.prefetch.start(&self.world, &self.settings, &self.driver);
+        next.is_now |= self.driver.has_entry_to_apply();
+        Ok(())
+    }
+
+    /// Notifies the parts, clients and peers that wait for what this pass has published.
+    fn respond(&mut self, mut applied: Applied, next: &mut Next) {
+        let timing = self.measure_commit(&applied);
+        if applied.has_member_changes {
+            self.update_peer_connections();
+        }
+        self.end_former_leadership();
+        self.leases.update_lessor(self.world.now(), &self.driver, &applied.leases);
+        next.is_now |= !applied.not_applied.is_empty();
+        let failed = self.proposals.requeue(std::mem::take(&mut applied.not_applied));
+        self.fail(failed, Unavailable::LeaderFailed);
+        self.respond_to_waiters(applied, timing);
+        self.leases.respond(&self.world);
+        let notices = self.notices.release(self.world.now());
+        if !notices.is_empty() {
+            self.world.send(notices);
+        }
+        self.send_offered_snapshots();
+        self.upkeep.defragmentation.report();
+        self.membership.transfers.respond(&self.world, self.driver.leader());
+    }
+
+    /// Prepares a segment of the log. Between two entries, also installs a snapshot or starts the engine's jobs.
+    fn start_background_work(&mut self, next: &mut Next) -> Result<(), Failure> {
+        let Self { world, driver, upkeep, .. } = self;
+        upkeep.space.prepare_segment(world, driver.log());
+        if driver.is_applying() {
+            return Ok(());
+        }
+        self.snapshots.begin_install(world, driver, &mut upkeep.defragmentation)?;
+        if !self.snapshots.is_waiting() {
+            next.not_after(upkeep.start_jobs(world, driver, self.stopping.is_ending()));
+        }
+        Ok(())
+    }
+
+    /// Drops the lessor's queued entry if its leadership has ended.
+    fn end_former_leadership(&mut self) {
+        if self.leases.demote_if_deposed(&self.world, &self.driver) {
+            let dropped = self.proposals.take_lessors();
+            self.fail(dropped, Unavailable::NoLeader);
+        }
+    }
+
+    /// The members have changed. A removed member has no connection afterwards, so held commit notices leave now.
+    fn update_peer_connections(&mut self) {
+        self.world.send(self.notices.release_all());
+        let view = self.driver.published();
+        self.world.follow_members(view.members(), self.driver.leads());
+        if view.is_removed(self.settings.member) {
+            self.membership.mark_removed();
+        }
+    }
+
+    fn step(&mut self, message: Message) -> Result<(), Failure> {
+        // raft-rs would forward these to the leader it knows, in the name of the sender. The sender finds the leader itself.
+        let is_for_leader = matches!(
+            message.get_msg_type(),
+            MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
+        );
+        if is_for_leader && self.driver.leader() != Some(self.settings.member) {
+            return Ok(());
+        }
+        let is_forwarded = message.get_msg_type() == MessageType::MsgPropose;
+        self.driver.step(message)?;
+        if is_forwarded {
+            self.notices.record_forwarded(self.driver.last_index());
+        }
+        Ok(())
+    }
+
+    fn handle_peer_event(&mut self, event: PeerEvent) -> Result<(), Failure> {
+        match event {
+            PeerEvent::Message(message) => self.step(message)?,
+            PeerEvent::Unreachable(member) => self.driver.report_unreachable(member),
+            PeerEvent::SnapshotSent { to, index, is_installed } => {
+                self.driver.report_snapshot(to, index, is_installed);
+            }
+            PeerEvent::Removed => self.membership.mark_refused(),
+            PeerEvent::Request { ticket, request: PeerRequest::Leases(requests) } => {
+                self.reads.push(self.world.now(), Purpose::PeerLeases { ticket, requests });
+            }
+            PeerEvent::Request { ticket, request: PeerRequest::ChangeMembers(context) } => {
+                self.membership.queue_for_peer(self.world.now(), ticket, context);
+            }
+            PeerEvent::Request { ticket, request: PeerRequest::Repair(from, wanted) } => {
+                let response = PeerResponse::Repair(self.serve_repair(from, wanted));
+                self.world.respond_to_peer(ticket, response);
+            }
+            PeerEvent::Response { id: RequestId::Leases(number), response } => {
+                let responses = match response {
+                    Some(PeerResponse::Leases(responses)) => responses,
+                    _ => Vec::new(),
+                };
+                self.leases.end_forwarded(&self.world, number, responses);
+            }
+            PeerEvent::Response { id: RequestId::ChangeMembers(number), response } => {
+                // Without a response, the change may have been proposed: its entry or a timeout will end it.
+                let outcome = match response {
+                    Some(PeerResponse::ChangeMembers(outcome)) => outcome,
+                    _ => Ok(()),
+                };
+                let Self { world, settings, driver, .. } = self;
+                self.membership.end_forwarded(world, settings, driver, number, outcome);
+            }
+        }
+        Ok(())
+    }
+
+    /// Drives raft until it has nothing to do.
+    fn drive(&mut self, waiting: Waiting, applied: &mut Applied) -> Result<(), Failure> {
+        loop {
+            if self.driver.committed() > self.driver.applied() {
+                self.timings.commit.begin(|| self.world.now());
+            }
+            if self.driver.wants_turn() && self.world.now() < self.timings.turns_until {
+                self.driver.grant_turn();
+            }
+            let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
+            // These do not depend on this member's disk. Most are a leader's new entries.
+            let messages = self.notices.hold_back(ready.messages, self.world.now());
+            let has_messages = !messages.is_empty();
+            self.world.require_version(self.driver.required_version());
+            self.world.send(messages);
+            if let Some(write) = ready.write {
+                self.write(write, waiting, has_messages)?;
+            }
+            for (message, view) in ready.snapshots {
+                self.world.send_snapshot(message, view);
+            }
+            applied.outcomes.extend(ready.outcomes);
+            applied.other_outcomes.extend(ready.other_outcomes);
+            applied.leases.extend(ready.lease_changes);
+            applied.logins.extend(ready.auth_changes);
+            applied.has_member_changes |= ready.members_changed;
+            applied.not_applied.extend(ready.not_applied);
+            applied.lost.extend(ready.unknown_outcomes);
+            applied.readable.extend(ready.released_reads);
+            // Their leader is gone. They are requested again as soon as there is a new one.
+            self.reads.extend(ready.failed_reads);
+        }
+    }
+
+    fn publish(&mut self) {
+        let published = Published {
+            view: self.driver.publish(),
+            term: self.driver.term(),
+            leader: self.driver.leader(),
+            committed: self.driver.committed(),
+            sizes: self.driver.statistics(),
+            is_disk_full: self.upkeep.space.is_full(),
+            slow_disks: self.driver.slow_disks(),
+        };
+        self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
+        self.world.publish(published);
+    }
+
+    /// Measures how long the applied entries have waited to be published. Returns when they were, and the duration.
+    fn measure_commit(&mut self, applied: &Applied) -> (Instant, Duration) {
+        let may_wait = self.prefetch.holds_entries() || self.driver.is_applying();
+        let now = self.world.now();
+        let took = self.timings.commit.end(now, self.driver.applied(), may_wait);
+        if took.is_published {
+            self.world.measure(Measurement::Commit(took.duration));
+        }
+        self.world.measure(Measurement::Applied { applied, took: took.duration });
+        (now, took.duration)
+    }
+
+    /// Responds to those whose requests were applied or lost, and whose reads may go on.
+    fn respond_to_waiters(&mut self, applied: Applied, timing: (Instant, Duration)) {
+        if !applied.logins.is_empty() {
+            self.world.follow_logins(applied.logins);
+        }
+        for (Proposal { parts, origin }, outcomes) in applied.outcomes {
+            let stages = origin.as_ref().map(|origin| {
+                Stages::of(origin, timing, &self.timings.writes, self.driver.is_alone())
+            });
+            if let Some(stages) = stages {
+                self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
+            }
+            let slow = origin
+                .zip(stages)
+                .and_then(|(it, stages)| SlowEntry::of(it, stages, self.settings.slow_request));
+            let mut first = 0;
+            let mut outcomes = outcomes.into_iter();
+            for Part { owner, requests } in parts {
+                let outcomes = outcomes.by_ref().take(requests).collect();
+                let slow = slow.as_ref().map(|slow| slow.starting_at(first));
+                first += requests;
+                match owner {
+                    Owner::Shard { shard, key } => {
+                        let view = self.driver.published().clone();
+                        let response = Response::Applied { key, outcomes, view, stages, slow };
+                        self.world.respond(shard, response);
+                    }
+                    Owner::Lessor(term) => self.leases.applied(term),
+                    Owner::V2Expiry => self.v2_expiry.applied(),
+                    Owner::Quota => self.upkeep.quota.disarmed(self.world.now()),
+                    Owner::Promotion => {}
+                }
+            }
+        }
+        for (unavailable, proposal) in applied.lost {
+            self.fail(proposal.parts, unavailable);
+        }
+        for reader in applied.readable {
+            end_read(&self.world, &self.driver, &mut self.leases, reader, Ok(()));
+        }
+    }
+
+    /// Whether leases or nodes of v2 have expired that this pass has not proposed.
+    fn has_due_proposals(&mut self) -> bool {
+        let now = self.world.now();
+        let has_leases = !self.prefetch.is_reading_leases() && self.leases.wants_to_propose(now);
+        if !self.driver.leads() {
+            return has_leases;
+        }
+        self.v2_expiry.update_first(self.driver.published());
+        has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds())
+    }
+
+    /// Whether one request is all there is to do, and its write will be short. Then the thread waits for the write. A request
+    /// that arrives meanwhile loses nothing: a small write has to wait for the one before it anyway.
+    fn is_lone_request(&self) -> bool {
+        self.proposals.has_one_request()
+            && (self.driver.is_alone() || self.driver.leads())
+            && self.may_wait_for_a_write()
+    }
+
+    /// Whether a few entries of the leader are all there is to do, and their write will be short. Then the thread waits for the
+    /// write, so that the acknowledgement leaves without a detour through io_uring and the executor.
+    fn is_lone_append(&self) -> bool {
+        (1..=LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
+            && self.proposals.is_empty()
+            && !self.driver.leads()
+            && self.may_wait_for_a_write()
+    }
+
+    fn may_wait_for_a_write(&self) -> bool {
+        self.driver.writes_in_flight() == 0
+            && !self.prefetch.is_on()
+            && !self.timings.has_served_reads
+            && self.timings.writes.is_worth_the_thread(self.world.now())
+    }
+}

@@ -1,0 +1,73 @@
+//! What a member is configured with.
+
+use std::time::Duration;
+
+use urd_base::ids::MemberId;
+use urd_base::limits;
+use urd_base::version::Version;
+
+/// Settings, which do not change while a member runs.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub member: MemberId,
+    /// Number of shards.
+    pub shards: usize,
+    /// The highest cluster version that this program understands.
+    pub understands: Version,
+    /// How long a request may take before it fails.
+    pub request_timeout: Duration,
+    /// How long a leader may be silent.
+    pub election_timeout: Duration,
+    /// `--strict-reconfig-check`.
+    pub strict_reconfig_check: bool,
+    /// The feature gate `AutoPromoteLearners`: all learners become voters once they have caught up.
+    pub promotes_learners: bool,
+    /// `--leader-priority`.
+    pub priority: u32,
+    /// `--v2-history`.
+    pub v2_history: u64,
+    /// `--snapshot-count`.
+    pub checkpoint_entries: u64,
+    pub quota: Quota,
+    /// All members must have understood a higher cluster version for this long before the leader raises it.
+    pub upgrade_after: Duration,
+    /// Requests that take longer are logged.
+    pub slow_request: Duration,
+    pub bounds: Bounds,
+}
+
+/// How much is done at once. Only tests change it.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    pub entry_bytes: usize,
+    pub entry_requests: usize,
+    /// See [`limits::APPLY_WORK_PER_PASS`]. At least 1.
+    pub apply_work: usize,
+    /// Memory of unwritten changes after which a checkpoint begins.
+    pub heap_bytes: u64,
+    /// The size from which an entry is worth waking another thread to [prepare](prefetch) it.
+    pub prepared_bytes: usize,
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self {
+            entry_bytes: limits::BATCH_BYTES,
+            entry_requests: limits::BATCH_REQUESTS_MAX,
+            apply_work: limits::APPLY_WORK_PER_PASS,
+            heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
+            prepared_bytes: 8 << 10,
+        }
+    }
+}
+
+/// The quota of a member, which does not change while it runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Quota {
+    /// `--quota-backend-bytes`. Not positive: no quota.
+    pub bytes: i64,
+    /// Upper bound of what a request costs; see `api::quota`.
+    pub request_cost: u64,
+    /// `--auto-disarm`.
+    pub disarms: bool,
+}

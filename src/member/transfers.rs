@@ -1,0 +1,64 @@
+//! Transfers of leadership that clients request with `MoveLeader`.
+
+use std::time::Instant;
+
+use urd_base::error::{Rejected, Unavailable};
+use urd_base::ids::MemberId;
+use urd_wal::disk::Disk;
+
+use crate::settings::Settings;
+use crate::waiters::{Key, MemberDriver};
+use crate::world::{Response, World};
+
+/// Requested transfers that have no response yet.
+#[derive(Default)]
+pub(super) struct Transfers(Vec<Transfer>);
+
+/// A transfer of leadership that a shard has requested.
+struct Transfer {
+    until: Instant,
+    to: MemberId,
+    shard: usize,
+    key: Key,
+}
+
+impl Transfers {
+    /// A shard requests another leader.
+    pub(super) fn begin(
+        &mut self,
+        world: &impl World,
+        settings: &Settings,
+        driver: &mut MemberDriver<impl Disk>,
+        (shard, key): (usize, Key),
+        to: MemberId,
+    ) {
+        let outcome = if !driver.leads() {
+            Err(Rejected::NotLeader.into())
+        } else if to == settings.member {
+            Ok(())
+        } else if !driver.follower(to).is_some_and(|follower| follower.is_voter) {
+            Err(Rejected::BadTransferee.into())
+        } else {
+            tracing::info!(%to, "transferring leadership");
+            driver.transfer_leader(to);
+            let until = world.now() + settings.election_timeout;
+            return self.0.push(Transfer { until, to, shard, key });
+        };
+        world.respond(shard, Response::LeaderMoved { key, outcome });
+    }
+
+    /// Responds to requests for another leader that has taken over, or has not in time.
+    pub(super) fn respond(&mut self, world: &impl World, leader: Option<MemberId>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let now = world.now();
+        let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.until;
+        let over: Vec<Transfer> = self.0.extract_if(.., is_over).collect();
+        for Transfer { to, shard, key, .. } in over {
+            let has_moved = leader == Some(to);
+            let outcome = has_moved.then_some(()).ok_or(Unavailable::TransferTimedOut.into());
+            world.respond(shard, Response::LeaderMoved { key, outcome });
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! What waits for raft: proposals for their outcome, and reads for their index.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use urd_base::ids::Term;
+
+use crate::lease_request::LeaseRequest;
+use crate::raft::Driver;
+
+/// A shard's number for a batch or a request. The response has the same number.
+pub type Key = usize;
+
+/// The world's number for a request of a peer. The response has the same number.
+pub type Ticket = usize;
+
+/// The driver of a member's raft.
+pub type MemberDriver<D> = Driver<D, Proposal, Reader>;
+
+/// Requests of an entry that have the same owner.
+pub(super) struct Part {
+    pub(super) owner: Owner,
+    pub(super) requests: usize,
+}
+
+/// The owner of a batch. It gets the outcome.
+#[derive(Clone, Copy)]
+pub(super) enum Owner {
+    Shard {
+        shard: usize,
+        key: Key,
+    },
+    /// The lessor, in this term.
+    Lessor(Term),
+    V2Expiry,
+    /// The request to disarm an alarm.
+    Quota,
+    /// A learner becomes a voter by itself.
+    Promotion,
+}
+
+/// An entry of this member whose outcome is not known yet.
+pub struct Proposal {
+    pub(super) parts: Vec<Part>,
+    /// `None` for a change of the members.
+    pub(super) origin: Option<Origin>,
+}
+
+/// When an entry was proposed, and what is in it.
+pub(super) struct Origin {
+    /// When the first request of its oldest batch arrived.
+    pub(super) queued: Instant,
+    pub(super) proposed: Instant,
+    pub(super) entry: Bytes,
+}
+
+impl Proposal {
+    /// A change of the members, which a shard has requested.
+    pub(super) fn of_change(shard: usize, key: Key) -> Self {
+        let owner = Owner::Shard { shard, key };
+        Self { parts: vec![Part { owner, requests: 1 }], origin: None }
+    }
+
+    pub(super) fn entry(&self) -> Option<&Bytes> {
+        self.origin.as_ref().map(|origin| &origin.entry)
+    }
+}
+
+/// Reads or requests that wait for a read index.
+pub struct Reader {
+    pub(super) since: Instant,
+    pub(super) purpose: Purpose,
+}
+
+pub(super) enum Purpose {
+    /// Reads of a shard.
+    Reads { shard: usize, key: Key },
+    /// Requests of a shard about leases.
+    Leases { shard: usize, requests: Vec<(Key, LeaseRequest)> },
+    /// Requests of a peer about leases.
+    PeerLeases { ticket: Ticket, requests: Vec<LeaseRequest> },
+}
