@@ -71,7 +71,7 @@ impl<W: World> Member<W> {
         next.is_now |= self.peers.has_more();
         self.prefetch.limit_apply(&self.world, &mut self.driver);
         self.timings.turns_until = self.world.now() + TURNS_TIME;
-        self.driver.set_apply_work(self.settings.bounds.apply_work);
+        self.driver.apply_queue().set_work(self.settings.bounds.apply_work);
         let waiting = if self.is_lone_append() { Waiting::Thread } else { Waiting::Task };
         self.drive(waiting, applied)
     }
@@ -233,7 +233,7 @@ impl<W: World> Member<W> {
                 self.timings.commit.begin(|| self.world.now());
             }
             if self.driver.wants_turn() && self.world.now() < self.timings.turns_until {
-                self.driver.grant_turn();
+                self.driver.apply_queue().grant_turn();
             }
             let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
             // These do not depend on this member's disk. Most are a leader's new entries.

@@ -76,7 +76,7 @@ impl Prefetch {
 
         let unseen = self.is_on.then(|| self.entries.next(driver.applied()));
         let held = self.entries.first_unready().or(unseen);
-        driver.set_apply_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
+        driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
     /// Has other threads prepare the entries that are not applied yet. Returns whether one that was held back needs nothing.
@@ -112,7 +112,7 @@ impl Prefetch {
         self.entries.done(index, term);
         let is_needed = driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
         if let Some(prepared) = prepared.filter(|_| is_needed) {
-            driver.add_prepared(index, term, prepared);
+            driver.apply_queue().add_prepared(index, term, prepared);
         }
     }
 

@@ -46,7 +46,7 @@ impl ClusterChanges {
     }
 
     /// `write`, or one before it, records that the log is committed up to `committed`.
-    pub(super) fn note_commit_write(&mut self, committed: u64, write: WriteNumber) {
+    pub(super) fn record_commit_write(&mut self, committed: u64, write: WriteNumber) {
         for (index, recorded_by) in &mut self.members {
             if index.0 <= committed {
                 recorded_by.get_or_insert(write);
@@ -109,10 +109,10 @@ mod tests {
         let mut changes = changes(&[entry(4, false), entry(5, true)]);
         assert!(!changes.needs_commit_write(4) && changes.needs_commit_write(5));
         assert!(changes.may_apply(Index(4), write(0)) && !changes.may_apply(Index(5), write(9)));
-        changes.note_commit_write(4, write(1));
+        changes.record_commit_write(4, write(1));
         assert_eq!(changes.first_undurable(write(0)), None);
-        changes.note_commit_write(6, write(2));
-        changes.note_commit_write(7, write(3));
+        changes.record_commit_write(6, write(2));
+        changes.record_commit_write(7, write(3));
         assert!(!changes.needs_commit_write(7));
         assert_eq!(changes.first_undurable(write(1)), Some((Index(5), write(2))));
         assert!(!changes.may_apply(Index(5), write(1)) && changes.may_apply(Index(5), write(2)));
@@ -142,7 +142,7 @@ mod tests {
     fn new_entries_replace_those_from_the_same_index_on() {
         let mut changes = changes(&[entry(4, true), entry(5, true), entry(6, false)]);
         changes.append(&[entry(5, false), entry(6, true)]);
-        changes.note_commit_write(4, write(1));
+        changes.record_commit_write(4, write(1));
         changes.pop_applied();
         assert!(changes.may_apply(Index(5), write(0)) && !changes.may_apply(Index(6), write(9)));
         changes.append(&[]);

@@ -5,6 +5,7 @@ mod checkpoints;
 mod elections;
 mod incoming;
 mod membership;
+mod node;
 mod proposals;
 mod repairs;
 mod snapshots;
@@ -31,6 +32,7 @@ use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
 use self::elections::ElectionTimeout;
 use self::membership::Removal;
+use self::node::Node;
 use self::snapshots::Retention;
 use self::stall::Disks;
 use self::state::AppliedState;
@@ -47,7 +49,7 @@ use super::{conf_state, entry, logging};
 
 /// See the module's page. `P` is the caller's data for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {
-    node: RawNode<Window>,
+    node: Node,
     log: Log<D>,
     writes: LogWrites,
     disks: Disks,
@@ -140,7 +142,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let writes = LogWrites::new(&hard_state);
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
-        let node = RawNode::new(&config, window, &logging::logger())?;
+        let node = Node(RawNode::new(&config, window, &logging::logger())?);
         let queue = ApplyQueue::new((node.raft.raft_log.last_term(), last));
         let clock = Clock {
             now: 0,
@@ -171,8 +173,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. `waiting` is
     /// for the write that it may return.
     pub fn advance(&mut self, waiting: Waiting) -> Result<Option<Output<P, R>>, Fatal> {
-        let has_ready = !self.has_stopped() && self.node.has_ready();
-        if !has_ready && !self.can_apply() && !self.may_leave() {
+        let has_ready = !self.removal.has_stopped() && self.node.has_ready();
+        if !has_ready && !self.can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(None);
         }
         let mut output = Output::default();
@@ -180,18 +182,18 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.handle_ready(waiting, &mut output)?;
         }
         self.apply(&mut output)?;
-        if self.may_leave() {
+        if self.removal.may_leave(&self.node) {
             self.leave(&mut output);
         }
-        self.follow_leader(&mut output);
+        self.retry_reads_of_former_leader(&mut output);
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
-        self.shrink_window();
+        self.retention.shrink_window(&mut self.node, &self.state);
         Ok(Some(output))
     }
 
     /// Steps 1 to 4 of the module's page.
     fn handle_ready(&mut self, waiting: Waiting, output: &mut Output<P, R>) -> Result<(), Fatal> {
-        self.drop_former_snapshots();
+        self.node.drop_former_snapshots();
         let mut ready = self.node.ready();
         let messages = ready.take_messages();
         let (snapshot, applied) = (ready.snapshot().get_metadata().index, self.applied());
@@ -208,14 +210,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             || self.writes.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
         output.write = self.append(waiting, &entries, must_write)?;
         let newest = self.writes.newest();
-        self.changes.note_commit_write(committed, newest);
+        self.changes.record_commit_write(committed, newest);
         let barriers = Barriers {
             vote: if has_vote { Some(newest) } else { self.writes.vote_in_flight() },
             change: self.changes.first_undurable(self.writes.durable()),
         };
         let (held, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.of(message).is_some());
-        self.sort_messages(messages, output);
+        self.retention.sort_messages(messages, &self.state, output);
         self.queue.extend(ready.take_committed_entries());
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx, Index(state.index));
@@ -225,12 +227,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.writes.is_empty() && output.write.is_none() {
             assert!(held.is_empty(), "invariant: held messages wait for a write in flight");
             self.node.on_persist_ready(number);
-            self.sort_messages(persisted, output);
+            self.retention.sort_messages(persisted, &self.state, output);
             return Ok(());
         }
         let (free, persisted) =
             persisted.into_iter().partition(|message| barriers.lets_pass(message));
-        self.sort_messages(free, output);
+        self.retention.sort_messages(free, &self.state, output);
         self.writes.push_ready(number, has_vote, persisted);
         for message in held {
             self.writes.hold(barriers.of(&message).unwrap_or(newest), message);
@@ -270,11 +272,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn write_completed(&mut self, completed: Completed) -> Vec<Message> {
         let durable = self.log.completed(completed);
         let (ready, messages) = self.writes.complete(durable);
-        if let Some(ready) = ready.filter(|_| !self.has_stopped()) {
+        if let Some(ready) = ready.filter(|_| !self.removal.has_stopped()) {
             self.node.on_persist_ready(ready);
             // After the installation of a snapshot, there may be no `Ready` to report this later, and raft-rs is not ticked
             // until it knows.
-            self.report_applied();
+            self.node.report_applied(self.applied());
         }
         messages
     }
@@ -290,19 +292,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
     }
 
-    /// Reports the applied index to raft-rs, which accepts only what it knows to be committed and durable here. It learns
-    /// that late after the installation of a snapshot.
-    fn report_applied(&mut self) {
-        let log = &self.node.raft.raft_log;
-        let applied = self.applied().0.min(log.committed).min(log.persisted);
-        if applied > log.applied {
-            self.node.advance_apply_to(applied);
-        }
-    }
-
     /// After a change of the leader, read index requests to the former one get no response. Proposals continue: the new
     /// leader has their entries, or replaces them.
-    fn follow_leader(&mut self, output: &mut Output<P, R>) {
+    fn retry_reads_of_former_leader(&mut self, output: &mut Output<P, R>) {
         let leader = self.node.raft.leader_id;
         let former = std::mem::replace(&mut self.last_leader, leader);
         if former != leader && former != 0 {

@@ -12,7 +12,7 @@
 //!    to the log.
 //! 3. Committed entries are queued. They are durable on a quorum and in this member's log.
 //! 4. `advance_append_async()` ends the `Ready`. The next one may follow while several writes are in flight.
-//! 5. Queued entries are applied in order. The caller can hold them back with [`Driver::set_apply_limit`], for example to
+//! 5. Queued entries are applied in order. The caller can hold them back with `ApplyQueue::set_limit`, for example to
 //!    prefetch the pages that they need. This does not delay commits.
 //! 6. When a write has completed, the caller passes it to [`Driver::write_completed`]. For all writes that are durable
 //!    without a gap, raft-rs gets `on_persist_ready()`, and their `persisted_messages` are sent: votes and acknowledgements.

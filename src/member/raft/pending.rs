@@ -143,7 +143,7 @@ impl<P> Pending<P> {
     }
 
     /// A snapshot was installed, which may contain the entries of all proposals that wait.
-    pub(super) fn note_snapshot(&mut self) {
+    pub(super) fn unbind_all(&mut self) {
         self.waiting.values_mut().for_each(|waiting| waiting.is_bound = false);
     }
 
@@ -248,7 +248,7 @@ mod tests {
 
         let id = pending.next_id();
         pending.insert(id, (2, 2), true, "d");
-        pending.note_snapshot();
+        pending.unbind_all();
         assert_eq!(pending.end_former_terms(3).unknown, [(LeaderFailed, "d")]);
     }
 

@@ -19,13 +19,13 @@ pub(super) struct ReadIndex<R> {
     start_id: u64,
     last_sequence: u64,
     /// In the order of their contexts and ticks.
-    requests: VecDeque<Request<R>>,
+    requests: VecDeque<Unconfirmed<R>>,
     /// Reads whose index is confirmed, but not applied yet.
     confirmed: VecDeque<(Index, R)>,
 }
 
 #[derive(Debug)]
-struct Request<R> {
+struct Unconfirmed<R> {
     context: Vec<u8>,
     /// When it was made.
     tick: u64,
@@ -44,7 +44,7 @@ impl<R> ReadIndex<R> {
         self.last_sequence += 1;
         let numbers = [self.member.0, self.start_id, self.last_sequence];
         let context = numbers.map(u64::to_le_bytes).concat();
-        self.requests.push_back(Request { context: context.clone(), tick, readers });
+        self.requests.push_back(Unconfirmed { context: context.clone(), tick, readers });
         context
     }
 

@@ -19,6 +19,7 @@ use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::super::replay;
+use super::state::AppliedState;
 use super::{Driver, Output};
 
 /// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
@@ -35,7 +36,7 @@ pub struct Prepared {
 }
 
 /// Committed entries that are not applied.
-pub(super) struct ApplyQueue {
+pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     /// Bytes of data in them.
     bytes: usize,
@@ -44,9 +45,9 @@ pub(super) struct ApplyQueue {
     prepared: BTreeMap<Index, (Term, Prepared)>,
     /// Whether the slices of the first one have changed the table of members.
     has_changed_members: bool,
-    /// See [`Driver::set_apply_limit`].
+    /// The last entry that may be applied; see [`ApplyQueue::set_limit`].
     limit: Index,
-    /// Units of work that this pass may still spend on entries; see [`Driver::set_apply_work`].
+    /// Units of work that this pass may still spend on entries; see [`ApplyQueue::set_work`].
     work: usize,
     /// The work that this pass has done, and the rest of its turn.
     spent: usize,
@@ -103,42 +104,73 @@ impl ApplyQueue {
             }
         }
     }
-}
 
-impl<D: Disk, P, R> Driver<D, P, R> {
     /// Holds back entries after `limit` from being applied, for example until their pages are in memory. Their outcomes and
     /// reads wait too. `u64::MAX` means no limit.
-    pub(crate) fn set_apply_limit(&mut self, limit: Index) {
-        self.queue.limit = limit;
+    pub(crate) fn set_limit(&mut self, limit: Index) {
+        self.limit = limit;
     }
 
     /// Sets how much [work](urd_base::limits::APPLY_WORK_PER_PASS) may be spent on entries until the next call. At first there is
     /// no limit.
-    pub(crate) fn set_apply_work(&mut self, work: usize) {
-        (self.queue.work, self.queue.spent) = (work, 0);
+    pub(crate) fn set_work(&mut self, work: usize) {
+        (self.work, self.spent) = (work, 0);
         self.grant_turn();
     }
 
+    pub(crate) fn grant_turn(&mut self) {
+        self.turn = self.turn_max();
+    }
+
+    /// Takes work that was done ahead for an entry. It is dropped if another entry takes that index.
+    pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: Prepared) {
+        match self.prepared.get_mut(&index) {
+            Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
+            _ => drop(self.prepared.insert(index, (term, new))),
+        }
+    }
+
+    fn apply_slice(
+        &mut self,
+        state: &mut AppliedState,
+        entry: &Entry,
+    ) -> Result<Poll<Vec<Outcome>>, Fatal> {
+        let mut prepared = match self.first.take() {
+            Some(prepared) => prepared,
+            None => {
+                replay::check_next(state.store(), entry)?;
+                let decode = || replay::decode_batch(entry.clone()).map(Arc::new);
+                let unprepared = || decode().map(|batch| Prepared { batch, look_ups: Vec::new() });
+                self.take_prepared(entry).map_or_else(unprepared, Ok)?
+            }
+        };
+        let members: *const Members = state.store().members();
+        let given = if state.store().applied() == state.published().applied() {
+            self.turn
+        } else if prepared.batch.work_max() <= self.turn_max() {
+            usize::MAX
+        } else {
+            (self.first, self.work) = (Some(prepared), 0);
+            return Ok(Poll::Pending);
+        };
+        let mut left = given;
+        let outcomes = state.apply(entry, &mut prepared, &mut left);
+        self.spend(if outcomes.is_pending() { given } else { given - left });
+        self.has_changed_members |= !std::ptr::eq(members, state.store().members());
+        self.first = outcomes.is_pending().then_some(prepared);
+        Ok(outcomes)
+    }
+}
+
+impl<D: Disk, P, R> Driver<D, P, R> {
     /// Whether [`Driver::advance`] applies nothing only because its turn is over.
     pub(crate) fn wants_turn(&self) -> bool {
         self.queue.turn == 0 && self.queue.work > 0 && self.has_entry_to_apply()
     }
 
-    pub(crate) fn grant_turn(&mut self) {
-        self.queue.turn = self.queue.turn_max();
-    }
-
     /// An entry of the log that is not applied yet.
     pub(crate) fn unapplied_entry(&self, index: Index) -> Option<&Entry> {
         self.node.store().get(index.0).filter(|_| index > self.applied())
-    }
-
-    /// Takes work that was done ahead for an entry. It is dropped if another entry takes that index.
-    pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: Prepared) {
-        match self.queue.prepared.get_mut(&index) {
-            Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
-            _ => drop(self.queue.prepared.insert(index, (term, new))),
-        }
     }
 
     /// Whether an entry is applied in part. Until its end the store must be left alone.
@@ -154,11 +186,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             && self.changes.may_apply(index, self.writes.durable())
     }
 
-    /// Whether so many committed entries wait that this member should take no more.
-    pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.queue.bytes >= UNAPPLIED_BYTES_MAX
-    }
-
     pub(super) fn can_apply(&self) -> bool {
         self.queue.turn > 0 && self.queue.work > 0 && self.has_entry_to_apply()
     }
@@ -168,42 +195,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         while self.can_apply()
             && let Some(entry) = self.queue.entries.pop_front()
         {
-            match self.apply_slice(&entry)? {
+            match self.queue.apply_slice(&mut self.state, &entry)? {
                 Poll::Ready(outcomes) => self.end_entry(&entry, outcomes, output)?,
                 Poll::Pending => self.queue.entries.push_front(entry),
             }
         }
-        if !self.has_stopped() {
-            self.report_applied();
+        if !self.removal.has_stopped() {
+            self.node.report_applied(self.applied());
         }
         Ok(())
-    }
-
-    fn apply_slice(&mut self, entry: &Entry) -> Result<Poll<Vec<Outcome>>, Fatal> {
-        let mut prepared = match self.queue.first.take() {
-            Some(prepared) => prepared,
-            None => {
-                replay::check_next(self.state.store(), entry)?;
-                let decode = || replay::decode_batch(entry.clone()).map(Arc::new);
-                let unprepared = || decode().map(|batch| Prepared { batch, look_ups: Vec::new() });
-                self.queue.take_prepared(entry).map_or_else(unprepared, Ok)?
-            }
-        };
-        let members: *const Members = self.members();
-        let given = if self.applied() == self.published().applied() {
-            self.queue.turn
-        } else if prepared.batch.work_max() <= self.queue.turn_max() {
-            usize::MAX
-        } else {
-            (self.queue.first, self.queue.work) = (Some(prepared), 0);
-            return Ok(Poll::Pending);
-        };
-        let mut left = given;
-        let outcomes = self.state.apply(entry, &mut prepared, &mut left);
-        self.queue.spend(if outcomes.is_pending() { given } else { given - left });
-        self.queue.has_changed_members |= !std::ptr::eq(members, self.members());
-        self.queue.first = outcomes.is_pending().then_some(prepared);
-        Ok(outcomes)
     }
 
     fn end_entry(
@@ -219,7 +219,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.unknown_outcomes.extend(former.unknown);
         if replay::is_conf_change(entry) {
             self.changes.pop_applied();
-            self.follow_members(output)?;
+            self.update_configuration(output)?;
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
@@ -233,5 +233,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             None => output.other_outcomes.push(outcomes),
         }
         Ok(())
+    }
+
+    /// Whether so many committed entries wait that this member should take no more.
+    pub(crate) fn is_apply_lagging(&self) -> bool {
+        self.queue.bytes >= UNAPPLIED_BYTES_MAX
+    }
+
+    /// The committed entries that wait to be applied, to set how many of them may be.
+    pub(crate) fn apply_queue(&mut self) -> &mut ApplyQueue {
+        &mut self.queue
     }
 }

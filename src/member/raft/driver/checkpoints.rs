@@ -3,6 +3,7 @@
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_engine::{Done, Failure, Finished, Job, Kind, Wanted};
+use urd_wal::Log;
 use urd_wal::disk::Disk;
 
 use super::super::output::Write;
@@ -37,6 +38,16 @@ pub(super) struct LogSinceCheckpoint {
 impl LogSinceCheckpoint {
     pub(super) fn new(first: u64, size: LogSize) -> Self {
         Self { first, size, covered: Default::default() }
+    }
+
+    /// A checkpoint up to `index` is durable: removes the log before it, except for the entries that the archive has `needed`.
+    fn trim_log(&mut self, log: &mut Log<impl Disk>, index: Index, needed: Option<Index>) {
+        // The last applied entries may be missing in this member's log, if a quorum of others has them.
+        let end = index.0.min(log.last_index()) + 1;
+        let former = std::mem::replace(&mut self.first, end);
+        // An archive that makes no progress keeps the log for one more checkpoint only.
+
+        log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
     }
 }
 
@@ -93,7 +104,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (finished, (size, index)) =
             (self.state.finish_job(done), self.since_checkpoint.covered);
         match &finished {
-            Ok(_) if is_checkpoint => self.trim_log(index),
+            Ok(_) if is_checkpoint => self.since_checkpoint.trim_log(
+                &mut self.log,
+                index,
+                self.state.needed_by_observer(),
+            ),
             Err(_) if is_checkpoint => self.since_checkpoint.size.add(size.entries, size.bytes),
             _ => {}
         }
@@ -109,15 +124,5 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let job = self.next_job(Wanted { checkpoint: true, ..Wanted::default() });
         let done = job.expect("invariant: no job is under way").run(disk).await;
         self.finish_job(done).map(drop)
-    }
-
-    /// A checkpoint up to `index` is durable: removes the log before it, except for entries that the archive needs.
-    fn trim_log(&mut self, index: Index) {
-        // The last applied entries may be missing in this member's log, if a quorum of others has them.
-        let end = index.0.min(self.log.last_index()) + 1;
-        let former = std::mem::replace(&mut self.since_checkpoint.first, end);
-        // An archive that makes no progress keeps the log for one more checkpoint only.
-        let needed = self.state.needed_by_observer();
-        self.log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
     }
 }

@@ -1,6 +1,6 @@
 //! The driver's part in elections and leadership transfers.
 
-use raft::{Progress, Raft, StateRole};
+use raft::{Raft, StateRole};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
 use urd_wal::disk::Disk;
@@ -63,12 +63,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Whether this member is the only one.
-    pub fn is_alone(&self) -> bool {
-        let (own, prs) = (self.node.raft.id, self.node.raft.prs());
-        prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
-    }
-
     /// The current term of raft.
     pub fn term(&self) -> Term {
         Term(self.node.raft.term)
@@ -81,12 +75,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Whether this member is the leader and has committed an entry of its term, so that it can serve clients.
     pub fn leads(&self) -> bool {
-        self.is_member() && self.node.raft.state == StateRole::Leader && self.is_ready_to_serve()
-    }
-
-    /// False on a leader that has not committed an entry of its term.
-    pub(super) fn is_ready_to_serve(&self) -> bool {
-        self.node.raft.state != StateRole::Leader || self.node.raft.commit_to_current_term()
+        self.removal.is_member()
+            && self.node.raft.state == StateRole::Leader
+            && self.node.is_ready_to_serve()
     }
 
     /// The leader's knowledge of a member. `None` on other members, and for unknown ids.
@@ -115,24 +106,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and
     /// then with the longest log. One with a slow disk is the last choice.
     pub(crate) fn successor(&self, priority: impl Fn(MemberId) -> Option<u32>) -> Option<MemberId> {
-        let active = self.other_voters().filter(|(_, progress)| progress.recent_active);
+        let active = self.node.other_voters().filter(|(_, progress)| progress.recent_active);
         let active = active.map(|(id, progress)| (MemberId(id), progress.matched));
         let best =
             active.max_by_key(|&(id, matched)| (self.has_fast_disk(id), priority(id), matched, id));
         best.map(|(id, _)| id).filter(|_| self.node.raft.state == StateRole::Leader)
     }
 
-    /// The other voter with the longest log, of those that `may` take over. Prefers one that responded lately.
-    pub(super) fn longest_log(&self, may: impl Fn(u64, &Progress) -> bool) -> Option<MemberId> {
-        let others = self.other_voters().filter(|(id, progress)| may(*id, progress));
-        others
-            .max_by_key(|(id, progress)| (progress.matched, progress.recent_active, *id))
-            .map(|(id, _)| MemberId(id))
-    }
-
-    pub(super) fn other_voters(&self) -> impl Iterator<Item = (u64, &Progress)> {
-        let (own, prs) = (self.node.raft.id, self.node.raft.prs());
-        let others = prs.iter().map(|(id, progress)| (*id, progress));
-        others.filter(move |(id, _)| *id != own && prs.conf().voters().contains(*id))
+    /// Whether this member is the only one.
+    pub fn is_alone(&self) -> bool {
+        self.node.is_alone()
     }
 }

@@ -14,8 +14,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Advances all timeouts by a tick. Returns proposals whose outcome stays unknown, and reads that need another read
     /// index.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
-        if !self.has_stopped() && !self.must_not_campaign() {
-            self.tick_raft();
+        if !self.removal.has_stopped() && !self.must_not_campaign() {
+            self.disks.tick(&mut self.node, &self.writes, &self.log, &self.clock);
         }
         self.election_timeout.apply(&mut self.node.raft, self.disks.speeds.is_own_slow());
         let Clock { now, request_timeout, read_timeout } = &mut self.clock;
@@ -29,10 +29,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// # Errors
     /// The sender and this member cannot be in one group, or this member has lost its log. raft-rs would panic.
     pub fn step(&mut self, message: Message) -> Result<(), Fatal> {
-        if self.has_stopped() {
+        if self.removal.has_stopped() {
             return Ok(());
         }
-        self.check_history(&message)?;
+        self.node.check_history(&message)?;
         if self.must_ignore(&message) {
             return Ok(());
         }
@@ -43,7 +43,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         // A learner cannot inform the other voters.
         if self.node.raft.prs().conf().voters().contains(message.from) {
-            self.removal.note_commit(message.commit);
+            self.removal.record_commit(message.commit);
         }
         let stepped = self.node.step(message);
         self.election_timeout.apply(&mut self.node.raft, self.disks.speeds.is_own_slow());
@@ -56,42 +56,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Messages to `member` were lost.
     pub(crate) fn report_unreachable(&mut self, member: MemberId) {
-        if !self.has_stopped() {
+        if !self.removal.has_stopped() {
             self.node.report_unreachable(member.0);
-        }
-    }
-
-    /// Checks whether the leader's log contradicts what is committed or acknowledged here.
-    fn check_history(&self, message: &Message) -> Result<(), Fatal> {
-        if message.term < self.node.raft.term {
-            return Ok(());
-        }
-        let (log, leader) = (&self.node.raft.raft_log, MemberId(message.from));
-        let (committed, last) = (log.committed, log.last_index());
-        match message.get_msg_type() {
-            MessageType::MsgHeartbeat if message.commit > last.max(committed) => {
-                Err(Fatal::Lost { leader, known: message.commit, last })
-            }
-            MessageType::MsgAppend
-                if log.match_term(message.index, message.log_term)
-                    && message.entries.first().is_some_and(|first| first.index <= committed) =>
-            {
-                let conflict = log.find_conflict(&message.entries);
-                if conflict == 0 || conflict > committed {
-                    return Ok(());
-                }
-                Err(Fatal::Diverged { leader, index: conflict, committed })
-            }
-            MessageType::MsgSnapshot => {
-                // The terms of earlier entries may be unknown here. raft-rs ignores such snapshots.
-                let metadata = message.get_snapshot().get_metadata();
-                let index = metadata.index;
-                if index != committed || log.match_term(index, metadata.term) {
-                    return Ok(());
-                }
-                Err(Fatal::Diverged { leader, index, committed })
-            }
-            _ => Ok(()),
         }
     }
 
@@ -116,13 +82,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             }
             // Vote requests wait for the entries. raft-rs would lead without them.
             MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
-                is_current && self.has_undurable_entries()
+                is_current && self.node.has_undurable_entries()
             }
             MsgRequestPreVoteResponse | MsgRequestVoteResponse => self.must_not_campaign(),
             // A proposal for an earlier term. Its sender may have proposed it again.
             MsgPropose => message.log_term != 0 && message.log_term != raft.term,
             // With a later term, it makes a leader a follower first.
-            MsgTimeoutNow => self.must_not_campaign() || self.would_win_undurable(),
+            MsgTimeoutNow => self.must_not_campaign() || self.node.would_win_undurable(),
             _ => false,
         }
     }
@@ -135,18 +101,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(super) fn must_not_campaign(&self) -> bool {
         let raft = &self.node.raft;
         let is_lagging = raft.raft_log.applied < self.applied().0;
-        is_lagging || raft.state != StateRole::Leader && self.would_win_undurable()
-    }
-
-    /// Whether this member is the only voter, and not all of its entries are durable.
-    fn would_win_undurable(&self) -> bool {
-        let raft = &self.node.raft;
-        let is_sole_voter = raft.prs().conf().voters().ids().iter().all(|id| id == raft.id);
-        is_sole_voter && self.has_undurable_entries()
-    }
-
-    fn has_undurable_entries(&self) -> bool {
-        self.node.raft.raft_log.persisted < self.node.raft.raft_log.last_index()
+        is_lagging || raft.state != StateRole::Leader && self.node.would_win_undurable()
     }
 }
 

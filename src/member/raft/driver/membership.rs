@@ -11,6 +11,7 @@ use urd_wal::disk::Disk;
 
 use super::super::conf_state;
 use super::super::fatal::Fatal;
+use super::node::Node;
 use super::{Driver, Output};
 
 /// How far the removal of this member is.
@@ -46,12 +47,31 @@ impl Removal {
     }
 
     /// Another voter has reported its commit index.
-    pub(super) fn note_commit(&mut self, commit: u64) {
+    pub(super) fn record_commit(&mut self, commit: u64) {
         self.reported_commit = self.reported_commit.max(Index(commit));
     }
 
     pub(super) fn reset(&mut self) {
         self.stage = Stage::Member;
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        matches!(self.stage, Stage::Member)
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        matches!(self.stage, Stage::Stopped)
+    }
+
+    /// Whether this member was removed and enough others know: a majority of the other voters if it leads, otherwise one of
+    /// them, which informs the rest. Before that, they may need its vote.
+    pub(super) fn may_leave(&self, node: &Node) -> bool {
+        let Stage::Removed { index } = self.stage else { return false };
+        if node.raft.state != StateRole::Leader {
+            return self.reported_commit >= index;
+        }
+        let knows = |it: &(u64, &Progress)| it.1.committed_index >= index.0;
+        node.other_voters().filter(knows).count() > node.other_voters().count() / 2
     }
 }
 
@@ -75,22 +95,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    pub(super) fn is_member(&self) -> bool {
-        matches!(self.removal.stage, Stage::Member)
-    }
-
     /// Whether this member was removed, but stays in the group until others know.
     pub(crate) fn is_leaving(&self) -> bool {
         matches!(self.removal.stage, Stage::Removed { .. })
     }
 
-    pub(super) fn has_stopped(&self) -> bool {
-        matches!(self.removal.stage, Stage::Stopped)
-    }
-
     /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
     pub(super) fn transfers_before_own_removal(&mut self) -> bool {
-        let others = self.other_voters().count();
+        let others = self.node.other_voters().count();
         // One attempt in each term, as maybe no other member can lead. In a group of two, the other member must lead: only
         // this member could inform it of the removal, and would be gone.
         if others == 0 || others > 1 && self.removal.transferred_in == self.term() {
@@ -105,8 +117,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Adapts raft's configuration after a change of the table of members was applied. If this member was removed, raft-rs
     /// keeps the former configuration: it cannot lead a group without itself.
-    pub(super) fn follow_members(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
-        if !self.is_member() {
+    pub(super) fn update_configuration(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
+        if !self.removal.is_member() {
             return Ok(());
         }
         if self.members().get(MemberId(self.node.raft.id)).is_none() {
@@ -120,17 +132,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.node.apply_conf_change(&change)?;
         }
         Ok(())
-    }
-
-    /// Whether this member was removed and enough others know: a majority of the other voters if it leads, otherwise one of
-    /// them, which informs the rest. Before that, they may need its vote.
-    pub(super) fn may_leave(&self) -> bool {
-        let Stage::Removed { index } = self.removal.stage else { return false };
-        if self.node.raft.state != StateRole::Leader {
-            return self.removal.reported_commit >= index;
-        }
-        let knows = |it: &(u64, &Progress)| it.1.committed_index >= index.0;
-        self.other_voters().filter(knows).count() > self.other_voters().count() / 2
     }
 
     /// Makes a removed member leave before others know, on request or because one of them rejects it. Returns messages to
@@ -147,11 +148,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(super) fn leave(&mut self, output: &mut Output<P, R>) {
         self.removal.stage = Stage::Stopped;
         if self.node.raft.state == StateRole::Leader
-            && let Some(successor) = self.longest_log(|_, _| true)
+            && let Some(successor) = self.node.longest_log(|_, _| true)
         {
             self.node.raft.send_timeout_now(successor.0);
             let messages = mem::take(&mut self.node.raft.msgs);
-            self.sort_messages(messages, output);
+            self.retention.sort_messages(messages, &self.state, output);
         }
     }
 }

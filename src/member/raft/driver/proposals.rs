@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use protobuf::Message as _;
 use raft::StateRole;
-use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{Entry, EntryType};
 use urd_base::error::Unavailable;
 use urd_base::limits;
 use urd_base::version::{Feature, Version};
@@ -16,7 +16,8 @@ use super::super::pending::ProposalId;
 use super::Driver;
 
 /// Upper bound of what the log needs for an entry in addition to its data.
-const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
+pub(super) const ENTRY_HEAD_BYTES: usize =
+    entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
 
 // The entries of one message must fit in an empty segment. Otherwise the receiver would wait for room forever. A mebibyte
 // covers what the log itself reserves.
@@ -36,9 +37,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
     pub fn can_propose(&self) -> bool {
         let raft = &self.node.raft;
-        self.is_member()
+        self.removal.is_member()
             && raft.leader_id != 0
-            && self.is_ready_to_serve()
+            && self.node.is_ready_to_serve()
             && raft.lead_transferee.is_none()
     }
 
@@ -51,7 +52,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn propose(&mut self, batch: Bytes, proposal: P) -> Result<(), (Unavailable, P)> {
         let id = self.pending.next_id();
         let context = Bytes::copy_from_slice(&id.to_bytes());
-        match self.step_proposal(Entry { data: batch, context, ..Entry::default() }) {
+        match self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }) {
             Ok(()) => {
                 let is_bound = self.binds_proposals();
                 let (now, term) = (self.clock.now, self.node.raft.term);
@@ -102,7 +103,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let batch = self.change_batch(&context).and_then(|batch| Batch::decode(batch).ok());
         let Some([command]) = batch.as_ref().map(Batch::commands) else { return refused };
         let Some(change) = conf_state::proposed_change(command) else { return refused };
-        let leads = self.is_member() && self.node.raft.state == StateRole::Leader;
+        let leads = self.removal.is_member() && self.node.raft.state == StateRole::Leader;
         if !leads || self.has_pending_change() {
             return refused;
         }
@@ -120,23 +121,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             context,
             ..Entry::default()
         };
-        self.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
+        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
     }
 
     /// Whether a membership change is in the log, but not applied. Another one must wait.
     pub(crate) fn has_pending_change(&self) -> bool {
         self.node.raft.has_pending_conf()
-    }
-
-    /// `RawNode::propose` would copy the data.
-    pub(super) fn step_proposal(&mut self, entry: Entry) -> raft::Result<()> {
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.node.raft.id;
-        // raft-rs forwards it as it is, and uses this field in other messages only.
-        message.log_term = self.node.raft.term;
-        message.set_entries(vec![entry].into());
-        self.node.raft.step(message)
     }
 
     /// The version that other members must understand: the cluster version. On the leader, an entry that raises it counts as
@@ -165,7 +155,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         // Without an id in its context: no request waits for the outcome.
         let entry = Entry { data: batch.finish(), ..Entry::default() };
-        self.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
+        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
     }
 
     /// Requests one read index for all `readers`.
@@ -184,6 +174,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Whether a read index can be requested. Without a leader, or before the leader's first commit of its term, raft-rs
     /// would drop the request silently.
     pub fn can_read(&self) -> bool {
-        self.is_member() && self.node.raft.leader_id != 0 && self.is_ready_to_serve()
+        self.removal.is_member() && self.node.raft.leader_id != 0 && self.node.is_ready_to_serve()
     }
 }

@@ -19,7 +19,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Returns the entry's index. `None` unless this member leads.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
         let may = self.leads() && self.can_propose() && self.has_room(1, 0);
-        (may && self.step_proposal(Entry::default()).is_ok()).then(|| self.last_index())
+        (may && self.node.step_proposal(Entry::default()).is_ok()).then(|| self.last_index())
     }
 
     /// The published view, and its announcement. That is marked with `reject`, since raft must not take the sender for a leader.

@@ -11,6 +11,8 @@ use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::checkpoints::LogSize;
+use super::node::Node;
+use super::state::AppliedState;
 use super::{Driver, Output};
 
 /// Bytes of these entries.
@@ -49,33 +51,46 @@ impl Retention {
     pub(super) fn clear(&mut self) {
         self.catching_up.clear();
     }
-}
 
-impl<D: Disk, P, R> Driver<D, P, R> {
     /// Adds messages to the output. The announcement of a snapshot goes with the snapshot.
-    pub(super) fn sort_messages(&mut self, messages: Vec<Message>, output: &mut Output<P, R>) {
+    pub(super) fn sort_messages<P, R>(
+        &mut self,
+        messages: Vec<Message>,
+        state: &AppliedState,
+        output: &mut Output<P, R>,
+    ) {
         for message in messages {
             if message.get_msg_type() != MessageType::MsgSnapshot {
                 output.messages.push(message);
                 continue;
             }
-            let (index, view) = (message.get_snapshot().get_metadata().index, self.published());
+            let (index, view) = (message.get_snapshot().get_metadata().index, state.published());
             assert_eq!(index, view.applied().0, "raft-rs orders the newest published view");
             let view = view.clone();
-            self.retention.keep_after(MemberId(message.to), Index(index));
+            self.keep_after(MemberId(message.to), Index(index));
             output.snapshots.push((message, view));
         }
     }
 
-    /// Removes unsent snapshots of a former leadership. raft-rs keeps their announcements, but the view may have changed.
-    pub(super) fn drop_former_snapshots(&mut self) {
-        let raft = &mut self.node.raft;
-        let (leads, term) = (raft.state == StateRole::Leader, raft.term);
-        raft.msgs.retain(|message| {
-            message.get_msg_type() != MessageType::MsgSnapshot || leads && message.term == term
-        });
+    /// Removes applied entries from memory that no member needs.
+    pub(super) fn shrink_window(&mut self, node: &mut Node, state: &AppliedState) {
+        let applied = state.published().applied().min(state.store().applied());
+        let (entries, bytes) = match node.is_alone() {
+            true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
+            false => (self.entries, limits::WINDOW_BYTES_MAX),
+        };
+        self.update(node.raft.prs(), state.published().applied());
+        let not_needed = self.catching_up.values().copied().fold(applied, Index::min);
+        let window = node.mut_store();
+        window.shrink(not_needed.0, entries, bytes);
+        if window.bytes() > limits::CATCH_UP_BYTES_MAX {
+            // The followers are too slow, and will need another snapshot.
+            self.clear();
+        }
     }
+}
 
+impl<D: Disk, P, R> Driver<D, P, R> {
     /// The transfer of the snapshot at `index` to `member` has ended.
     pub fn report_snapshot(&mut self, member: MemberId, index: Index, is_installed: bool) {
         // Ignore a delayed report: the member may have acknowledged the snapshot already, and may be getting the next one.
@@ -83,7 +98,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let is_awaited = progress.is_some_and(|progress| {
             progress.state == ProgressState::Snapshot && progress.pending_snapshot == index.0
         });
-        if self.has_stopped() || !is_awaited {
+        if self.removal.has_stopped() || !is_awaited {
             return;
         }
         let status = if is_installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
@@ -96,23 +111,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Bytes of the entries in memory. They exceed the usual limit while a follower catches up after a snapshot.
     pub fn window_bytes(&self) -> usize {
         self.node.store().bytes()
-    }
-
-    /// Removes applied entries from memory that no member needs.
-    pub(super) fn shrink_window(&mut self) {
-        let applied = self.published().applied().min(self.applied());
-        let (entries, bytes) = match self.is_alone() {
-            true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
-            false => (self.retention.entries, limits::WINDOW_BYTES_MAX),
-        };
-        self.retention.update(self.node.raft.prs(), self.state.published().applied());
-        let not_needed = self.retention.catching_up.values().copied().fold(applied, Index::min);
-        let window = self.node.mut_store();
-        window.shrink(not_needed.0, entries, bytes);
-        if window.bytes() > limits::CATCH_UP_BYTES_MAX {
-            // The followers are too slow, and will need another snapshot.
-            self.retention.clear();
-        }
     }
 
     /// Removes all applied entries from memory, as after many more puts.
@@ -150,7 +148,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.log.restart(applied);
         self.state.replace(store);
         self.queue.clear();
-        self.pending.note_snapshot();
+        self.pending.unbind_all();
         self.changes.clear();
         self.since_checkpoint.size = LogSize::default();
         Ok(())

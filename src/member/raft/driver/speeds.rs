@@ -13,6 +13,7 @@ use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
 
 use super::Driver;
+use super::node::Node;
 
 /// Without writes, a disk is forgotten to be slow this many times more slowly.
 const IDLE_TICKS: u32 = 10;
@@ -38,7 +39,7 @@ struct Speed {
 
 impl Speed {
     /// `timeout` is the election timeout in ticks. Returns whether the verdict has changed.
-    fn note(&mut self, tick: Tick, timeout: u32) -> bool {
+    fn record(&mut self, tick: Tick, timeout: u32) -> bool {
         match tick {
             Tick::Late => {
                 self.late = (self.late + 1).min(3 * timeout);
@@ -98,6 +99,110 @@ impl Speeds {
     pub(super) fn is_own_slow(&self) -> bool {
         self.own.is_slow
     }
+
+    /// Judges all disks at a tick.
+    pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
+        let own = node.raft.id;
+        let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
+
+        let has_written = std::mem::replace(&mut self.durable, durable) != durable;
+        let tick = match write_ticks {
+            1.. => Tick::Late,
+            0 if has_written => Tick::InTime,
+            0 => Tick::Idle,
+        };
+        let mut has_changed = self.own.record(tick, timeout);
+        if has_changed && self.own.is_slow {
+            tracing::warn!(
+                "the disk is slow: writes to the log take longer than a heartbeat interval"
+            );
+        } else if has_changed {
+            tracing::info!("the disk is fast again");
+        }
+        has_changed |= self.observe_followers(node, timeout);
+        if has_changed {
+            let followers = self.followers.iter().filter(|(_, it)| it.speed.is_slow);
+            let slow = followers.map(|(id, _)| MemberId(*id));
+            self.slow = self.own.is_slow.then_some(MemberId(own)).into_iter().chain(slow).collect();
+        }
+    }
+
+    /// Judges the followers' disks, if this member leads. Returns whether a verdict has changed.
+    fn observe_followers(&mut self, node: &Node, timeout: u32) -> bool {
+        let raft = &node.raft;
+        let last_index = std::mem::replace(&mut self.last_index, raft.raft_log.last_index());
+        let mut has_changed = false;
+        if raft.state != StateRole::Leader || self.term != Term(raft.term) {
+            self.term = Term(raft.term);
+            has_changed = self.followers.values().any(|it| it.speed.is_slow);
+            self.followers.clear();
+        }
+        if raft.state != StateRole::Leader {
+            return has_changed;
+        }
+        self.followers.retain(|id, _| raft.prs().get(*id).is_some());
+        for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
+            let follower = self.followers.entry(*id).or_default();
+            let before = std::mem::replace(&mut follower.matched, progress.matched);
+            let has_entries =
+                progress.state != ProgressState::Snapshot && progress.matched < last_index;
+            let is_unconnected = self.unconnected.contains(&MemberId(*id));
+            let tick = match progress.matched > before {
+                true => Tick::InTime,
+                false if has_entries && !is_unconnected => Tick::Late,
+                false => Tick::Idle,
+            };
+            if follower.speed.record(tick, timeout) {
+                has_changed = true;
+                let (member, is_slow) = (MemberId(*id), follower.speed.is_slow);
+                match is_slow {
+                    true => {
+                        tracing::warn!(%member, "a follower's disk is slow: it acknowledges entries late")
+                    }
+                    false => tracing::info!(%member, "a follower's disk is fast again"),
+                }
+            }
+        }
+        has_changed
+    }
+
+    /// Whether no write of `member` was late lately, as far as the leader knows.
+    pub(super) fn is_in_time(&self, member: u64) -> bool {
+        self.followers.get(&member).is_none_or(|it| it.speed.late == 0)
+    }
+
+    /// Transfers leadership to a voter whose disk works, if this leader's disk is slow without being stuck.
+    pub(super) fn leave_a_slow_disk(&mut self, node: &mut Node, now: u64) {
+        let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
+
+        if !self.own.is_late(timeout)
+            || node.raft.lead_transferee.is_some()
+            || !self.may_leave_disk(node, now)
+        {
+            return;
+        }
+        let is_proven =
+            |id: u64| self.followers.get(&id).is_some_and(|it| it.speed.is_proven(timeout));
+        let successor = node.longest_log(|id, progress| progress.recent_active && is_proven(id));
+        if let Some(successor) = successor {
+            self.leave_disk_to(node, now, successor);
+        }
+    }
+
+    /// Whether the last transfer because of the disk is long ago, or has failed. So leadership does not go round where several
+    /// disks are slow in turn.
+    fn may_leave_disk(&self, node: &Node, now: u64) -> bool {
+        let pause = 10 * node.raft.election_timeout() as u64;
+        let left = self.left;
+        left.is_none_or(|(term, tick)| term == Term(node.raft.term) || now >= tick + pause)
+    }
+
+    pub(super) fn leave_disk_to(&mut self, node: &mut Node, now: u64, successor: MemberId) {
+        tracing::warn!(%successor, "transferring leadership: this member's disk is slow");
+        self.left = Some((Term(node.raft.term), now));
+        self.transfers += 1;
+        node.transfer_leader(successor.0);
+    }
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
@@ -116,112 +221,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.disks.speeds.unconnected = members;
     }
 
-    /// Judges all disks at a tick.
-    pub(super) fn observe_speeds(&mut self) {
-        let own = self.node.raft.id;
-        let timeout = u32::try_from(self.node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
-        let durable = self.writes.durable();
-        let has_written = std::mem::replace(&mut self.disks.speeds.durable, durable) != durable;
-        let tick = match self.write_ticks() {
-            1.. => Tick::Late,
-            0 if has_written => Tick::InTime,
-            0 => Tick::Idle,
-        };
-        let mut has_changed = self.disks.speeds.own.note(tick, timeout);
-        if has_changed && self.disks.speeds.own.is_slow {
-            tracing::warn!(
-                "the disk is slow: writes to the log take longer than a heartbeat interval"
-            );
-        } else if has_changed {
-            tracing::info!("the disk is fast again");
-        }
-        has_changed |= self.observe_followers(timeout);
-        if has_changed {
-            let speeds = &mut self.disks.speeds;
-            let followers = speeds.followers.iter().filter(|(_, it)| it.speed.is_slow);
-            let slow = followers.map(|(id, _)| MemberId(*id));
-            speeds.slow =
-                speeds.own.is_slow.then_some(MemberId(own)).into_iter().chain(slow).collect();
-        }
-    }
-
-    /// Judges the followers' disks, if this member leads. Returns whether a verdict has changed.
-    fn observe_followers(&mut self, timeout: u32) -> bool {
-        let (raft, speeds) = (&self.node.raft, &mut self.disks.speeds);
-        let last_index = std::mem::replace(&mut speeds.last_index, raft.raft_log.last_index());
-        let mut has_changed = false;
-        if raft.state != StateRole::Leader || speeds.term != Term(raft.term) {
-            speeds.term = Term(raft.term);
-            has_changed = speeds.followers.values().any(|it| it.speed.is_slow);
-            speeds.followers.clear();
-        }
-        if raft.state != StateRole::Leader {
-            return has_changed;
-        }
-        speeds.followers.retain(|id, _| raft.prs().get(*id).is_some());
-        for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
-            let follower = speeds.followers.entry(*id).or_default();
-            let before = std::mem::replace(&mut follower.matched, progress.matched);
-            let has_entries =
-                progress.state != ProgressState::Snapshot && progress.matched < last_index;
-            let is_unconnected = speeds.unconnected.contains(&MemberId(*id));
-            let tick = match progress.matched > before {
-                true => Tick::InTime,
-                false if has_entries && !is_unconnected => Tick::Late,
-                false => Tick::Idle,
-            };
-            if follower.speed.note(tick, timeout) {
-                has_changed = true;
-                let (member, is_slow) = (MemberId(*id), follower.speed.is_slow);
-                match is_slow {
-                    true => {
-                        tracing::warn!(%member, "a follower's disk is slow: it acknowledges entries late")
-                    }
-                    false => tracing::info!(%member, "a follower's disk is fast again"),
-                }
-            }
-        }
-        has_changed
-    }
-
-    /// Whether no write of `member` was late lately, as far as the leader knows.
-    pub(super) fn is_in_time(&self, member: u64) -> bool {
-        self.disks.speeds.followers.get(&member).is_none_or(|it| it.speed.late == 0)
-    }
-
     /// Whether the disk of `member` is not known to be slow.
     pub(crate) fn has_fast_disk(&self, member: MemberId) -> bool {
         !self.disks.speeds.slow.contains(&member)
-    }
-
-    /// Transfers leadership to a voter whose disk works, if this leader's disk is slow without being stuck.
-    pub(super) fn leave_a_slow_disk(&mut self) {
-        let timeout = u32::try_from(self.node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
-        let speeds = &self.disks.speeds;
-        if !speeds.own.is_late(timeout) || self.is_transferring() || !self.may_leave_disk() {
-            return;
-        }
-        let is_proven =
-            |id: u64| speeds.followers.get(&id).is_some_and(|it| it.speed.is_proven(timeout));
-        let successor = self.longest_log(|id, progress| progress.recent_active && is_proven(id));
-        if let Some(successor) = successor {
-            self.leave_disk_to(successor);
-        }
-    }
-
-    /// Whether the last transfer because of the disk is long ago, or has failed. So leadership does not go round where several
-    /// disks are slow in turn.
-    fn may_leave_disk(&self) -> bool {
-        let pause = 10 * self.node.raft.election_timeout() as u64;
-        let left = self.disks.speeds.left;
-        left.is_none_or(|(term, tick)| term == self.term() || self.clock.now >= tick + pause)
-    }
-
-    pub(super) fn leave_disk_to(&mut self, successor: MemberId) {
-        tracing::warn!(%successor, "transferring leadership: this member's disk is slow");
-        self.disks.speeds.left = Some((self.term(), self.clock.now));
-        self.disks.speeds.transfers += 1;
-        self.transfer_leader(successor);
     }
 }
 
@@ -233,7 +235,7 @@ mod tests {
 
     fn after(speed: &mut Speed, ticks: &[(Tick, u32)]) -> bool {
         for (tick, times) in ticks {
-            (0..*times).for_each(|_| _ = speed.note(*tick, TIMEOUT));
+            (0..*times).for_each(|_| _ = speed.record(*tick, TIMEOUT));
         }
         speed.is_slow
     }

@@ -15,11 +15,14 @@
 use raft::StateRole;
 use raft::eraftpb::Entry;
 use urd_base::ids::Index;
-use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
+use urd_wal::{Log, WriteNumber};
 
-use super::Driver;
+use super::node::Node;
+use super::proposals::ENTRY_HEAD_BYTES;
 use super::speeds::Speeds;
+use super::writes::LogWrites;
+use super::{Clock, Driver};
 
 /// Measurements of this member's disk and of its followers' disks.
 #[derive(Debug, Default)]
@@ -36,7 +39,7 @@ struct OldestWrite {
     ticks: u64,
     /// The last index of the log after half an election timeout.
     stuck_at: Option<Index>,
-    /// Whether a member with a working disk could take over at the last tick.
+    /// Whether a member with a working disk could lead at the last tick.
     had_successor: bool,
 }
 
@@ -51,62 +54,79 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn write_ticks(&self) -> u32 {
         u32::try_from(self.disks.oldest_write.ticks).unwrap_or(u32::MAX)
     }
+}
 
+impl Disks {
     /// Ticks raft-rs, unless the disk stalls.
-    pub(super) fn tick_raft(&mut self) {
-        self.observe_oldest_write();
-        let stalls = (1..self.clock.request_timeout).contains(&self.disks.oldest_write.ticks);
-        if !stalls || self.is_transferring() {
-            self.node.tick();
-        } else if self.node.raft.state == StateRole::Leader {
-            self.node.ping();
+    pub(super) fn tick(
+        &mut self,
+        node: &mut Node,
+        writes: &LogWrites,
+        log: &Log<impl Disk>,
+        clock: &Clock,
+    ) {
+        self.observe_oldest_write(node, writes.oldest(), log);
+        let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
+        if !stalls || node.raft.lead_transferee.is_some() {
+            node.tick();
+        } else if node.raft.state == StateRole::Leader {
+            node.ping();
         }
-        self.observe_speeds();
-        self.leave_a_stuck_disk();
-        self.leave_a_slow_disk();
+        self.speeds.observe(node, writes.durable(), self.oldest_write.ticks);
+        self.leave_a_stuck_disk(node, clock.now);
+        self.speeds.leave_a_slow_disk(node, clock.now);
     }
 
-    fn observe_oldest_write(&mut self) {
-        let oldest = self.writes.oldest();
-        let Some(write) = oldest.filter(|write| *write == self.disks.oldest_write.write) else {
+    fn observe_oldest_write(
+        &mut self,
+        node: &mut Node,
+        oldest: Option<WriteNumber>,
+        log: &Log<impl Disk>,
+    ) {
+        let Some(write) = oldest.filter(|write| *write == self.oldest_write.write) else {
             let write = oldest.unwrap_or_default();
-            self.disks.oldest_write = OldestWrite { write, ..OldestWrite::default() };
+            self.oldest_write = OldestWrite { write, ..OldestWrite::default() };
             return;
         };
-        let ticks = self.disks.oldest_write.ticks + 1;
-        let is_stuck = 2 * ticks >= self.node.raft.election_timeout() as u64;
-        let before = self.disks.oldest_write;
-        let stuck_at = before.stuck_at.or_else(|| is_stuck.then(|| self.last_index()));
-        self.disks.oldest_write = OldestWrite { write, ticks, stuck_at, ..before };
+        let ticks = self.oldest_write.ticks + 1;
+        let is_stuck = 2 * ticks >= node.raft.election_timeout() as u64;
+        let before = self.oldest_write;
+        let stuck_at =
+            before.stuck_at.or_else(|| is_stuck.then(|| Index(node.raft.raft_log.last_index())));
+        self.oldest_write = OldestWrite { write, ticks, stuck_at, ..before };
         if before.stuck_at.is_none() && is_stuck {
-            self.test_other_disks();
-        }
-    }
-
-    /// Proposes an empty entry, like that of a new leader. Followers with working disks acknowledge it.
-    fn test_other_disks(&mut self) {
-        let leads = self.node.raft.state == StateRole::Leader;
-        if leads && !self.is_alone() && !self.is_transferring() && self.has_room(1, 0) {
-            // Without it, the next proposal of a client is the test.
-            self.step_proposal(Entry::default()).ok();
+            test_other_disks(node, log);
         }
     }
 
     /// Transfers leadership if the disk is stuck: this leader cannot serve, although its heartbeats continue. A successor
     /// with a working disk must be there at two ticks in a row, because after a stall of a shared disk, the writes of other
     /// members may complete just before this one.
-    fn leave_a_stuck_disk(&mut self) {
-        let Some(stuck_at) = self.disks.oldest_write.stuck_at else { return };
-        if self.node.raft.state != StateRole::Leader || self.is_transferring() {
+    fn leave_a_stuck_disk(&mut self, node: &mut Node, now: u64) {
+        let Some(stuck_at) = self.oldest_write.stuck_at else { return };
+        if node.raft.state != StateRole::Leader || node.raft.lead_transferee.is_some() {
             return;
         }
-        let successor = self.longest_log(|id, progress| {
-            progress.recent_active && progress.matched > stuck_at.0 && self.is_in_time(id)
+        let successor = node.longest_log(|id, progress| {
+            progress.recent_active && progress.matched > stuck_at.0 && self.speeds.is_in_time(id)
         });
         let had_successor =
-            std::mem::replace(&mut self.disks.oldest_write.had_successor, successor.is_some());
+            std::mem::replace(&mut self.oldest_write.had_successor, successor.is_some());
         if let Some(successor) = successor.filter(|_| had_successor) {
-            self.leave_disk_to(successor);
+            self.speeds.leave_disk_to(node, now, successor);
         }
+    }
+}
+
+/// Proposes an empty entry, like that of a new leader. Followers with working disks acknowledge it.
+fn test_other_disks(node: &mut Node, log: &Log<impl Disk>) {
+    let leads = node.raft.state == StateRole::Leader;
+    if leads
+        && !node.is_alone()
+        && node.raft.lead_transferee.is_none()
+        && log.has_room(ENTRY_HEAD_BYTES)
+    {
+        // Without it, the next proposal of a client is the test.
+        node.step_proposal(Entry::default()).ok();
     }
 }

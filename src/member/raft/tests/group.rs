@@ -199,7 +199,7 @@ impl Group {
         self.nodes.get(&id).is_some_and(|node| node.running.is_some())
     }
 
-    fn note(&mut self, text: std::fmt::Arguments<'_>) {
+    fn record(&mut self, text: std::fmt::Arguments<'_>) {
         self.output.write_fmt(text).expect("a String grows");
         self.output.push('\n');
     }
@@ -207,7 +207,7 @@ impl Group {
     pub(super) fn tick(&mut self, id: u64) {
         let (late, again) = self.driver(id).tick();
         for (reason, proposal) in late {
-            self.note_given_up(id, &proposal, reason);
+            self.record_given_up(id, &proposal, reason);
         }
         if !again.is_empty() {
             self.read_index(id, again);
@@ -224,7 +224,7 @@ impl Group {
 
     fn read_index(&mut self, id: u64, readers: Vec<String>) {
         if let Err((unavailable, readers)) = self.driver(id).read_index(readers) {
-            self.note(format_args!("{id}: cannot read {}: {unavailable}", readers.join(" ")));
+            self.record(format_args!("{id}: cannot read {}: {unavailable}", readers.join(" ")));
         }
         self.work(id);
     }
@@ -240,7 +240,7 @@ impl Group {
         if let Err((unavailable, proposal)) = self.driver(id).propose(batch.finish(), proposal) {
             assert!(!unavailable.leaves_outcome_open(), "{id} did not propose {proposal}");
             self.refused.push((key.to_owned(), value.to_owned()));
-            self.note(format_args!("{id}: cannot {proposal}: {unavailable}"));
+            self.record(format_args!("{id}: cannot {proposal}: {unavailable}"));
         }
         self.work(id);
     }
@@ -253,7 +253,7 @@ impl Group {
         let context = driver.register_change(&batch.finish(), what.to_owned());
         if let Err(unavailable) = driver.propose_change(context.clone()) {
             driver.unregister_change(&context);
-            self.note(format_args!("{id}: cannot {what}: {unavailable}"));
+            self.record(format_args!("{id}: cannot {what}: {unavailable}"));
         }
         self.work(id);
     }
@@ -290,7 +290,7 @@ impl Group {
                 running.driver.log().prepared(prepared).ok();
             }
             match running.driver.advance(Waiting::Task).expect("a valid group") {
-                Some(output) => self.follow(id, output),
+                Some(output) => self.handle_output(id, output),
                 None if self.finish_write(id) => {}
                 None => break,
             }
@@ -311,7 +311,7 @@ impl Group {
         true
     }
 
-    fn follow(&mut self, id: u64, output: Output<String, String>) {
+    fn handle_output(&mut self, id: u64, output: Output<String, String>) {
         self.send(output.messages);
         for (message, view) in output.snapshots {
             self.snapshots.push((message.clone(), view));
@@ -322,7 +322,7 @@ impl Group {
         }
         for (proposal, outcomes) in output.outcomes {
             for outcome in outcomes {
-                self.note_outcome(id, &proposal, &outcome);
+                self.record_outcome(id, &proposal, &outcome);
             }
         }
         for proposal in output.not_applied {
@@ -330,10 +330,10 @@ impl Group {
                 panic!("only puts are bound to their term: {proposal}");
             };
             self.refused.push((key.to_owned(), value.to_owned()));
-            self.note(format_args!("{id}: {proposal} was not applied"));
+            self.record(format_args!("{id}: {proposal} was not applied"));
         }
         for (reason, proposal) in output.unknown_outcomes {
-            self.note_given_up(id, &proposal, reason);
+            self.record_given_up(id, &proposal, reason);
         }
         for reader in output.released_reads {
             let view = self.driver(id).publish();
@@ -343,10 +343,10 @@ impl Group {
                 revision.0 >= *needed,
                 "member {id} reads {reader} at revision {revision}, but {needed} was acknowledged before"
             );
-            self.note(format_args!("{id}: reads {reader} at {applied}"));
+            self.record(format_args!("{id}: reads {reader} at {applied}"));
         }
         if !output.failed_reads.is_empty() {
-            self.note(format_args!("{id}: retries read {}", output.failed_reads.join(" ")));
+            self.record(format_args!("{id}: retries read {}", output.failed_reads.join(" ")));
             if self.driver(id).can_read() {
                 let readers = output.failed_reads;
                 self.driver(id).read_index(readers).expect("a leader");
@@ -355,12 +355,12 @@ impl Group {
     }
 
     /// The outcome is unknown, so the error must leave it open.
-    fn note_given_up(&mut self, id: u64, proposal: &str, reason: Unavailable) {
+    fn record_given_up(&mut self, id: u64, proposal: &str, reason: Unavailable) {
         assert!(reason.leaves_outcome_open(), "{id} gave up on {proposal}: {reason}");
-        self.note(format_args!("{id}: gave up on {proposal}: {reason}"));
+        self.record(format_args!("{id}: gave up on {proposal}: {reason}"));
     }
 
-    fn note_outcome(&mut self, id: u64, proposal: &str, outcome: &Outcome) {
+    fn record_outcome(&mut self, id: u64, proposal: &str, outcome: &Outcome) {
         match outcome {
             Ok(response) => {
                 if let (Response::Put(put), ["put", key, value]) =
@@ -369,9 +369,9 @@ impl Group {
                     let revision = put.header.as_ref().expect("a header").revision;
                     self.acknowledged.push(((*key).to_owned(), (*value).to_owned(), revision));
                 }
-                self.note(format_args!("{id}: {proposal} done"));
+                self.record(format_args!("{id}: {proposal} done"));
             }
-            Err(rejected) => self.note(format_args!("{id}: {proposal} rejected: {rejected}")),
+            Err(rejected) => self.record(format_args!("{id}: {proposal} rejected: {rejected}")),
         }
     }
 
@@ -449,7 +449,7 @@ impl Group {
         let store = Store::open(opened).expect("a store");
         let running = self.running(to);
         running.driver.install_snapshot(message, store).expect("a wanted snapshot");
-        self.note(format_args!("{to}: installed a snapshot at {index}"));
+        self.record(format_args!("{to}: installed a snapshot at {index}"));
         self.work(to);
         true
     }

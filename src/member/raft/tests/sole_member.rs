@@ -169,7 +169,7 @@ fn entries_after_the_apply_limit_are_held_back() {
     driver.propose(put(0), 0).unwrap();
     settle(&mut driver);
     let applied = driver.publish().applied();
-    driver.set_apply_limit(Index(applied.0 + 1));
+    driver.apply_queue().set_limit(Index(applied.0 + 1));
     for proposal in 1..4 {
         driver.propose(put(proposal), proposal).unwrap();
     }
@@ -191,9 +191,9 @@ fn entries_after_the_apply_limit_are_held_back() {
             && outputs.iter().all(|output| output.released_reads.is_empty())
     );
 
-    driver.set_apply_limit(Index(applied.0 + 2));
+    driver.apply_queue().set_limit(Index(applied.0 + 2));
     assert_eq!(acknowledged(&settle(&mut driver)), [2]);
-    driver.set_apply_limit(Index(u64::MAX));
+    driver.apply_queue().set_limit(Index(u64::MAX));
     let outputs = settle(&mut driver);
     assert_eq!(acknowledged(&outputs), [3]);
     let released: Vec<u32> =
@@ -204,7 +204,7 @@ fn entries_after_the_apply_limit_are_held_back() {
 
     // After a crash, the next start applies the entries that were held back.
     let applied = driver.publish().applied();
-    driver.set_apply_limit(applied);
+    driver.apply_queue().set_limit(applied);
     driver.propose(put(4), 4).unwrap();
     assert!(acknowledged(&settle(&mut driver)).is_empty());
     assert_eq!(keys(&mut driver), 4);
