@@ -127,6 +127,10 @@ impl<W, R> Batches<W, R> {
     pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
         let Sent { bytes, waiters, .. } = self.sent.remove(key);
         (self.writes, self.bytes) = (self.writes - waiters.len(), self.bytes - bytes);
+        assert!(
+            !self.sent.is_empty() || !self.open.is_empty() || (self.writes, self.bytes) == (0, 0),
+            "invariant: without batches a shard counts no writes and no bytes"
+        );
         waiters
     }
 

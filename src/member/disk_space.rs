@@ -100,6 +100,7 @@ impl DiskSpace {
         log: &mut Log<D>,
         prepared: Prepared<D>,
     ) {
+        assert!(self.is_preparing, "invariant: one segment is prepared at a time");
         self.is_preparing = false;
         let Err(error) = log.prepared(prepared) else {
             self.set_full(None, |it| &mut it.is_log_full);

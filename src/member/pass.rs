@@ -119,6 +119,11 @@ impl<W: World> Member<W> {
 
     /// Notifies the parts, clients and peers that wait for what this pass has published.
     fn respond(&mut self, mut applied: Applied, next: &mut Next) {
+        // A client that has a response must find its write on every shard.
+        assert!(
+            self.driver.is_applying() || self.driver.published().applied() == self.driver.applied(),
+            "invariant: applied entries are published before the responses"
+        );
         let timing = self.measure_commit(&applied);
         if applied.has_member_changes {
             self.update_peer_connections();

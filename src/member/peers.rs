@@ -37,6 +37,7 @@ impl Peers {
     }
 
     pub(super) fn begin_pass(&mut self) {
+        debug_assert!(self.waiting.is_empty(), "invariant: the last pass has seen all events");
         (self.appended_entries, self.appended_bytes) = (0, 0);
     }
 

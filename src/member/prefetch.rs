@@ -74,6 +74,10 @@ impl Prefetch {
         self.is_on = world.is_short_of_memory(driver.published());
         self.forget_gone_entries(driver);
 
+        debug_assert!(
+            self.entries.begun.front().is_none_or(|it| it.index.0 == driver.applied().0 + 1),
+            "invariant: prefetched entries begin after the last applied one"
+        );
         let unseen = self.is_on.then(|| self.entries.next(driver.applied()));
         let held = self.entries.first_unready().or(unseen);
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));

@@ -53,6 +53,13 @@ impl Proposals {
         self.bytes -= batch.byte_len();
     }
 
+    fn check_counts(&self) {
+        assert!(
+            !self.queue.is_empty() || (self.requests, self.bytes) == (0, 0),
+            "invariant: an empty queue of proposals has no requests and no bytes"
+        );
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -89,6 +96,7 @@ impl Proposals {
             joined.batch.join(&next.batch);
             joined.parts.extend(next.parts);
         }
+        self.check_counts();
         Some(joined)
     }
 
@@ -119,6 +127,7 @@ impl Proposals {
         self.queue = left;
         let taken: VecDeque<Queued> = taken;
         taken.iter().for_each(|queued| self.uncount(&queued.batch));
+        self.check_counts();
         taken.into_iter().flat_map(|queued| queued.parts).collect()
     }
 
@@ -162,6 +171,11 @@ impl Proposals {
             return Ok(false);
         }
         let Queued { since, parts, batch } = queued;
+        debug_assert_eq!(
+            parts.iter().map(|part| part.requests).sum::<usize>(),
+            batch.len(),
+            "invariant: each request of an entry has one owner"
+        );
         let entry = batch.finish();
         let origin = Origin { queued: since, proposed: world.now(), entry: entry.clone() };
         let proposal = Proposal { parts, origin: Some(origin) };

@@ -60,6 +60,7 @@ pub(super) struct QuotaWatch {
 impl QuotaWatch {
     /// The request to disarm was applied, or its outcome is unknown.
     pub(super) fn disarmed(&mut self, now: Instant) {
+        debug_assert!(self.is_disarming, "invariant: a request to disarm has one outcome");
         self.is_disarming = false;
         self.disarm_from = Some(now + RETRY);
     }

@@ -108,6 +108,7 @@ impl<D: Disk> Snapshots<D> {
         driver: &mut MemberDriver<D>,
         installed: Installed,
     ) -> Result<(), Failure> {
+        assert!(self.is_installing, "invariant: raft has agreed to the installed snapshot");
         let Installed { message, engine } = installed;
         let store = Store::open(engine).map_err(|fault| Failure::Install(fault.to_string()))?;
         driver.install_snapshot(message, store)?;

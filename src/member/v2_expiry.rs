@@ -64,11 +64,13 @@ impl V2Expiry {
 
     /// The entry under way was applied.
     pub fn applied(&mut self) {
+        debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;
     }
 
     /// The outcome of the entry under way is unknown.
     pub fn failed(&mut self, now: Instant) {
+        debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;
         self.propose_from = Some(now + RETRY);
     }

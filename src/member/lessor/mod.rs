@@ -286,6 +286,7 @@ impl<A> Lessor<A> {
         let more = self.wheel.advance(tick, LEASE_TIMERS_PER_PASS, &mut due);
         for id in due {
             let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
+            debug_assert!(!lease.is_held, "invariant: a held lease has no timer");
             lease.timer = None;
             if lease.expires <= now {
                 self.expired.push_back(id);

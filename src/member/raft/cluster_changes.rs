@@ -67,9 +67,9 @@ impl ClusterChanges {
         self.members.front().is_none_or(|(change, write)| *change != index || is_durable(*write))
     }
 
-    /// The first membership change was applied.
-    pub(super) fn pop_applied(&mut self) {
-        self.members.pop_front();
+    /// Removes the first membership change, which was applied, and returns its index.
+    pub(super) fn pop_applied(&mut self) -> Option<Index> {
+        self.members.pop_front().map(|(index, _)| index)
     }
 
     /// Forgets all entries: the log restarts after a snapshot.

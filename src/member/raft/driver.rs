@@ -188,6 +188,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.retry_reads_of_former_leader(&mut output);
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
         self.retention.shrink_window(&mut self.node, &self.state);
+        assert!(
+            self.applied() <= self.committed(),
+            "invariant: only committed entries are applied"
+        );
         Ok(Some(output))
     }
 
@@ -199,9 +203,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (snapshot, applied) = (ready.snapshot().get_metadata().index, self.applied());
         assert!(
             snapshot == 0 || snapshot == applied.0,
-            "raft-rs has installed snapshot {snapshot}, but the store is at {applied}"
+            "invariant: raft-rs has installed snapshot {snapshot}, but the store is at {applied}"
         );
         let entries = ready.take_entries();
+        assert!(
+            entries.first().is_none_or(|first| first.index > applied.0),
+            "invariant: entries up to {applied} are applied, and never replaced"
+        );
         self.node.mut_store().append(&entries);
         self.changes.append(&entries);
         let has_vote = ready.hs().is_some_and(|state| self.writes.set_hard_state(state));
@@ -209,6 +217,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let must_write = ready.must_sync()
             || self.writes.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
         output.write = self.append(waiting, &entries, must_write)?;
+        debug_assert!(
+            entries.last().is_none_or(|last| last.index == self.log.last_index()),
+            "invariant: the log ends with the last entry of raft-rs"
+        );
         let newest = self.writes.newest();
         self.changes.record_commit_write(committed, newest);
         let barriers = Barriers {

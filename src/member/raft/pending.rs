@@ -108,7 +108,11 @@ impl<P> Pending<P> {
     ) {
         assert_eq!(
             id.sequence, self.last_sequence,
-            "proposals are added in the order of their ids"
+            "invariant: proposals are added in the order of their ids"
+        );
+        debug_assert!(
+            self.waiting.last_key_value().is_none_or(|(_, it)| it.tick <= tick && it.term <= term),
+            "invariant: ticks and terms of proposals never decrease"
         );
         self.waiting.insert(id.sequence, Waiting { tick, term, is_bound, proposal });
     }

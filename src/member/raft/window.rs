@@ -50,7 +50,7 @@ impl Window {
             .checked_sub(self.base.0 + 1)
             .expect("invariant: applied entries are never replaced");
         let keep = usize::try_from(keep).expect("invariant: the window fits in memory");
-        assert!(keep <= self.entries.len(), "a gap before entry {}", first.index);
+        assert!(keep <= self.entries.len(), "invariant: no gap before entry {}", first.index);
         for replaced in self.entries.drain(keep..) {
             self.bytes -= replaced.data.len();
         }
@@ -116,11 +116,11 @@ impl Window {
     fn check(&self) {
         debug_assert!(
             self.entries.front().is_none_or(|entry| entry.index == self.base.0 + 1),
-            "the first entry follows the base"
+            "invariant: the first entry follows the base"
         );
         debug_assert!(
             self.entries.back().is_none_or(|entry| entry.index == self.last()),
-            "indexes are consecutive"
+            "invariant: indexes are consecutive"
         );
     }
 }

@@ -138,6 +138,11 @@ impl ApplyQueue {
         let mut prepared = match self.first.take() {
             Some(prepared) => prepared,
             None => {
+                assert_eq!(
+                    entry.index,
+                    state.store().applied().0 + 1,
+                    "invariant: entries are applied without a gap"
+                );
                 replay::check_next(state.store(), entry)?;
                 let decode = || replay::decode_batch(entry.clone()).map(Arc::new);
                 let unprepared = || decode().map(|batch| Prepared { batch, look_ups: Vec::new() });
@@ -213,12 +218,21 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output: &mut Output<P, R>,
     ) -> Result<(), Fatal> {
         self.queue.bytes -= entry.data.len();
+        debug_assert!(
+            !self.queue.entries.is_empty() || self.queue.bytes == 0,
+            "invariant: an empty apply queue has no bytes"
+        );
         let proposal = self.pending.take(&entry.context);
         let former = self.pending.end_former_terms(entry.term);
         output.not_applied.extend(former.not_applied);
         output.unknown_outcomes.extend(former.unknown);
         if replay::is_conf_change(entry) {
-            self.changes.pop_applied();
+            let change = self.changes.pop_applied();
+            assert_eq!(
+                change,
+                Some(Index(entry.index)),
+                "invariant: each membership change in the log is tracked until it is applied"
+            );
             self.update_configuration(output)?;
         }
         let store = self.state.store();

@@ -87,6 +87,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// The next job of the engine. All applied entries must be published.
     pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+        assert!(!self.is_applying(), "invariant: no job begins within an entry");
+        debug_assert_eq!(
+            self.published().applied(),
+            self.applied(),
+            "invariant: a job begins after all applied entries are published"
+        );
         let job = self.state.for_jobs().next_job(wanted)?;
         if job.kind() == Kind::Checkpoint {
             let since = &mut self.since_checkpoint;

@@ -65,7 +65,11 @@ impl Retention {
                 continue;
             }
             let (index, view) = (message.get_snapshot().get_metadata().index, state.published());
-            assert_eq!(index, view.applied().0, "raft-rs orders the newest published view");
+            assert_eq!(
+                index,
+                view.applied().0,
+                "invariant: raft-rs orders the newest published view"
+            );
             let view = view.clone();
             self.keep_after(MemberId(message.to), Index(index));
             output.snapshots.push((message, view));
@@ -138,12 +142,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Replaces the store by the snapshot that `message` has announced, which is durable in the checkpoint file. No write,
     /// checkpoint or entry may be in progress.
     pub fn install_snapshot(&mut self, message: Message, store: Store) -> Result<(), Fatal> {
-        assert!(self.writes.is_empty(), "writes to the log are in flight");
-        assert!(!self.is_applying(), "an entry is applied in part");
+        assert!(self.writes.is_empty(), "invariant: no write to the log is in flight");
+        assert!(!self.is_applying(), "invariant: no entry is applied in part");
         let (applied, term) = (store.applied().0, store.term().0);
+        assert!(applied > self.applied().0, "invariant: a snapshot is ahead of the store");
+        debug_assert!(!self.engine().has_jobs(), "invariant: no job uses the replaced files");
         // Before the window restarts. Otherwise raft-rs would find that it has the snapshot's entries.
         self.node.step(message)?;
-        assert!(self.node.snap().is_some(), "raft-rs does not accept snapshot {applied}");
+        assert!(self.node.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
         self.node.mut_store().restart((applied, term));
         self.log.restart(applied);
         self.state.replace(store);

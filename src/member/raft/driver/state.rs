@@ -66,8 +66,17 @@ impl AppliedState {
     pub(super) fn publish(&mut self) -> bool {
         let has_changed = !self.store.is_applying() && std::mem::take(&mut self.has_changed);
         if has_changed {
+            assert!(
+                self.store.applied() >= self.published.applied(),
+                "invariant: readers never go back to an earlier entry"
+            );
             self.published = self.store.publish();
         }
+        debug_assert_eq!(
+            self.published.applied(),
+            self.store.applied(),
+            "invariant: an entry pauses only after all entries before it are published"
+        );
         has_changed
     }
 

@@ -76,7 +76,13 @@ impl LogWrites {
     pub(super) fn set_hard_state(&mut self, state: &HardState) -> bool {
         self.unwritten = Some(state.clone());
         let vote = (state.term, state.vote);
-        std::mem::replace(&mut self.vote, vote) != vote
+        let former = std::mem::replace(&mut self.vote, vote);
+        assert!(vote.0 >= former.0, "invariant: the term never decreases: {former:?} to {vote:?}");
+        assert!(
+            vote.0 > former.0 || former.1 == 0 || former == vote,
+            "invariant: a member votes once in a term: {former:?} to {vote:?}"
+        );
+        former != vote
     }
 
     pub(super) fn has_unwritten_hard_state(&self) -> bool {
@@ -90,11 +96,16 @@ impl LogWrites {
 
     /// A write has begun at the tick `now`.
     pub(super) fn begin(&mut self, write: WriteNumber, now: u64) {
+        assert!(write >= self.newest, "invariant: writes begin in the order of their numbers");
         (self.newest, self.newest_tick) = (write, now);
     }
 
     /// Adds a `Ready` that is durable with the newest write. Its `messages` wait for that.
     pub(super) fn push_ready(&mut self, ready: u64, has_vote: bool, messages: Vec<Message>) {
+        debug_assert!(
+            self.newest > self.durable,
+            "invariant: a `Ready` waits for a write in flight"
+        );
         let (write, ready) = (self.newest, Some(ready));
         self.in_flight.push_back(InFlight { write, ready, has_vote, messages });
     }
@@ -120,6 +131,8 @@ impl LogWrites {
     /// All writes up to `durable` are durable. Returns the number of the last durable `Ready`, if any is new, and the
     /// messages to send.
     pub(super) fn complete(&mut self, durable: WriteNumber) -> (Option<u64>, Vec<Message>) {
+        assert!(durable >= self.durable, "invariant: a durable write stays durable");
+        debug_assert!(durable <= self.newest, "invariant: only the driver writes to its log");
         self.durable = durable;
         let (mut ready, mut messages) = (None, Vec::new());
         while let Some(done) = self.in_flight.pop_front_if(|it| it.write <= durable) {
