@@ -7,12 +7,12 @@ use urd_store::{Outcome, auth};
 use crate::raft::pending::UnknownOutcome;
 use crate::waiters::{Proposal, Reader};
 
-/// See the module's page.
+/// Collects the outputs of the driver during a pass, for the responses at its end.
 #[derive(Default)]
 pub struct Applied {
     /// Proposals of this member.
     pub(super) outcomes: Vec<(Proposal, Vec<Outcome>)>,
-    /// Of other members' proposals.
+    /// Outcomes of other members' proposals.
     pub(super) other_outcomes: Vec<Vec<Outcome>>,
     pub(super) leases: Vec<LeaseChange>,
     pub(super) logins: Vec<auth::Change>,

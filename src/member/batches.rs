@@ -65,7 +65,7 @@ impl<W, R> Batches<W, R> {
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
     }
 
-    /// Whether half as many wait.
+    /// Whether the waiting writes, or their bytes, have reached half of the limit.
     pub fn is_busy(&self) -> bool {
         self.writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2

@@ -6,7 +6,7 @@ use urd_base::ids::{Index, MemberId};
 use urd_store::command::Batch;
 use urd_wal::disk::Disk;
 
-use crate::peer_request::ChangeAnswer;
+use crate::peer_request::ChangeResponse;
 use crate::raft::membership::{PeerStatus, ReconfigCheck};
 use crate::settings::Settings;
 use crate::waiters::MemberDriver;
@@ -18,7 +18,7 @@ pub(super) fn check_change(
     settings: &Settings,
     driver: &MemberDriver<impl Disk>,
     batch: &Bytes,
-) -> ChangeAnswer {
+) -> ChangeResponse {
     let Ok(batch) = Batch::decode(batch.clone()) else { return Err(Unavailable::NoLeader) };
     let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
     let own = settings.member;

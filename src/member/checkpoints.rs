@@ -18,10 +18,11 @@ const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
 /// Replaced files of this size are deleted after [`OBSOLETE_INTERVAL`].
 const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
-/// Entries slow down when the changes in memory are this many checkpoints, or when so many runs wait to be merged.
+/// Entries slow down when the changes in memory would fill this many checkpoints.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
+/// Entries slow down when this many runs wait to be merged.
 const RUNS: f64 = 32.0;
-/// The pause between two entries at twice these bounds, and the longest one.
+/// The pause between two entries at twice [`CHECKPOINTS_IN_MEMORY`] or [`RUNS`], and the longest one.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
@@ -30,7 +31,7 @@ pub(super) struct Checkpoints {
     /// Memory of unwritten changes after which a checkpoint begins.
     heap_bytes: u64,
     begun: Option<Instant>,
-    /// The last one found no space. The next one does not begin before this.
+    /// The last checkpoint found no space. The next one does not begin before this.
     not_before: Option<Instant>,
 }
 

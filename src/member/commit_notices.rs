@@ -15,12 +15,12 @@ use urd_base::ids::Index;
 /// carries it instead.
 const NOTICE_DELAY: Duration = Duration::from_micros(200);
 
-/// See the module's page.
+/// Appends without entries, held back in case the next entry carries the same commit index.
 #[derive(Default)]
 pub(super) struct CommitNotices {
-    /// The newest for each member.
+    /// The newest notice for each member.
     held: BTreeMap<u64, Message>,
-    /// Since when the oldest of them waits.
+    /// Since when the oldest held notice waits.
     since: Option<Instant>,
     /// The newest entry that another member forwarded.
     forwarded: Index,
@@ -40,7 +40,7 @@ impl CommitNotices {
         for message in messages {
             match message.get_msg_type() {
                 MessageType::MsgAppend if !message.entries.is_empty() => {
-                    // It reports the same.
+                    // This append carries the commit index of the held notice.
                     self.held.remove(&message.to);
                     self.sent = self.sent.max(Index(message.commit));
                 }

@@ -17,7 +17,7 @@ use crate::world::{Measurement, World};
 pub struct Requests {
     asked: AtomicU64,
     done: AtomicU64,
-    /// The last one that found no space.
+    /// The last request that found no space.
     failed: AtomicU64,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Defragmentation {
     requests: Arc<Requests>,
     /// The begin of the defragmentation under way, and the newest request that it is for.
     running: Option<(Instant, u64)>,
-    /// The request of one that has ended and is not reported yet, and whether it was completed.
+    /// The request of a defragmentation that has ended and is not reported yet, and whether it was completed.
     ended: Option<(u64, bool)>,
 }
 

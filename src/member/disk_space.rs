@@ -1,7 +1,7 @@
 //! Space on the disk: segments of the log that are prepared ahead, and what follows when the disk is full.
 //!
 //! The log prepares its next segment before it needs it, and a checkpoint that finds no space is repeated later. So the
-//! member notices a full disk while the log still has some room. From then on it reports that (`/readyz`, `/metrics`, its own
+//! member notices a full disk while the log still has free space. From then on it reports that (`/readyz`, `/metrics`, its own
 //! log). Reads continue. Writes continue until the last segment is full, then they are refused.
 //!
 //! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. A write to the log then
@@ -23,7 +23,7 @@ use crate::world::{Event, World, priority_of};
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 
-/// See the module's page.
+/// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]
 pub(super) struct DiskSpace {
     /// A segment is being prepared.
@@ -33,7 +33,7 @@ pub(super) struct DiskSpace {
     is_log_full: bool,
     /// Writes to the log wait for space.
     is_write_waiting: bool,
-    /// When these writes are repeated.
+    /// When the waiting writes are repeated.
     repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
     is_checkpoint_full: bool,
@@ -65,12 +65,12 @@ impl DiskSpace {
         self.is_log_full() || self.is_checkpoint_full
     }
 
-    /// Notes the result of a checkpoint: the error if it found no space.
+    /// Records the result of a checkpoint: the error if it found no space.
     pub(super) fn record_checkpoint(&mut self, full: Option<&dyn Display>) {
         self.set_full(full, |space| &mut space.is_checkpoint_full);
     }
 
-    /// Logs only when the disk becomes full, and when it has space again.
+    /// Sets one of the flags. Logs only when the disk becomes full, and when it has space again.
     fn set_full(&mut self, full: Option<&dyn Display>, flag: fn(&mut Self) -> &mut bool) {
         let was_full = self.is_full();
         *flag(self) = full.is_some();

@@ -36,7 +36,7 @@ struct PeerCall {
     responses: Vec<Option<LeaseResponse>>,
 }
 
-/// See the module's page.
+/// The lessor, and the requests about leases that wait for it or for the leader.
 pub(super) struct Leases {
     lessor: Lessor<Client>,
     /// The term in which the lessor began to lead.
@@ -108,7 +108,7 @@ impl Leases {
         }
     }
 
-    /// The same for requests of a peer.
+    /// Takes requests of a peer. This member was confirmed as the leader after they had arrived.
     pub(super) fn request_for_peer(
         &mut self,
         now: Instant,
@@ -121,12 +121,12 @@ impl Leases {
         }
     }
 
-    /// Notes requests that are sent to the leader. Returns their number.
+    /// Records requests that are sent to the leader. Returns their number.
     pub(super) fn forward(&mut self, shard: usize, keys: Vec<Key>) -> usize {
         self.forwarded.insert((shard, keys))
     }
 
-    /// Notes a response for a peer. Returns all responses of its call if this was the last.
+    /// Records a response for a peer. Returns all responses of its call if this was the last.
     fn complete(
         &mut self,
         call: usize,
@@ -192,7 +192,7 @@ impl Leases {
             world.measure(Measurement::LeasesRenewed(renewed));
         }
         let mut responses: Vec<Vec<(Key, LeaseResponse)>> = Vec::new();
-        for (client, response) in self.lessor.take_answers() {
+        for (client, response) in self.lessor.take_responses() {
             let (shard, key) = match client {
                 Client::Shard { shard, key } => (shard, key),
                 Client::Peer { call, position } => {

@@ -1,28 +1,39 @@
 //! One member of the cluster: raft, the log and the store, and everything that it decides.
 //!
 //! The server and the simulator run the same code. Each gives it a [`World`]: time, disk, peers and shards. Nothing here
-//! waits, reads a clock or opens a socket.
+//! waits, reads a clock or opens a socket. The crate may know the store, the engine, the log and raft-rs, but no executor,
+//! network or API.
+//!
+//! # What always holds
+//!
+//! - An entry is durable on a quorum before it is applied, applied before it is published, and published before a response
+//!   depends on it. This gives the order of a pass.
+//! - Entries are applied once and without a gap. An applied entry is never replaced, and a part of one is never published.
+//! - The term never decreases, and a member votes once in a term. A vote or an acknowledgement leaves after it is durable.
+//! - The same events and the same responses of the [`World`] give the same run.
+//!
+//! Invalid input of a peer or a disk is ignored, refused, or ends the member with a [`Failure`]. A failed assertion is a bug.
+//!
+//! [`Member`] only routes events and orders the steps. Each part owns its state, and gets the world, the settings and the
+//! [driver](raft) as arguments.
 //!
 //! # A pass
 //!
-//! The owner hands over what has happened ([`Member::receive`]), then runs a pass ([`Member::pass`]):
+//! The owner delivers events ([`Member::receive`]), then runs a pass ([`Member::pass`]):
 //!
 //! 1. Step the messages of peers, as far as the log has room for their entries ([`peers`]).
 //! 2. Request one read index for all reads that wait ([`reads`]).
 //! 3. Queue what this member proposes itself: expired leases ([`leases`]), expired nodes of v2 ([`v2_expiry`]), changes of
 //!    the members ([`membership`]).
-//! 4. Join queued batches into one entry, if the disk is idle or the queue is worth another write ([`proposals`]).
-//! 5. Drive raft until it has nothing to do ([`Member::drive`]): send messages, write entries to the log, apply what is
-//!    committed.
-//! 6. Publish the new data. Then respond: a client that has a response finds its write published on every shard.
+//! 4. Replicate: join queued batches into one entry, if the disk is idle or the queue is worth another write ([`proposals`]).
+//!    Drive raft until it has nothing to do: send messages, write entries to the log, apply what is committed.
+//! 5. Publish the new data.
+//! 6. Respond: a client that has a response finds its write published on every shard.
 //! 7. Start background work: prepare a segment of the log, run the engine's jobs ([`upkeep`]), install a snapshot
 //!    ([`snapshots`]).
 //!
-//! The rule that gives the order: an entry is durable on a quorum before it is applied, applied before it is published, and
-//! published before anybody has a response that depends on it.
-//!
 //! A pass applies a bounded amount of work ([`Bounds::apply_work`]) for a bounded time, so a long entry takes many passes. These
-//! send heartbeats and write entries as usual, but publish no data, and leave out the work on the store in step 7.
+//! send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7.
 
 mod applied;
 pub mod batches;
@@ -93,7 +104,7 @@ use crate::upkeep::Upkeep;
 use crate::v2_expiry::V2Expiry;
 use crate::waiters::{Owner, Part, Purpose};
 
-/// See the module's page.
+/// One member of the cluster. Its owner calls [`Member::receive`], [`Member::pass`] and [`Member::tick`].
 pub struct Member<W: World> {
     world: W,
     settings: Settings,
@@ -151,7 +162,7 @@ impl<W: World> Member<W> {
         Ok(member)
     }
 
-    /// Takes over what has happened. The next pass acts on it.
+    /// Records an event. The next pass acts on it.
     ///
     /// # Errors
     /// The member has to end.
@@ -167,11 +178,8 @@ impl<W: World> Member<W> {
             Event::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
             Event::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
             Event::SnapshotInstalled(installed) => {
-                self.snapshots.finish_install(
-                    world,
-                    driver,
-                    *installed.map_err(Failure::Install)?,
-                )?;
+                let installed = installed.map_err(Failure::Install)?;
+                self.snapshots.finish_install(world, driver, *installed)?;
             }
             Event::SnapshotDiscarded => {
                 world.end_snapshot(Err("this member has received the entries meanwhile".to_owned()))
@@ -196,7 +204,7 @@ impl<W: World> Member<W> {
             }
             Request::ReadIndex { key } => self.reads.push(now, Purpose::Reads { shard, key }),
             Request::Leases(requests) => self.reads.push(now, Purpose::Leases { shard, requests }),
-            // The pass looks for new ones.
+            // The next pass finds the request in the shared counter.
             Request::Defragment => {}
             Request::Drained => self.stopping.count_drained(),
         }
@@ -226,13 +234,8 @@ impl<W: World> Member<W> {
         let late = self.reads.take_overdue(now, timeout);
         self.world.measure(Measurement::ReadsFailed(late.len()));
         for reader in late {
-            end_read(
-                &self.world,
-                &self.driver,
-                &mut self.leases,
-                reader,
-                Err(Unavailable::TimedOut),
-            );
+            let outcome = Err(Unavailable::TimedOut);
+            end_read(&self.world, &self.driver, &mut self.leases, reader, outcome);
         }
         let late = self.proposals.take_overdue(now, timeout);
         self.fail(late, Unavailable::TimedOut);
@@ -354,7 +357,6 @@ impl<W: World> Member<W> {
         &self.settings
     }
 
-    /// The surroundings of the member.
     pub fn world(&self) -> &W {
         &self.world
     }

@@ -15,7 +15,7 @@ use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
 use crate::disk_space::DiskSpace;
-use crate::peer_request::{ChangeAnswer, PeerRequest, PeerResponse};
+use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
 use crate::priority::Priorities;
 use crate::promotion::Promotion;
 use crate::raft::upgrade::Upgrade;
@@ -24,7 +24,7 @@ use crate::transfers::Transfers;
 use crate::waiters::{Key, MemberDriver, Proposal, Ticket};
 use crate::world::{RequestId, Response, World};
 
-/// See the module's page.
+/// Membership changes that wait to be proposed, and whether this member was removed.
 pub(super) struct Membership {
     /// This member was removed from the cluster.
     is_removed: bool,
@@ -197,7 +197,7 @@ impl Membership {
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
         number: usize,
-        outcome: ChangeAnswer,
+        outcome: ChangeResponse,
     ) {
         let Some((mut change, context)) = self.forwarded.try_remove(number) else {
             return;
@@ -296,7 +296,7 @@ fn propose_change_of_peer(
     settings: &Settings,
     driver: &mut MemberDriver<impl Disk>,
     context: &Bytes,
-) -> ChangeAnswer {
+) -> ChangeResponse {
     let batch = driver.change_batch(context).ok_or(Unavailable::NoLeader)?;
     check_change(world, settings, driver, &batch)?;
     driver.propose_change(context.clone())
@@ -307,7 +307,7 @@ fn refuse_change(world: &impl World, change: &Change, unavailable: Unavailable) 
     world.respond(change.shard, Response::Failed { key, unavailable });
 }
 
-fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeAnswer) {
+fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeResponse) {
     world.respond_to_peer(ticket, PeerResponse::ChangeMembers(outcome));
 }
 

@@ -241,7 +241,7 @@ impl<W: World> Member<W> {
                 self.driver.apply_queue().grant_turn();
             }
             let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
-            // These do not depend on this member's disk. Most are a leader's new entries.
+            // These messages do not depend on this member's disk. Most are a leader's new entries.
             let messages = self.notices.hold_back(ready.messages, self.world.now());
             let has_messages = !messages.is_empty();
             self.world.require_version(self.driver.required_version());
@@ -260,7 +260,7 @@ impl<W: World> Member<W> {
             applied.not_applied.extend(ready.not_applied);
             applied.lost.extend(ready.unknown_outcomes);
             applied.readable.extend(ready.released_reads);
-            // Their leader is gone. They are requested again as soon as there is a new one.
+            // The leader of these reads is gone. They are requested again as soon as there is a new one.
             self.reads.extend(ready.failed_reads);
         }
     }
@@ -291,7 +291,7 @@ impl<W: World> Member<W> {
         (now, took.duration)
     }
 
-    /// Responds to those whose requests were applied or lost, and whose reads may go on.
+    /// Responds to the owners of proposals that were applied or lost, and of reads that may go on.
     fn respond_to_waiters(&mut self, applied: Applied, timing: (Instant, Duration)) {
         if !applied.logins.is_empty() {
             self.world.follow_logins(applied.logins);

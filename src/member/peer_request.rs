@@ -1,6 +1,6 @@
 //! Requests that members send each other beside raft's messages, and their responses, as bytes.
 //!
-//! Little-endian. The sender may run a later version of the program: a request of an unknown kind gets an error, and after an
+//! Little-endian. The sender may run a later release: a request of an unknown kind gets an error, and after an
 //! unknown reason the caller retries.
 //!
 //! ```text
@@ -37,7 +37,7 @@ pub enum Kind {
     Hash = 3,
     /// For the members of the cluster. A process that is about to join may send it.
     Members = 4,
-    /// For a [`MemberReport`](urd::api::member_report::MemberReport).
+    /// For a `MemberReport`.
     Report = 5,
     /// For what a member under [repair](super::repair) lacks.
     Repair = 6,
@@ -71,7 +71,7 @@ pub enum PeerRequest {
 pub enum PeerResponse {
     /// One for each request.
     Leases(Vec<LeaseResponse>),
-    ChangeMembers(ChangeAnswer),
+    ChangeMembers(ChangeResponse),
     /// `None` if the member does not have it.
     Repair(Option<Bytes>),
 }
@@ -99,8 +99,8 @@ impl PeerRequest {
 impl PeerResponse {
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Leases(responses) => encode_lease_answers(responses),
-            Self::ChangeMembers(outcome) => encode_change_answer(*outcome),
+            Self::Leases(responses) => encode_lease_responses(responses),
+            Self::ChangeMembers(outcome) => encode_change_response(*outcome),
             Self::Repair(bytes) => bytes.clone().unwrap_or_default(),
         }
     }
@@ -108,8 +108,8 @@ impl PeerResponse {
     /// `None` if the response to a request of this kind is malformed.
     pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
         match kind {
-            Kind::Leases => decode_lease_answers(body).map(Self::Leases),
-            Kind::ChangeMembers => decode_change_answer(&body).map(Self::ChangeMembers),
+            Kind::Leases => decode_lease_responses(body).map(Self::Leases),
+            Kind::ChangeMembers => decode_change_response(&body).map(Self::ChangeMembers),
             Kind::Repair => Some(Self::Repair(Some(body).filter(|body| !body.is_empty()))),
             Kind::Hash | Kind::Members | Kind::Report | Kind::Differs | Kind::Rejoin => None,
         }
@@ -158,10 +158,10 @@ const REASONS: [Unavailable; 9] = [
     Unavailable::LearnerNotReady,
 ];
 
-fn encode_lease_answers(answers: &[LeaseResponse]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(answers.len() * ENTRY_BYTES);
-    for answer in answers {
-        let (kind, seconds) = match answer {
+fn encode_lease_responses(responses: &[LeaseResponse]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(responses.len() * ENTRY_BYTES);
+    for response in responses {
+        let (kind, seconds) = match response {
             Ok(None) => (0, 0),
             Ok(Some(seconds)) => (1, *seconds),
             Err(reason) => (2 + reason_number(*reason), 0),
@@ -172,20 +172,20 @@ fn encode_lease_answers(answers: &[LeaseResponse]) -> Bytes {
     bytes.freeze()
 }
 
-fn decode_lease_answers(mut bytes: Bytes) -> Option<Vec<LeaseResponse>> {
+fn decode_lease_responses(mut bytes: Bytes) -> Option<Vec<LeaseResponse>> {
     if !bytes.len().is_multiple_of(ENTRY_BYTES) {
         return None;
     }
-    let mut answers = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
+    let mut responses = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
     while bytes.has_remaining() {
         let (kind, seconds) = (bytes.get_u8(), bytes.get_i64_le());
-        answers.push(match kind {
+        responses.push(match kind {
             0 => Ok(None),
             1 => Ok(Some(seconds)),
             reason => Err(reason_of(reason - 2)),
         });
     }
-    Some(answers)
+    Some(responses)
 }
 
 fn reason_of(number: u8) -> Unavailable {
@@ -201,16 +201,16 @@ fn reason_number(reason: Unavailable) -> u8 {
 }
 
 /// Whether a change of the members was proposed, or why not.
-pub type ChangeAnswer = Result<(), Unavailable>;
+pub type ChangeResponse = Result<(), Unavailable>;
 
-fn encode_change_answer(answer: ChangeAnswer) -> Bytes {
-    match answer {
+fn encode_change_response(response: ChangeResponse) -> Bytes {
+    match response {
         Ok(()) => Bytes::new(),
         Err(reason) => Bytes::copy_from_slice(&[reason_number(reason)]),
     }
 }
 
-fn decode_change_answer(bytes: &[u8]) -> Option<ChangeAnswer> {
+fn decode_change_response(bytes: &[u8]) -> Option<ChangeResponse> {
     match *bytes {
         [] => Some(Ok(())),
         [number] => Some(Err(reason_of(number))),
@@ -259,9 +259,9 @@ mod tests {
             assert!(cut_short.is_none_or(|found| found.len() < requests.len()));
         }
         assert_eq!(PeerRequest::decode(kind, bytes), Some(PeerRequest::Leases(requests)));
-        let mut answers: Vec<LeaseResponse> = vec![Ok(None), Ok(Some(60))];
-        answers.extend(REASONS.map(Err));
-        let response = PeerResponse::Leases(answers);
+        let mut responses: Vec<LeaseResponse> = vec![Ok(None), Ok(Some(60))];
+        responses.extend(REASONS.map(Err));
+        let response = PeerResponse::Leases(responses);
         let bytes = response.encode();
         assert_eq!(PeerResponse::decode(kind, bytes.clone()), Some(response));
         assert_eq!(PeerResponse::decode(kind, bytes.slice(1..)), None);
@@ -269,22 +269,22 @@ mod tests {
 
     #[test]
     fn responses_to_changes_survive_the_wire() {
-        let mut answers: Vec<ChangeAnswer> = vec![Ok(())];
-        answers.extend(REASONS.map(Err));
-        for answer in answers {
-            assert_eq!(decode_change_answer(&encode_change_answer(answer)), Some(answer));
+        let mut responses: Vec<ChangeResponse> = vec![Ok(())];
+        responses.extend(REASONS.map(Err));
+        for response in responses {
+            assert_eq!(decode_change_response(&encode_change_response(response)), Some(response));
         }
-        let lost = encode_change_answer(Err(Unavailable::LeaderFailed));
-        assert_eq!(decode_change_answer(&lost), Some(Err(Unavailable::TimedOut)));
-        assert_eq!(decode_change_answer(&[200]), Some(Err(Unavailable::NoLeader)));
-        assert_eq!(decode_change_answer(&[1, 1]), None);
+        let lost = encode_change_response(Err(Unavailable::LeaderFailed));
+        assert_eq!(decode_change_response(&lost), Some(Err(Unavailable::TimedOut)));
+        assert_eq!(decode_change_response(&[200]), Some(Err(Unavailable::NoLeader)));
+        assert_eq!(decode_change_response(&[1, 1]), None);
     }
 
     #[test]
     fn unknown_bytes_are_refused() {
         assert_eq!(decode_leases(Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0])), None);
         assert_eq!(
-            decode_lease_answers(Bytes::from_static(&[99, 0, 0, 0, 0, 0, 0, 0, 0])),
+            decode_lease_responses(Bytes::from_static(&[99, 0, 0, 0, 0, 0, 0, 0, 0])),
             Some(vec![Err(Unavailable::NoLeader)]),
             "a reason of a later version"
         );

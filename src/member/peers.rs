@@ -16,7 +16,7 @@ use crate::world::PeerEvent;
 /// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
 const STEP_BYTES_PER_PASS: usize = 8 << 20;
 
-/// See the module's page.
+/// Events from other members that no pass has handled yet.
 #[derive(Default)]
 pub(super) struct Peers {
     events: VecDeque<PeerEvent>,

@@ -4,8 +4,8 @@
 //! view. The entry is not applied before that is done. It happens in two cases:
 //!
 //! - The log shard is [dedicated](limits::is_log_shard_dedicated), and the entry is large.
-//! - Memory is short ([`World::is_short_of_memory`]). The engine's files are mapped, so a thread that touches a missing page
-//!   waits for the disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
+//! - There is memory pressure ([`World::is_short_of_memory`]). The engine's files are mapped, so a page fault waits for the
+//!   disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -45,7 +45,7 @@ enum Progress {
     Done,
 }
 
-/// See the module's page.
+/// Tracks the entries and leases that other threads prepare.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
     is_on: bool,
@@ -54,7 +54,7 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    /// Whether memory is short.
+    /// Whether the member is under memory pressure.
     pub(super) fn is_on(&self) -> bool {
         self.is_on
     }
@@ -73,7 +73,6 @@ impl Prefetch {
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
         self.is_on = world.is_short_of_memory(driver.published());
         self.forget_gone_entries(driver);
-
         debug_assert!(
             self.entries.begun.front().is_none_or(|it| it.index.0 == driver.applied().0 + 1),
             "invariant: prefetched entries begin after the last applied one"
@@ -120,8 +119,7 @@ impl Prefetch {
         }
     }
 
-    /// Whether the pages of the `due` leases are in memory. If not, starts to read them. A pass
-    /// follows when it is done.
+    /// Whether the pages of the `due` leases are in memory. If not, starts to read them. A pass follows when that is done.
     pub(super) fn has_leases(
         &mut self,
         world: &impl World,
@@ -205,7 +203,7 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     Prepared { batch, look_ups }
 }
 
-/// Returns the number of parts.
+/// Has another thread decode a large entry and look up its keys. Returns the number of parts: 0 or 1.
 fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) -> usize {
     if entry.data.len() < settings.bounds.prepared_bytes {
         return 0;
@@ -222,7 +220,7 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
     1
 }
 
-/// Returns the number of parts that are read at the same time.
+/// Has other threads read the pages of an entry. Returns the number of parts that are read at the same time.
 fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
     let (index, term) = (Index(entry.index), Term(entry.term));
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());

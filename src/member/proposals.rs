@@ -24,7 +24,7 @@ pub(super) struct Queued {
     batch: BatchBuilder,
 }
 
-/// See the module's page.
+/// The queue of batches that are not proposed yet.
 #[derive(Default)]
 pub(super) struct Proposals {
     queue: VecDeque<Queued>,

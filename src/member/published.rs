@@ -17,7 +17,7 @@ pub struct Published {
     pub committed: Index,
     /// Sizes of the store.
     pub sizes: Statistics,
-    /// The disk has no room for the log or the next checkpoint, so this member rejects writes.
+    /// The disk has no free space for the log or the next checkpoint, so this member rejects writes.
     pub is_disk_full: bool,
     /// Members whose disks are slow: this one, and on the leader others.
     pub slow_disks: Arc<[MemberId]>,

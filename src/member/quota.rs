@@ -1,4 +1,4 @@
-//! `--quota-backend-bytes`: warns before the quota is used up, and disarms the NOSPACE alarm once there is room again
+//! `--quota-backend-bytes`: warns before the quota is used up, and disarms the NOSPACE alarm once there is free space
 //! (`--auto-disarm`).
 //!
 //! `api::quota` raises the alarm for the member whose data exceed its quota. Only that member knows its quota and its size,
@@ -45,13 +45,13 @@ impl Quota {
     }
 }
 
-/// See the module's page.
+/// When to warn about the quota, and when to disarm the NOSPACE alarm.
 #[derive(Debug, Default)]
 pub(super) struct QuotaWatch {
     is_nearly_used: bool,
     /// The first look at the quota, a moment after the start.
     begun: Option<Instant>,
-    /// Whether there was no room at any time since the start.
+    /// Whether there was no free space at any time since the start.
     was_full: bool,
     is_disarming: bool,
     disarm_from: Option<Instant>,
@@ -65,7 +65,7 @@ impl QuotaWatch {
         self.disarm_from = Some(now + RETRY);
     }
 
-    /// Notes how much is in use. Returns whether the quota is nearly used up, if that has changed.
+    /// Records how much is in use. Returns whether the quota is nearly used up, if that has changed.
     fn update_usage(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
         let percentage = if self.is_nearly_used { WARNING_OVER } else { WARNING };
         let is_so = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);

@@ -12,7 +12,7 @@ pub struct Settings {
     pub member: MemberId,
     /// Number of shards.
     pub shards: usize,
-    /// The highest cluster version that this program understands.
+    /// The highest cluster version that this binary understands.
     pub understands: Version,
     /// How long a request may take before it fails.
     pub request_timeout: Duration,
@@ -41,11 +41,11 @@ pub struct Settings {
 pub struct Bounds {
     pub entry_bytes: usize,
     pub entry_requests: usize,
-    /// See [`limits::APPLY_WORK_PER_PASS`]. At least 1.
+    /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At least 1.
     pub apply_work: usize,
     /// Memory of unwritten changes after which a checkpoint begins.
     pub heap_bytes: u64,
-    /// The size from which an entry is worth waking another thread to [prepare](prefetch) it.
+    /// The size from which an entry is worth waking another thread to [prepare](crate::prefetch) it.
     pub prepared_bytes: usize,
 }
 

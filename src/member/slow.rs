@@ -26,7 +26,7 @@ impl SlowEntry {
         Some((command.clone(), self.stages))
     }
 
-    /// The same entry, for the shard whose requests begin at `first`.
+    /// A copy for the shard whose requests begin at `first`.
     pub(super) fn starting_at(&self, first: usize) -> Box<Self> {
         Box::new(Self { first, ..self.clone() })
     }

@@ -32,7 +32,7 @@ use crate::world::{Event, Installed, Measurement, World};
 
 pub use crate::world::Arrived;
 
-/// See the module's page.
+/// The snapshot that this member has received and not installed yet, and those that it has offered for repairs.
 pub(super) struct Snapshots<D: Disk> {
     arrived: Option<Box<Arrived<D>>>,
     is_installing: bool,

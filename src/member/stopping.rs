@@ -1,4 +1,4 @@
-//! An orderly stop: connections drain, the remaining TTLs of leases are saved, another member takes over, and a checkpoint
+//! An orderly stop: connections drain, the remaining TTLs of leases are saved, leadership is transferred, and a checkpoint
 //! spares the next start most of the log. Each step has a time limit. Together they stay below the 30 s that Kubernetes gives
 //! a process.
 
@@ -14,8 +14,8 @@ use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
 use crate::world::{World, priority_of};
 
-/// How long a shutdown waits for a checkpoint. The sum of this, the two limits above and the time for closing sockets is
-/// below 30 s, after which Kubernetes kills a process.
+/// How long a shutdown waits for a checkpoint. The sum of this, the limits for draining and for the transfer, and the time for
+/// closing sockets is below 30 s, after which Kubernetes kills a process.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a leader that shuts down waits until another member leads. Two election timeouts if that is less.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,13 +36,13 @@ pub(super) struct Stopping {
     pub(super) drained: usize,
     /// The checkpoints of leases were ordered.
     has_saved_leases: bool,
-    /// How long this member waits for another leader.
+    /// Until when this member waits for another leader.
     transfer_until: Option<Instant>,
-    /// How long it waits for a checkpoint of the data.
+    /// Until when this member waits for a checkpoint of the data.
     checkpoint_until: Option<Instant>,
-    /// That checkpoint was ordered.
+    /// The last checkpoint was ordered.
     has_checkpoint: bool,
-    /// There was no time or no room for it.
+    /// There was no time or no free space for the last checkpoint.
     has_no_checkpoint: bool,
     /// The last step needs a pass.
     pub(super) needs_pass: bool,
@@ -75,7 +75,7 @@ impl Stopping {
         leases.is_settled()
     }
 
-    /// Whether another member leads, or none takes over in time. The first call begins the transfer.
+    /// Whether another member leads, or the transfer has timed out. The first call begins the transfer.
     pub(super) fn has_transferred(
         &mut self,
         world: &impl World,
@@ -94,7 +94,7 @@ impl Stopping {
         now >= until
     }
 
-    /// Whether the next start has little of the log to replay, or there was no time or room for a checkpoint. Orders one
+    /// Whether the next start has little of the log to replay, or there was no time or space for a checkpoint. Orders one
     /// checkpoint at most: a follower of a busy leader gets new entries all the while.
     pub(super) fn has_last_checkpoint(
         &mut self,

@@ -6,7 +6,7 @@ use urd_base::ids::Index;
 
 use super::write_times::WriteTimes;
 
-/// See the module's page.
+/// Measurements of log writes and commits, and the time limit of the current pass.
 pub(super) struct Timings {
     pub(super) writes: WriteTimes,
     pub(super) commit: Commit,

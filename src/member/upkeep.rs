@@ -25,7 +25,7 @@ pub(super) struct Upkeep<D> {
     pub(super) space: DiskSpace,
     pub(super) quota: QuotaWatch,
     pub(super) checkpoints: Checkpoints,
-    /// Somebody waits for a checkpoint.
+    /// A stop waits for a checkpoint.
     pub(super) wants_checkpoint: bool,
     /// The last merge found no space. The next one does not begin before this.
     merges_from: Option<Instant>,
@@ -61,10 +61,8 @@ impl<D: Disk> Upkeep<D> {
         }
         let pending = driver.pending_compaction();
         let compacted = pending.filter(|target| !world.has_watchers_before(*target));
-
         loop {
             let (since, sizes) = (driver.log_since_checkpoint(), driver.statistics());
-
             let wanted = Wanted {
                 checkpoint: self.wants_checkpoint || self.checkpoints.is_due(now, since, &sizes),
                 compacted: compacted.map(|revision| revision.0.cast_unsigned()),

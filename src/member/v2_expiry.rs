@@ -16,9 +16,9 @@ use urd_store::v2::Expiry;
 /// How long to wait after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// See the module's page.
+/// Proposes the expiry of v2 nodes, one entry at a time.
 #[derive(Debug)]
-pub struct V2Expiry {
+pub(crate) struct V2Expiry {
     /// `--v2-history`.
     history: u64,
     /// When the first node expires, in nanoseconds of Unix time, as of the index `as_of`.
@@ -31,12 +31,12 @@ pub struct V2Expiry {
 
 impl V2Expiry {
     /// `history` is the number of events that the store keeps.
-    pub fn new(history: u64) -> Self {
+    pub(crate) fn new(history: u64) -> Self {
         Self { history, first: None, as_of: None, under_way: false, propose_from: None }
     }
 
     /// Looks up the first node to expire in the newest view, if it may have changed.
-    pub fn update_first(&mut self, view: &View) {
+    pub(crate) fn update_first(&mut self, view: &View) {
         // Each change of an expiration changes the index, too.
         if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
             self.first = view.v2_first_expiration();
@@ -50,7 +50,7 @@ impl V2Expiry {
     }
 
     /// The next entry, if one is due. Its outcome goes to [`V2Expiry::applied`] or [`V2Expiry::failed`].
-    pub fn propose(&mut self, now: Instant, unix: i64) -> Option<BatchBuilder> {
+    pub(crate) fn propose(&mut self, now: Instant, unix: i64) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now, unix) {
             return None;
         }
@@ -63,13 +63,13 @@ impl V2Expiry {
     }
 
     /// The entry under way was applied.
-    pub fn applied(&mut self) {
+    pub(crate) fn applied(&mut self) {
         debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;
     }
 
     /// The outcome of the entry under way is unknown.
-    pub fn failed(&mut self, now: Instant) {
+    pub(crate) fn failed(&mut self, now: Instant) {
         debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;
         self.propose_from = Some(now + RETRY);

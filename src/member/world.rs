@@ -53,7 +53,7 @@ pub enum Request {
     Leases(Vec<(Key, LeaseRequest)>),
     /// Transfer leadership. The response is [`Response::LeaderMoved`].
     MoveLeader { key: Key, to: MemberId },
-    /// A defragmentation was added to [`Requests`](super::defragmentation::Requests).
+    /// A defragmentation was added to [`Requests`](crate::defragmentation::Requests).
     Defragment,
     /// The shard has responded to all its calls and closed its connections.
     Drained,

@@ -1,7 +1,7 @@
 //! Decides whether the member's thread waits for a small write, or leaves it to a task.
 //!
 //! A write that the thread waits for completes in the thread. A write in a task also needs a worker of the kernel, which
-//! flushes the disk's cache and must be scheduled up to three times. If other processes keep the processors busy, the
+//! flushes the disk's cache and must be scheduled up to three times. If other processes keep the CPUs busy, the
 //! worker waits for a tick of the scheduler (4 ms) each time, and writes take several times as long. On a slow disk both
 //! ways take the same time, and a waiting thread would only delay other requests.
 
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use urd_wal::Waiting;
 
-/// If writes take longer, the shard still blocks for one write in this interval, to measure whether that is faster.
+/// While writes are slow, the shard still blocks for one write in this interval, to measure whether that is faster.
 const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The log shard blocks during the write of a lone request if writes typically take less than this.
 const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
@@ -41,7 +41,7 @@ impl WriteTimes {
             || now.duration_since(self.waited) >= LONE_WRITE_TRIAL_INTERVAL
     }
 
-    /// Notes the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
+    /// Records the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
     /// thread's typical duration, and a slow write in the thread raises the task's.
     pub(super) fn record(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
         let (thread, task) = (self.thread.0, self.task.0);

@@ -90,9 +90,9 @@ struct UnderWay {
     expired: Vec<LeaseId>,
 }
 
-/// See the module's page. `A` identifies the sender of a request.
+/// Times the leases on the leader. `A` identifies the sender of a request.
 #[derive(Debug)]
-pub struct Lessor<A> {
+pub(crate) struct Lessor<A> {
     leads: bool,
     /// Where the wheel's ticks begin.
     origin: Instant,
@@ -109,13 +109,13 @@ pub struct Lessor<A> {
     under_way: Option<UnderWay>,
     /// No entry before this, because the last one failed.
     propose_from: Option<Instant>,
-    answers: Vec<(A, LeaseResponse)>,
+    responses: Vec<(A, LeaseResponse)>,
     renewed: u64,
 }
 
 impl<A> Lessor<A> {
     /// A member that does not lead.
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             leads: false,
             origin: now,
@@ -127,19 +127,19 @@ impl<A> Lessor<A> {
             waiting: BTreeMap::new(),
             under_way: None,
             propose_from: None,
-            answers: Vec::new(),
+            responses: Vec::new(),
             renewed: 0,
         }
     }
 
     /// Whether the lessor leads.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leads
     }
 
-    /// This member leads in `term`: takes over all leases of `view`. Returns false, and does nothing, while entries of earlier
+    /// This member leads in `term`: times all leases of `view`. Returns false, and does nothing, while entries of earlier
     /// leaders may not be applied. The leader's first entry comes after all of them.
-    pub fn promote(&mut self, now: Instant, term: Term, view: &View) -> bool {
+    pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> bool {
         if view.term() < term {
             return false;
         }
@@ -162,14 +162,14 @@ impl<A> Lessor<A> {
 
     /// This member does not lead any more.
     pub(crate) fn demote(&mut self, now: Instant) {
-        let mut answers = std::mem::take(&mut self.answers);
+        let mut responses = std::mem::take(&mut self.responses);
         let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
-        answers.extend(waiting.map(|asker| (asker, Err(Unavailable::LeaderChanged))));
-        *self = Self { answers, renewed: self.renewed, ..Self::new(now) };
+        responses.extend(waiting.map(|sender| (sender, Err(Unavailable::LeaderChanged))));
+        *self = Self { responses, renewed: self.renewed, ..Self::new(now) };
     }
 
     /// An applied entry has changed a lease.
-    pub fn apply_change(&mut self, now: Instant, change: LeaseChange) {
+    pub(crate) fn apply_change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let (ttl, stored) = (seconds(ttl), Stored::Whole);
@@ -182,7 +182,7 @@ impl<A> Lessor<A> {
                 if let Some(timer) = lease.and_then(|lease| lease.timer) {
                     self.wheel.remove(timer);
                 }
-                self.answer_waiting(id, Ok(None));
+                self.respond_to_waiting(id, Ok(None));
             }
             // Its owner has it lead again when this cluster decides about leases.
             LeaseChange::Replaced => self.demote(now),
@@ -207,27 +207,27 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Takes a request. [`Lessor::take_answers`] returns the response, now or later.
-    pub fn ask(&mut self, now: Instant, asker: A, question: LeaseRequest) {
-        let answer = match question {
+    /// Takes a request. [`Lessor::take_responses`] returns the response, now or later.
+    pub(crate) fn ask(&mut self, now: Instant, sender: A, request: LeaseRequest) {
+        let response = match request {
             _ if !self.leads => Err(Unavailable::NoLeader),
             LeaseRequest::Remaining(id) => Ok(self.leases.get(&id).map(|lease| {
                 let left = lease.expires.saturating_duration_since(now);
                 i64::try_from(left.as_secs()).unwrap_or(i64::MAX)
             })),
-            LeaseRequest::Renew(id) => return self.renew(now, asker, id),
+            LeaseRequest::Renew(id) => return self.renew(now, sender, id),
         };
-        self.answers.push((asker, answer));
+        self.responses.push((sender, response));
     }
 
-    fn renew(&mut self, now: Instant, asker: A, id: LeaseId) {
+    fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
-            self.answers.push((asker, Ok(None)));
+            self.responses.push((sender, Ok(None)));
             return;
         };
         if lease.expires <= now && !lease.is_held {
             // The lease has expired. Its holder gets the response once its keys are deleted.
-            self.waiting.entry(id).or_default().push(asker);
+            self.waiting.entry(id).or_default().push(sender);
             return;
         }
         self.renewed += 1;
@@ -235,19 +235,19 @@ impl<A> Lessor<A> {
         let (stored, ttl) = (lease.stored, whole_seconds(lease.ttl));
         self.set_timer(id, now);
         if stored == Stored::Whole {
-            self.answers.push((asker, Ok(Some(ttl))));
+            self.responses.push((sender, Ok(Some(ttl))));
             return;
         }
         let waiting = self.waiting.entry(id).or_default();
         if waiting.is_empty() && stored == Stored::Part {
             self.clear.push_back(id);
         }
-        waiting.push(asker);
+        waiting.push(sender);
     }
 
     /// Responses since the last call.
-    pub(crate) fn take_answers(&mut self) -> Vec<(A, LeaseResponse)> {
-        std::mem::take(&mut self.answers)
+    pub(crate) fn take_responses(&mut self) -> Vec<(A, LeaseResponse)> {
+        std::mem::take(&mut self.responses)
     }
 
     /// Number of renewals since the last call.
@@ -255,9 +255,9 @@ impl<A> Lessor<A> {
         std::mem::take(&mut self.renewed)
     }
 
-    fn answer_waiting(&mut self, id: LeaseId, answer: LeaseResponse) {
+    fn respond_to_waiting(&mut self, id: LeaseId, response: LeaseResponse) {
         let waiting = self.waiting.remove(&id).into_iter().flatten();
-        self.answers.extend(waiting.map(|asker| (asker, answer)));
+        self.responses.extend(waiting.map(|sender| (sender, response)));
     }
 
     /// Sets a lease's timer to its expiry, or to its next checkpoint if that is earlier.
@@ -279,7 +279,7 @@ impl<A> Lessor<A> {
     }
 
     /// Advances the clock. Returns whether more timers are due.
-    pub fn advance(&mut self, now: Instant) -> bool {
+    pub(crate) fn advance(&mut self, now: Instant) -> bool {
         let tick = now.saturating_duration_since(self.origin).as_nanos() / TICK.as_nanos();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
         let mut due = Vec::new();
@@ -304,12 +304,12 @@ impl<A> Lessor<A> {
     }
 
     /// Whether no checkpoint waits to be proposed or applied.
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.under_way.is_none() && self.checkpoint.is_empty()
     }
 
     /// The leases that the next proposal may revoke.
-    pub fn due(&self) -> Vec<LeaseId> {
+    pub(crate) fn due(&self) -> Vec<LeaseId> {
         self.expired.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
     }
 
@@ -322,7 +322,7 @@ impl<A> Lessor<A> {
     }
 
     /// The next entry, if one is due. Its outcome goes to [`Lessor::applied`] or [`Lessor::failed`]. `view` is the newest.
-    pub fn propose(&mut self, now: Instant, view: &View) -> Option<BatchBuilder> {
+    pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now) {
             return None;
         }
@@ -386,7 +386,7 @@ impl<A> Lessor<A> {
     }
 
     /// The entry under way was applied.
-    pub fn applied(&mut self) {
+    pub(crate) fn applied(&mut self) {
         let Some(UnderWay { cleared, .. }) = self.under_way.take() else { return };
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)
@@ -394,13 +394,13 @@ impl<A> Lessor<A> {
             {
                 lease.stored = Stored::Whole;
                 let ttl = whole_seconds(lease.ttl);
-                self.answer_waiting(id, Ok(Some(ttl)));
+                self.respond_to_waiting(id, Ok(Some(ttl)));
             }
         }
     }
 
     /// The entry under way was not proposed, or is lost.
-    pub fn failed(&mut self, now: Instant, unavailable: Unavailable) {
+    pub(crate) fn failed(&mut self, now: Instant, unavailable: Unavailable) {
         let Some(UnderWay { cleared, expired }) = self.under_way.take() else { return };
         self.propose_from = Some(now + RETRY);
         self.expired.extend(expired);
@@ -411,7 +411,7 @@ impl<A> Lessor<A> {
                 && lease.stored == Stored::Clearing
             {
                 lease.stored = Stored::Part;
-                self.answer_waiting(id, Err(unavailable));
+                self.respond_to_waiting(id, Err(unavailable));
             }
         }
     }

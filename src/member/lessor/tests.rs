@@ -73,13 +73,13 @@ impl Bench {
         self.command(&Command::LeaseRevoke(LeaseRevokeRequest { id }));
     }
 
-    fn ask(&mut self, asker: u32, question: LeaseRequest) -> Vec<Answer> {
-        self.lessor.ask(self.now, asker, question);
-        self.lessor.take_answers()
+    fn ask(&mut self, sender: u32, request: LeaseRequest) -> Vec<Answer> {
+        self.lessor.ask(self.now, sender, request);
+        self.lessor.take_responses()
     }
 
-    fn renew(&mut self, asker: u32, id: i64) -> Vec<Answer> {
-        self.ask(asker, LeaseRequest::Renew(LeaseId(id)))
+    fn renew(&mut self, sender: u32, id: i64) -> Vec<Answer> {
+        self.ask(sender, LeaseRequest::Renew(LeaseId(id)))
     }
 
     fn remaining(&mut self, id: i64) -> Option<i64> {
@@ -142,10 +142,10 @@ fn a_lease_ends_after_its_time_and_not_before() {
 fn a_renewal_gives_the_whole_ttl_again() {
     let mut bench = Bench::new();
     bench.grant(7, 3);
-    for asker in 1..10 {
+    for sender in 1..10 {
         bench.sleep(2500);
         bench.settle();
-        assert_eq!(bench.renew(asker, 7), [(asker, Ok(Some(3)))]);
+        assert_eq!(bench.renew(sender, 7), [(sender, Ok(Some(3)))]);
         assert_eq!(bench.remaining(7), Some(3));
     }
     bench.live(4);
@@ -164,7 +164,7 @@ fn a_renewal_that_comes_too_late_waits_for_the_revocation() {
     assert_eq!(bench.renew(2, 7), []);
     bench.apply(entry);
     bench.lessor.applied();
-    assert_eq!(bench.lessor.take_answers(), [(1, Ok(None)), (2, Ok(None))]);
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(None)), (2, Ok(None))]);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn no_lease_ends_before_its_holder_was_told() {
                 }
                 _ => entry = entry.or(bench.propose()),
             }
-            for (step, answer) in bench.lessor.take_answers() {
+            for (step, answer) in bench.lessor.take_responses() {
                 if answer == Ok(Some(ttl)) {
                     promised = promised.max(asked[&step] + seconds(ttl));
                 }
@@ -245,7 +245,7 @@ fn a_renewal_after_a_checkpoint_is_answered_when_that_is_cleared() {
     bench.apply(entry);
     bench.lessor.applied();
     assert_eq!(bench.checkpointed(7), 0);
-    assert_eq!(bench.lessor.take_answers(), [(1, Ok(Some(60))), (2, Ok(Some(60)))]);
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(60))), (2, Ok(Some(60)))]);
     assert_eq!(bench.renew(3, 7), [(3, Ok(Some(60)))]);
 }
 
@@ -259,19 +259,19 @@ fn a_renewal_beside_a_checkpoint_under_way_waits_too() {
     assert_eq!(bench.renew(1, 7), []);
     bench.apply(checkpoint);
     bench.lessor.applied();
-    assert_eq!(bench.lessor.take_answers(), []);
+    assert_eq!(bench.lessor.take_responses(), []);
     bench.settle();
     assert_eq!(bench.checkpointed(7), 0);
-    assert_eq!(bench.lessor.take_answers(), [(1, Ok(Some(60)))]);
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(60)))]);
 }
 
 #[test]
 fn a_lease_that_is_kept_alive_often_is_never_checkpointed() {
     let mut bench = Bench::new();
     bench.grant(7, 12);
-    for asker in 0..20 {
+    for sender in 0..20 {
         bench.live(4);
-        assert_eq!(bench.renew(asker, 7), [(asker, Ok(Some(12)))]);
+        assert_eq!(bench.renew(sender, 7), [(sender, Ok(Some(12)))]);
         assert_eq!(bench.checkpointed(7), 0);
     }
 }
@@ -291,13 +291,13 @@ fn an_entry_that_failed_is_proposed_again_after_a_while() {
     assert_eq!(bench.renew(1, 8), []);
     assert!(bench.propose().is_some());
     bench.lessor.failed(bench.now, Unavailable::NoSpace);
-    assert_eq!(bench.lessor.take_answers(), [(1, Err(Unavailable::NoSpace))]);
+    assert_eq!(bench.lessor.take_responses(), [(1, Err(Unavailable::NoSpace))]);
     assert!(bench.propose().is_none(), "not at once");
     bench.sleep(1000);
     assert_eq!(bench.renew(2, 8), []);
     bench.settle();
     assert!(!bench.exists(7));
-    assert_eq!(bench.lessor.take_answers(), [(2, Ok(Some(60)))]);
+    assert_eq!(bench.lessor.take_responses(), [(2, Ok(Some(60)))]);
 }
 
 /// The id of an expired lease may be taken again before the entry that revokes it is applied.
@@ -382,7 +382,7 @@ fn who_does_not_lead_knows_nothing() {
     bench.live(7);
     assert_eq!(bench.renew(1, 7), []);
     bench.lessor.demote(bench.now);
-    assert_eq!(bench.lessor.take_answers(), [(1, Err(Unavailable::LeaderChanged))]);
+    assert_eq!(bench.lessor.take_responses(), [(1, Err(Unavailable::LeaderChanged))]);
     assert_eq!(bench.renew(2, 7), [(2, Err(Unavailable::NoLeader))]);
     bench.live(100);
     assert!(bench.exists(7));
@@ -402,7 +402,7 @@ fn a_leader_waits_for_what_earlier_ones_did() {
     assert_eq!(bench.remaining(1), Some(24), "it was checkpointed, 36 s after it was granted");
     assert_eq!(bench.renew(7, 1), []);
     bench.settle();
-    assert_eq!(bench.lessor.take_answers(), [(7, Ok(Some(60)))]);
+    assert_eq!(bench.lessor.take_responses(), [(7, Ok(Some(60)))]);
     // The next leader has the entry that cleared the checkpoint, and its own first one behind it.
     bench.lessor = Lessor::new(bench.now);
     assert!(!bench.lessor.promote(bench.now, Term(2), &before));

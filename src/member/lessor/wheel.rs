@@ -17,7 +17,7 @@ const REACHED: u32 = LEVELS as u32 * SLOTS as u32;
 
 /// Identifies a timer until it is due or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timer(u32);
+pub(super) struct Timer(u32);
 
 #[derive(Debug)]
 struct Node<T> {
@@ -28,9 +28,9 @@ struct Node<T> {
     item: Option<T>,
 }
 
-/// See the module's page.
+/// A hierarchical timer wheel. Each timer carries a `T`.
 #[derive(Debug)]
-pub struct Wheel<T> {
+pub(super) struct Wheel<T> {
     nodes: Vec<Node<T>>,
     /// Nodes that can be reused.
     free: Vec<u32>,
@@ -40,13 +40,13 @@ pub struct Wheel<T> {
 
 impl<T> Wheel<T> {
     /// A wheel without timers, at `tick`.
-    pub fn new(tick: u64) -> Self {
+    pub(super) fn new(tick: u64) -> Self {
         let ring = |at| Node { previous: at, next: at, deadline: 0, item: None };
         Self { nodes: (0..=REACHED).map(ring).collect(), free: Vec::new(), tick }
     }
 
     /// Sets a timer. It is due at once if its deadline has passed.
-    pub fn insert(&mut self, deadline: u64, item: T) -> Timer {
+    pub(super) fn insert(&mut self, deadline: u64, item: T) -> Timer {
         let node = Node { previous: 0, next: 0, deadline, item: Some(item) };
         let at = match self.free.pop() {
             Some(at) => {
@@ -63,7 +63,7 @@ impl<T> Wheel<T> {
     }
 
     /// Removes a timer that is not due yet.
-    pub fn remove(&mut self, timer: Timer) -> T {
+    pub(super) fn remove(&mut self, timer: Timer) -> T {
         self.unlink(timer.0);
         self.free.push(timer.0);
         self.node(timer.0).item.take().expect("invariant: a timer is removed once")
@@ -71,7 +71,7 @@ impl<T> Wheel<T> {
 
     /// Advances to `tick`, and adds the items of due timers to `due`. Looks at up to `timers_max` timers, and returns whether
     /// there are more.
-    pub fn advance(&mut self, tick: u64, timers_max: usize, due: &mut Vec<T>) -> bool {
+    pub(super) fn advance(&mut self, tick: u64, timers_max: usize, due: &mut Vec<T>) -> bool {
         let mut left = timers_max;
         loop {
             while let first = self.node(REACHED).next

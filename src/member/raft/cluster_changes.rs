@@ -1,7 +1,7 @@
 //! Tracks two kinds of entries in the log: membership changes that are not applied yet, and raises of the cluster version.
 //!
 //! A membership change is applied, and its commit reported to other members, only once the commit is durable here; see
-//! "Membership" in the module's page ([`super`]). A leader requires a new cluster version of the other members as soon as the
+//! "Membership" in [`crate::raft`]. A leader requires a new cluster version of the other members as soon as the
 //! entry that raises it is in its log.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! The driver of the raft group. The module's page ([`super`]) explains its steps and their order.
+//! The driver of the raft group. [`crate::raft`] explains its steps and their order.
 
 mod applying;
 mod checkpoints;
@@ -47,7 +47,8 @@ use super::replay::{self, ApplyObserver};
 use super::window::Window;
 use super::{conf_state, entry, logging};
 
-/// See the module's page. `P` is the caller's data for a proposal, `R` for a read.
+/// Drives raft-rs, writes its entries to the log, and applies them to the store.
+/// `P` is the caller's data for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {
     node: Node,
     log: Log<D>,
@@ -112,7 +113,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Self::open_with_observer(options, log, recovered, store, None)
     }
 
-    /// Like [`Driver::open`]. The observer also gets the entries from the log that it still needs.
+    /// Starts a member as [`Driver::open`] does. The observer also gets the entries from the log that it still needs.
     pub fn open_with_observer(
         options: &Options,
         mut log: Log<D>,
@@ -195,7 +196,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(Some(output))
     }
 
-    /// Steps 1 to 4 of the module's page.
+    /// Takes one `Ready`: sorts its messages into those that leave now and those that wait, begins its write, and queues its
+    /// committed entries.
     fn handle_ready(&mut self, waiting: Waiting, output: &mut Output<P, R>) -> Result<(), Fatal> {
         self.node.drop_former_snapshots();
         let mut ready = self.node.ready();

@@ -36,9 +36,9 @@ pub(crate) const HARD_STATE_BYTES: usize = 24;
 pub struct MalformedRecord {
     /// Index of the entry; 0 for the hard state.
     pub index: u64,
-    /// The error.
+    /// What is wrong with the record.
     pub what: &'static str,
-    /// Whether a newer version of the program can read the record.
+    /// Whether a newer release can read the record.
     pub is_newer: bool,
 }
 

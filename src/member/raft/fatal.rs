@@ -9,7 +9,7 @@ use super::entry::MalformedRecord;
 /// Why the member must stop. A retry would fail again.
 #[derive(Debug, Error)]
 pub enum Fatal {
-    /// See [`MalformedRecord`].
+    /// An entry or the hard state cannot be decoded.
     #[error(transparent)]
     Record(#[from] MalformedRecord),
     /// No member can apply an entry of the log.
@@ -17,7 +17,6 @@ pub enum Fatal {
     InvalidEntry {
         /// Index of the entry.
         index: u64,
-        /// The error.
         source: InvalidEntry,
     },
     /// The log cannot be read.
@@ -38,7 +37,6 @@ pub enum Fatal {
         last: u64,
         /// Name of the index that is not in the log.
         what: &'static str,
-        /// The index.
         found: u64,
     },
     /// This member has lost entries that it had acknowledged.
@@ -60,7 +58,6 @@ pub enum Fatal {
          have logs of different clusters; check their peer URLs and data directories"
     )]
     Diverged {
-        /// The leader.
         leader: MemberId,
         /// The first different entry.
         index: u64,
@@ -73,7 +70,7 @@ pub enum Fatal {
 }
 
 impl Fatal {
-    /// Whether the log is intact, but needs a newer version of the program.
+    /// Whether the log is intact, but needs a newer release.
     #[must_use]
     pub fn is_newer(&self) -> bool {
         match self {

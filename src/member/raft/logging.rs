@@ -3,7 +3,7 @@
 use slog::{Discard, Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
 /// A logger for raft-rs, under the target `raft`. It forwards nothing if that target has no warnings enabled.
-pub fn logger() -> Logger {
+pub(super) fn logger() -> Logger {
     if tracing::enabled!(target: "raft", tracing::Level::WARN) {
         Logger::root(Forward, o!())
     } else {

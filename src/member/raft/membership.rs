@@ -14,28 +14,28 @@ use urd_store::members::{Members, is_started};
 
 /// Another member, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerStatus {
+pub(crate) struct PeerStatus {
     /// The other member.
-    pub member: MemberId,
+    pub(crate) member: MemberId,
     /// How long the member has been connected, if it is.
-    pub connected: Option<Duration>,
+    pub(crate) connected: Option<Duration>,
     /// Last entry known to be the same in its log and the leader's.
-    pub matched: Index,
+    pub(crate) matched: Index,
 }
 
-/// See the module's page.
+/// What the leader knows when it checks a membership change by etcd's rules.
 #[derive(Clone, Copy, Debug)]
-pub struct ReconfigCheck<'a> {
+pub(crate) struct ReconfigCheck<'a> {
     /// The leader.
-    pub own: MemberId,
+    pub(crate) own: MemberId,
     /// Last durable entry in the leader's log.
-    pub own_matched: Index,
+    pub(crate) own_matched: Index,
     /// The table of members.
-    pub members: &'a Members,
+    pub(crate) members: &'a Members,
     /// The other members. Missing ones count as not connected.
-    pub peers: &'a [PeerStatus],
+    pub(crate) peers: &'a [PeerStatus],
     /// `--strict-reconfig-check`.
-    pub strict: bool,
+    pub(crate) strict: bool,
 }
 
 impl ReconfigCheck<'_> {
@@ -43,7 +43,7 @@ impl ReconfigCheck<'_> {
     ///
     /// # Errors
     /// etcd's reason against the change.
-    pub fn check(&self, change: &Command) -> Result<(), Unavailable> {
+    pub(crate) fn check(&self, change: &Command) -> Result<(), Unavailable> {
         match change {
             Command::MemberAdd(request) => self.may_add(request.is_learner),
             Command::MemberRemove(request) => self.may_remove(MemberId(request.id)),

@@ -156,7 +156,7 @@ fn check_append(message: &Message) -> Result<(), Invalid> {
     if !follows.into_iter().all(|(entry, index)| entry.index == index) {
         return Err(Invalid("an append with a gap between entries"));
     }
-    // For the same reason raft-rs would skip such an entry as already appended.
+    // raft-rs takes a missing entry for one of term 0, and would skip such an entry as already appended.
     if message.entries.first().is_some_and(|first| first.term == 0) {
         return Err(Invalid("an append with an entry without a term"));
     }

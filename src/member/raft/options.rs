@@ -5,13 +5,12 @@ use urd_base::limits;
 
 /// Append messages to one member that it has not acknowledged.
 const APPENDS_IN_FLIGHT: usize = 64;
-/// Bytes of committed entries that raft-rs hands over at once.
+/// Bytes of committed entries that raft-rs returns at once.
 const APPLY_BYTES_PER_READY: usize = 4 << 20;
 
 /// Identity, timeouts and limits of a member.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This member.
     pub member: MemberId,
     /// Minimum number of ticks without a leader before an election.
     pub election_ticks: usize,

@@ -33,7 +33,7 @@ pub struct Output<P, R> {
     pub other_outcomes: Vec<Vec<Outcome>>,
     /// Changes of leases by applied entries of all members.
     pub lease_changes: Vec<LeaseChange>,
-    /// Logins, and changes that end tokens, by applied entries of all members. Entries from before the start are left out.
+    /// Logins, and changes that end tokens, by applied entries of all members. Entries from before the start are skipped.
     pub auth_changes: Vec<auth::Change>,
     /// Whether an applied entry changed the table of members.
     pub members_changed: bool,

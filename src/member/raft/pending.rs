@@ -56,7 +56,7 @@ impl ProposalId {
 /// A proposal whose outcome this member will not learn, with the error for its requests.
 pub type UnknownOutcome<P> = (Unavailable, P);
 
-/// See the module's page. `P` is the caller's data for a proposal.
+/// Proposals that wait for their entry to be applied. `P` is the caller's data for a proposal.
 #[derive(Debug)]
 pub(super) struct Pending<P> {
     member: MemberId,

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use urd_base::ids::{Index, MemberId};
 
-/// See the module's page. `R` is the caller's data for a read.
+/// Reads that wait for a read index, or for it to be applied. `R` is the caller's data for a read.
 #[derive(Debug)]
 pub(super) struct ReadIndex<R> {
     member: MemberId,

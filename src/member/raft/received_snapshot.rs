@@ -17,7 +17,10 @@ use super::conf_state;
 ///
 /// # Errors
 /// The reason why the snapshot must not be installed.
-pub async fn verify<D: Disk>(incoming: &Incoming<D>, announcement: &Message) -> Result<(), String> {
+pub(crate) async fn verify<D: Disk>(
+    incoming: &Incoming<D>,
+    announcement: &Message,
+) -> Result<(), String> {
     let metadata = announcement.get_snapshot().get_metadata();
     let announced = Stamp { index: Index(metadata.index), term: Term(metadata.term) };
     let engine = incoming.look().await.map_err(|error| error.to_string())?;

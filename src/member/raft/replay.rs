@@ -85,7 +85,7 @@ pub fn hard_state<D: ReadDisk>(
 /// Applies the log to the store and publishes it. `commit` is the commit index of the hard state.
 ///
 /// If `own`, the log's member, is the only voter, all durable entries are committed. Otherwise entries after `commit` may be
-/// replaced by another leader, and are left out.
+/// replaced by another leader, and are skipped.
 ///
 /// # Errors
 /// An entry is missing or invalid.
@@ -148,7 +148,7 @@ pub(super) fn replay<D: ReadDisk>(
     Ok(())
 }
 
-/// An invalid entry fails when it is applied.
+/// Requests the pages that `entries` need. Skips an invalid entry, which fails when it is applied.
 fn request_pages(view: &View, entries: &[Entry]) {
     for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry.clone())).ok()) {
         view.request_leaves(batch.commands());

@@ -1,10 +1,10 @@
 //! Decides when the leader raises the cluster version; see [`version`](urd_base::version).
 //!
 //! The leader proposes the highest version that all members understand, learners too, once they have been connected with it
-//! for a while: a member that is down may start again with its old program, and a member that keeps restarting may be rolled
+//! for a while: a member that is down may start again with its old binary, and a member that keeps restarting may be rolled
 //! back.
 //!
-//! A voter that has never started has no program to go back to, and a new cluster must not wait for it. It counts with
+//! A voter that has never started has no binary to go back to, and a new cluster must not wait for it. It counts with
 //! [`PREVIOUS_RELEASE`], so that it can still join with that release. With an older one it is refused before it gets an entry.
 
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use urd_base::ids::MemberId;
 use urd_base::version::{Feature, PREVIOUS_RELEASE, Version};
 use urd_store::members::Members;
 
-/// See the module's page.
+/// Tracks how long all members have understood a higher cluster version.
 #[derive(Debug)]
-pub struct Upgrade {
+pub(crate) struct Upgrade {
     after: Duration,
     /// The highest version that all members understand, and since when, if it is above the cluster version.
     seen: Option<(Version, Instant)>,
@@ -24,13 +24,13 @@ pub struct Upgrade {
 impl Upgrade {
     /// `after` is how long all members must have been connected with a higher version.
     #[must_use]
-    pub fn new(after: Duration) -> Self {
+    pub(crate) fn new(after: Duration) -> Self {
         Self { after, seen: None }
     }
 
     /// The new cluster version, if it is time to raise it. `highest` returns the highest version that a member understands,
     /// or `None` if the member is not connected.
-    pub fn due(
+    pub(crate) fn due(
         &mut self,
         now: Instant,
         members: &Members,

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-/// See the module's page.
+/// The unapplied entries and the newest applied ones, which raft-rs reads from memory.
 #[derive(Debug)]
 pub(super) struct Window {
     /// Index and term of the entry before the window; (0, 0) at the start of the log.

@@ -40,10 +40,10 @@ pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     /// Bytes of data in them.
     bytes: usize,
-    /// The requests of the first one, if it has paused or waits for a publication.
+    /// The requests of the first entry, if it has paused or waits for a publication.
     first: Option<Prepared>,
     prepared: BTreeMap<Index, (Term, Prepared)>,
-    /// Whether the slices of the first one have changed the table of members.
+    /// Whether the slices of the first entry have changed the table of members.
     has_changed_members: bool,
     /// The last entry that may be applied; see [`ApplyQueue::set_limit`].
     limit: Index,

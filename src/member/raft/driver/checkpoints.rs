@@ -46,7 +46,6 @@ impl LogSinceCheckpoint {
         let end = index.0.min(log.last_index()) + 1;
         let former = std::mem::replace(&mut self.first, end);
         // An archive that makes no progress keeps the log for one more checkpoint only.
-
         log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
     }
 }
@@ -71,7 +70,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.log.durable_end()
     }
 
-    /// See [`Log::durable_parts`](urd_wal::Log::durable_parts).
+    /// Where the durable part of each segment ends ([`Log::durable_parts`]).
     pub fn durable_parts(&self) -> Vec<urd_wal::Position> {
         self.log.durable_parts()
     }
@@ -104,7 +103,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Takes the result of a job. After a checkpoint that found no space, a later one may succeed.
     ///
     /// # Errors
-    /// See [`Engine::finish`](urd_engine::Engine::finish).
+    /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
     pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let is_checkpoint = done.kind() == Kind::Checkpoint;
         let (finished, (size, index)) =
@@ -124,7 +123,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Publishes the store, and writes a checkpoint to its directory. No other job may be under way.
     ///
     /// # Errors
-    /// See [`Engine::finish`](urd_engine::Engine::finish).
+    /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
     pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), Failure> {
         self.publish();
         let job = self.next_job(Wanted { checkpoint: true, ..Wanted::default() });

@@ -100,7 +100,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Whether a leadership transfer is in progress.
     pub(crate) fn is_transferring(&self) -> bool {
-        self.node.raft.lead_transferee.is_some()
+        self.node.is_transferring()
     }
 
     /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and

@@ -1,4 +1,4 @@
-//! The driver's part in membership changes; see "Membership" in the module's page ([`super::super`]).
+//! The driver's part in membership changes; see "Membership" in [`crate::raft`].
 
 use std::mem;
 

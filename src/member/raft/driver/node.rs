@@ -33,6 +33,10 @@ impl Node {
         prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
     }
 
+    pub(super) fn is_transferring(&self) -> bool {
+        self.raft.lead_transferee.is_some()
+    }
+
     /// False on a leader that has not committed an entry of its term.
     pub(super) fn is_ready_to_serve(&self) -> bool {
         self.raft.state != StateRole::Leader || self.raft.commit_to_current_term()

@@ -15,7 +15,7 @@ use super::node::Node;
 use super::state::AppliedState;
 use super::{Driver, Output};
 
-/// Bytes of these entries.
+/// Bytes of applied entries kept in memory by the only member of a cluster.
 const WINDOW_BYTES_MAX_ALONE: usize = 1 << 20;
 /// Applied entries kept in memory by the only member of a cluster.
 const WINDOW_ENTRIES_MAX_ALONE: usize = 64;

@@ -76,7 +76,7 @@ struct Follower {
     speed: Speed,
 }
 
-/// See the module's page.
+/// The speed of this member's disk and, on the leader, of its followers' disks.
 #[derive(Debug, Default)]
 pub(super) struct Speeds {
     own: Speed,
@@ -91,7 +91,7 @@ pub(super) struct Speeds {
     slow: Arc<[MemberId]>,
     /// When this member last transferred leadership because of its disk: the term and the tick.
     left: Option<(Term, u64)>,
-    /// How often it has.
+    /// How often this member has transferred leadership because of its disk.
     transfers: u64,
 }
 
@@ -104,7 +104,6 @@ impl Speeds {
     pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
         let own = node.raft.id;
         let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
-
         let has_written = std::mem::replace(&mut self.durable, durable) != durable;
         let tick = match write_ticks {
             1.. => Tick::Late,
@@ -174,11 +173,7 @@ impl Speeds {
     /// Transfers leadership to a voter whose disk works, if this leader's disk is slow without being stuck.
     pub(super) fn leave_a_slow_disk(&mut self, node: &mut Node, now: u64) {
         let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
-
-        if !self.own.is_late(timeout)
-            || node.raft.lead_transferee.is_some()
-            || !self.may_leave_disk(node, now)
-        {
+        if !self.own.is_late(timeout) || node.is_transferring() || !self.may_leave_disk(node, now) {
             return;
         }
         let is_proven =

@@ -67,7 +67,7 @@ impl Disks {
     ) {
         self.observe_oldest_write(node, writes.oldest(), log);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
-        if !stalls || node.raft.lead_transferee.is_some() {
+        if !stalls || node.is_transferring() {
             node.tick();
         } else if node.raft.state == StateRole::Leader {
             node.ping();
@@ -104,7 +104,7 @@ impl Disks {
     /// members may complete just before this one.
     fn leave_a_stuck_disk(&mut self, node: &mut Node, now: u64) {
         let Some(stuck_at) = self.oldest_write.stuck_at else { return };
-        if node.raft.state != StateRole::Leader || node.raft.lead_transferee.is_some() {
+        if node.raft.state != StateRole::Leader || node.is_transferring() {
             return;
         }
         let successor = node.longest_log(|id, progress| {
@@ -121,11 +121,7 @@ impl Disks {
 /// Proposes an empty entry, like that of a new leader. Followers with working disks acknowledge it.
 fn test_other_disks(node: &mut Node, log: &Log<impl Disk>) {
     let leads = node.raft.state == StateRole::Leader;
-    if leads
-        && !node.is_alone()
-        && node.raft.lead_transferee.is_none()
-        && log.has_room(ENTRY_HEAD_BYTES)
-    {
+    if leads && !node.is_alone() && !node.is_transferring() && log.has_room(ENTRY_HEAD_BYTES) {
         // Without it, the next proposal of a client is the test.
         node.step_proposal(Entry::default()).ok();
     }

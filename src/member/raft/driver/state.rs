@@ -32,13 +32,13 @@ impl AppliedState {
         &self.store
     }
 
-    /// See [`Store::force_new_cluster`].
+    /// Makes `own` the only member in the table.
     pub(super) fn force_new_cluster(&mut self, own: &Member) {
         self.has_changed = true;
         self.store.force_new_cluster(own);
     }
 
-    /// See [`Store::apply_slice`]. `batch` is that of `entry`.
+    /// Applies `entry`, whose requests are in `prepared`, until it ends or `work` is spent.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
@@ -106,7 +106,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store.statistics()
     }
 
-    /// See [`Store::pending_compaction`].
+    /// The revision of a compaction whose changes are not all removed yet.
     pub(crate) fn pending_compaction(&self) -> Option<Revision> {
         self.state.store.pending_compaction()
     }
@@ -116,7 +116,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store.engine()
     }
 
-    /// See [`Engine::set_defragmenting`].
+    /// Sets whether the engine merges all its files.
     pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
         self.state.store.set_defragmenting(is_so);
     }

@@ -6,7 +6,7 @@ use raft::eraftpb::{HardState, Message, MessageType};
 use urd_base::ids::Index;
 use urd_wal::WriteNumber;
 
-/// See the module's page.
+/// Log writes in flight, each with the messages that may leave once it is durable.
 pub(super) struct LogWrites {
     /// Invariant: the numbers of writes and `Ready`s never decrease.
     in_flight: VecDeque<InFlight>,

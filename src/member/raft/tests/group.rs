@@ -43,7 +43,7 @@ struct Running {
     writes: VecDeque<Write>,
 }
 
-/// See the module's page.
+/// The drivers of a test, and the messages between them.
 pub(super) struct Group {
     /// Number of applied entries that a member keeps in memory.
     window_entries: usize,
