@@ -179,7 +179,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Whether an entry is applied in part. Until its end the store must be left alone.
-    pub fn is_applying(&self) -> bool {
+    pub(crate) fn is_applying(&self) -> bool {
         self.state.store().is_applying()
     }
 

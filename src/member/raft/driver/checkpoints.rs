@@ -85,7 +85,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// The next job of the engine. All applied entries must be published.
-    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+    pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         assert!(!self.is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(
             self.published().applied(),
@@ -104,7 +104,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// # Errors
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
-    pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+    pub(crate) fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let is_checkpoint = done.kind() == Kind::Checkpoint;
         let (finished, (size, index)) =
             (self.state.finish_job(done), self.since_checkpoint.covered);

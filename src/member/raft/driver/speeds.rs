@@ -202,7 +202,7 @@ impl Speeds {
 
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Members whose disks are slow: this member, and on the leader others.
-    pub fn slow_disks(&self) -> Arc<[MemberId]> {
+    pub(crate) fn slow_disks(&self) -> Arc<[MemberId]> {
         Arc::clone(&self.disks.speeds.slow)
     }
 
