@@ -10,7 +10,8 @@ use slab::Slab;
 use urd_base::limits;
 use urd_store::command::BatchBuilder;
 
-use super::{Key, Request};
+use crate::waiters::Key;
+use crate::world::Request;
 
 /// Batches of writes that may wait for their outcome. Beyond that, requests gather in the open one.
 const BATCHES_SENT_MAX: usize = 16;
@@ -64,7 +65,7 @@ impl<W, R> Batches<W, R> {
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
     }
 
-    /// Whether half as many wait.
+    /// Whether the waiting writes, or their bytes, have reached half of the limit.
     pub fn is_busy(&self) -> bool {
         self.writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
@@ -126,6 +127,10 @@ impl<W, R> Batches<W, R> {
     pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
         let Sent { bytes, waiters, .. } = self.sent.remove(key);
         (self.writes, self.bytes) = (self.writes - waiters.len(), self.bytes - bytes);
+        assert!(
+            !self.sent.is_empty() || !self.open.is_empty() || (self.writes, self.bytes) == (0, 0),
+            "invariant: without batches a shard counts no writes and no bytes"
+        );
         waiters
     }
 

@@ -1,7 +1,7 @@
 //! Decides whether the member's thread waits for a small write, or leaves it to a task.
 //!
 //! A write that the thread waits for completes in the thread. A write in a task also needs a worker of the kernel, which
-//! flushes the disk's cache and must be scheduled up to three times. If other processes keep the processors busy, the
+//! flushes the disk's cache and must be scheduled up to three times. If other processes keep the CPUs busy, the
 //! worker waits for a tick of the scheduler (4 ms) each time, and writes take several times as long. On a slow disk both
 //! ways take the same time, and a waiting thread would only delay other requests.
 
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use urd_wal::Waiting;
 
-/// If writes take longer, the shard still blocks for one write in this interval, to measure whether that is faster.
+/// While writes are slow, the shard still blocks for one write in this interval, to measure whether that is faster.
 const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The log shard blocks during the write of a lone request if writes typically take less than this.
 const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
@@ -41,18 +41,18 @@ impl WriteTimes {
             || now.duration_since(self.waited) >= LONE_WRITE_TRIAL_INTERVAL
     }
 
-    /// Notes the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
+    /// Records the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
     /// thread's typical duration, and a slow write in the thread raises the task's.
-    pub(super) fn note(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
+    pub(super) fn record(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
         let (thread, task) = (self.thread.0, self.task.0);
         if waiting == Waiting::Thread {
             self.waited = ended;
         }
         if waiting == Waiting::Thread || took < thread {
-            self.thread.follow(took);
+            self.thread.move_towards(took);
         }
         if waiting == Waiting::Task || took > task {
-            self.task.follow(took);
+            self.task.move_towards(took);
         }
         if self.last.len() == WRITES_KEPT {
             self.last.pop_front();
@@ -78,7 +78,7 @@ impl Typical {
     }
 
     /// Raises or lowers the estimate by an eighth, towards `took`.
-    fn follow(&mut self, took: Duration) {
+    fn move_towards(&mut self, took: Duration) {
         self.0 = if took > self.0 { self.0 * 9 / 8 } else { self.0 * 7 / 8 };
     }
 }
@@ -96,7 +96,7 @@ mod tests {
             let (waiting, took) =
                 if is_waiting { (Waiting::Thread, thread) } else { (Waiting::Task, task) };
             *now += Duration::from_micros(took);
-            times.note(waiting, Duration::from_micros(took), *now);
+            times.record(waiting, Duration::from_micros(took), *now);
             waits.push(is_waiting);
         }
         waits.iter().skip(100).filter(|is_waiting| **is_waiting).count()

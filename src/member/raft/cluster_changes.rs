@@ -1,7 +1,7 @@
 //! Tracks two kinds of entries in the log: membership changes that are not applied yet, and raises of the cluster version.
 //!
 //! A membership change is applied, and its commit reported to other members, only once the commit is durable here; see
-//! "Membership" in the module's page ([`super`]). A leader requires a new cluster version of the other members as soon as the
+//! "Membership" in [`crate::raft`]. A leader requires a new cluster version of the other members as soon as the
 //! entry that raises it is in its log.
 
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ impl ClusterChanges {
     }
 
     /// `write`, or one before it, records that the log is committed up to `committed`.
-    pub(super) fn note_commit_write(&mut self, committed: u64, write: WriteNumber) {
+    pub(super) fn record_commit_write(&mut self, committed: u64, write: WriteNumber) {
         for (index, recorded_by) in &mut self.members {
             if index.0 <= committed {
                 recorded_by.get_or_insert(write);
@@ -67,9 +67,9 @@ impl ClusterChanges {
         self.members.front().is_none_or(|(change, write)| *change != index || is_durable(*write))
     }
 
-    /// The first membership change was applied.
-    pub(super) fn pop_applied(&mut self) {
-        self.members.pop_front();
+    /// Removes the first membership change, which was applied, and returns its index.
+    pub(super) fn pop_applied(&mut self) -> Option<Index> {
+        self.members.pop_front().map(|(index, _)| index)
     }
 
     /// Forgets all entries: the log restarts after a snapshot.
@@ -109,10 +109,10 @@ mod tests {
         let mut changes = changes(&[entry(4, false), entry(5, true)]);
         assert!(!changes.needs_commit_write(4) && changes.needs_commit_write(5));
         assert!(changes.may_apply(Index(4), write(0)) && !changes.may_apply(Index(5), write(9)));
-        changes.note_commit_write(4, write(1));
+        changes.record_commit_write(4, write(1));
         assert_eq!(changes.first_undurable(write(0)), None);
-        changes.note_commit_write(6, write(2));
-        changes.note_commit_write(7, write(3));
+        changes.record_commit_write(6, write(2));
+        changes.record_commit_write(7, write(3));
         assert!(!changes.needs_commit_write(7));
         assert_eq!(changes.first_undurable(write(1)), Some((Index(5), write(2))));
         assert!(!changes.may_apply(Index(5), write(1)) && changes.may_apply(Index(5), write(2)));
@@ -142,7 +142,7 @@ mod tests {
     fn new_entries_replace_those_from_the_same_index_on() {
         let mut changes = changes(&[entry(4, true), entry(5, true), entry(6, false)]);
         changes.append(&[entry(5, false), entry(6, true)]);
-        changes.note_commit_write(4, write(1));
+        changes.record_commit_write(4, write(1));
         changes.pop_applied();
         assert!(changes.may_apply(Index(5), write(0)) && !changes.may_apply(Index(6), write(9)));
         changes.append(&[]);

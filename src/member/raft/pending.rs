@@ -56,7 +56,7 @@ impl ProposalId {
 /// A proposal whose outcome this member will not learn, with the error for its requests.
 pub type UnknownOutcome<P> = (Unavailable, P);
 
-/// See the module's page. `P` is the caller's data for a proposal.
+/// Proposals that wait for their entry to be applied. `P` is the caller's data for a proposal.
 #[derive(Debug)]
 pub(super) struct Pending<P> {
     member: MemberId,
@@ -108,7 +108,11 @@ impl<P> Pending<P> {
     ) {
         assert_eq!(
             id.sequence, self.last_sequence,
-            "proposals are added in the order of their ids"
+            "invariant: proposals are added in the order of their ids"
+        );
+        debug_assert!(
+            self.waiting.last_key_value().is_none_or(|(_, it)| it.tick <= tick && it.term <= term),
+            "invariant: ticks and terms of proposals never decrease"
         );
         self.waiting.insert(id.sequence, Waiting { tick, term, is_bound, proposal });
     }
@@ -143,7 +147,7 @@ impl<P> Pending<P> {
     }
 
     /// A snapshot was installed, which may contain the entries of all proposals that wait.
-    pub(super) fn note_snapshot(&mut self) {
+    pub(super) fn unbind_all(&mut self) {
         self.waiting.values_mut().for_each(|waiting| waiting.is_bound = false);
     }
 
@@ -248,7 +252,7 @@ mod tests {
 
         let id = pending.next_id();
         pending.insert(id, (2, 2), true, "d");
-        pending.note_snapshot();
+        pending.unbind_all();
         assert_eq!(pending.end_former_terms(3).unknown, [(LeaderFailed, "d")]);
     }
 

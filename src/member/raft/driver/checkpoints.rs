@@ -3,6 +3,7 @@
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_engine::{Done, Failure, Finished, Job, Kind, Wanted};
+use urd_wal::Log;
 use urd_wal::disk::Disk;
 
 use super::super::output::Write;
@@ -38,6 +39,15 @@ impl LogSinceCheckpoint {
     pub(super) fn new(first: u64, size: LogSize) -> Self {
         Self { first, size, covered: Default::default() }
     }
+
+    /// A checkpoint up to `index` is durable: removes the log before it, except for the entries that the archive has `needed`.
+    fn trim_log(&mut self, log: &mut Log<impl Disk>, index: Index, needed: Option<Index>) {
+        // The last applied entries may be missing in this member's log, if a quorum of others has them.
+        let end = index.0.min(log.last_index()) + 1;
+        let former = std::mem::replace(&mut self.first, end);
+        // An archive that makes no progress keeps the log for one more checkpoint only.
+        log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
+    }
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
@@ -60,7 +70,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.log.durable_end()
     }
 
-    /// See [`Log::durable_parts`](urd_wal::Log::durable_parts).
+    /// Where the durable part of each segment ends ([`Log::durable_parts`]).
     pub fn durable_parts(&self) -> Vec<urd_wal::Position> {
         self.log.durable_parts()
     }
@@ -75,7 +85,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// The next job of the engine. All applied entries must be published.
-    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+    pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+        assert!(!self.is_applying(), "invariant: no job begins within an entry");
+        debug_assert_eq!(
+            self.published().applied(),
+            self.applied(),
+            "invariant: a job begins after all applied entries are published"
+        );
         let job = self.state.for_jobs().next_job(wanted)?;
         if job.kind() == Kind::Checkpoint {
             let since = &mut self.since_checkpoint;
@@ -87,13 +103,17 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Takes the result of a job. After a checkpoint that found no space, a later one may succeed.
     ///
     /// # Errors
-    /// See [`Engine::finish`](urd_engine::Engine::finish).
-    pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+    /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
+    pub(crate) fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let is_checkpoint = done.kind() == Kind::Checkpoint;
         let (finished, (size, index)) =
             (self.state.finish_job(done), self.since_checkpoint.covered);
         match &finished {
-            Ok(_) if is_checkpoint => self.trim_log(index),
+            Ok(_) if is_checkpoint => self.since_checkpoint.trim_log(
+                &mut self.log,
+                index,
+                self.state.needed_by_observer(),
+            ),
             Err(_) if is_checkpoint => self.since_checkpoint.size.add(size.entries, size.bytes),
             _ => {}
         }
@@ -103,21 +123,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Publishes the store, and writes a checkpoint to its directory. No other job may be under way.
     ///
     /// # Errors
-    /// See [`Engine::finish`](urd_engine::Engine::finish).
+    /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
     pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), Failure> {
         self.publish();
         let job = self.next_job(Wanted { checkpoint: true, ..Wanted::default() });
         let done = job.expect("invariant: no job is under way").run(disk).await;
         self.finish_job(done).map(drop)
-    }
-
-    /// A checkpoint up to `index` is durable: removes the log before it, except for entries that the archive needs.
-    fn trim_log(&mut self, index: Index) {
-        // The last applied entries may be missing in this member's log, if a quorum of others has them.
-        let end = index.0.min(self.log.last_index()) + 1;
-        let former = std::mem::replace(&mut self.since_checkpoint.first, end);
-        // An archive that makes no progress keeps the log for one more checkpoint only.
-        let needed = self.state.needed_by_observer();
-        self.log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
     }
 }
