@@ -170,7 +170,7 @@ impl<W: World> Member<W> {
     fn update_peer_connections(&mut self) {
         self.world.send(self.notices.release_all());
         let view = self.driver.published();
-        self.world.follow_members(view.members(), self.driver.leads());
+        self.world.update_connections(view.members(), self.driver.leads());
         if view.is_removed(self.settings.member) {
             self.membership.mark_removed();
         }
@@ -294,7 +294,7 @@ impl<W: World> Member<W> {
     /// Responds to the owners of proposals that were applied or lost, and of reads that may go on.
     fn respond_to_waiters(&mut self, applied: Applied, timing: (Instant, Duration)) {
         if !applied.logins.is_empty() {
-            self.world.follow_logins(applied.logins);
+            self.world.update_tokens(applied.logins);
         }
         for (Proposal { parts, origin }, outcomes) in applied.outcomes {
             let stages = origin.as_ref().map(|origin| {

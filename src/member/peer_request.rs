@@ -220,7 +220,7 @@ fn decode_change_response(bytes: &[u8]) -> Option<ChangeResponse> {
 
 /// A hash of the keys' history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HashAnswer {
+pub struct HistoryHash {
     pub hash: u32,
     /// The revision before which the history was compacted.
     pub compacted: i64,
@@ -228,7 +228,7 @@ pub struct HashAnswer {
     pub revision: i64,
 }
 
-impl HashAnswer {
+impl HistoryHash {
     pub fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(20);
         bytes.put_u32_le(self.hash);
@@ -288,9 +288,9 @@ mod tests {
             Some(vec![Err(Unavailable::NoLeader)]),
             "a reason of a later version"
         );
-        assert_eq!(HashAnswer::decode(&[0; 19]), None);
-        let hash = HashAnswer { hash: 1, compacted: -1, revision: 9 };
-        assert_eq!(HashAnswer::decode(&hash.encode()), Some(hash));
+        assert_eq!(HistoryHash::decode(&[0; 19]), None);
+        let hash = HistoryHash { hash: 1, compacted: -1, revision: 9 };
+        assert_eq!(HistoryHash::decode(&hash.encode()), Some(hash));
         assert_eq!(Kind::from_byte(0), None);
         assert_eq!(Kind::from_byte(Kind::Hash as u8), Some(Kind::Hash));
     }

@@ -4,7 +4,7 @@
 //! view. The entry is not applied before that is done. It happens in two cases:
 //!
 //! - The log shard is [dedicated](limits::is_log_shard_dedicated), and the entry is large.
-//! - There is memory pressure ([`World::is_short_of_memory`]). The engine's files are mapped, so a page fault waits for the
+//! - There is memory pressure ([`World::is_under_memory_pressure`]). The engine's files are mapped, so a page fault waits for the
 //!   disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
 
 use std::collections::VecDeque;
@@ -71,7 +71,7 @@ impl Prefetch {
 
     /// Sets how far entries may be applied in this pass.
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
-        self.is_on = world.is_short_of_memory(driver.published());
+        self.is_on = world.is_under_memory_pressure(driver.published());
         self.forget_gone_entries(driver);
         debug_assert!(
             self.entries.begun.front().is_none_or(|it| it.index.0 == driver.applied().0 + 1),

@@ -11,7 +11,7 @@ use urd_base::ids::{Index, MemberId};
 use urd_store::members::is_started;
 
 use super::Member;
-use super::world::World;
+use super::world::{World, priority_of};
 
 /// The first wait, in election timeouts.
 const WAIT: u32 = 5;
@@ -47,7 +47,9 @@ impl<W: World> Member<W> {
         let wait = timeout * (WAIT << count.min(DOUBLINGS_MAX));
         for voter in self.driver.members().voters().filter(|voter| is_started(voter)) {
             let id = MemberId(voter.id);
-            let Some(priority) = self.priority_of(id).filter(|it| *it > own) else { continue };
+            let Some(priority) = priority_of(&self.world, id).filter(|it| *it > own) else {
+                continue;
+            };
             let follower = self.driver.follower(id).filter(|it| it.matched >= reached);
             let Some(follower) = follower.filter(|_| self.driver.has_fast_disk(id)) else {
                 continue;
@@ -69,10 +71,5 @@ impl<W: World> Member<W> {
             self.membership.priorities.healthy.clear();
             self.driver.transfer_leader(to);
         }
-    }
-
-    /// The priority of another member, if it is connected.
-    pub(super) fn priority_of(&self, member: MemberId) -> Option<u32> {
-        Some(self.world.connection(member)?.priority)
     }
 }

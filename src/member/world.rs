@@ -213,8 +213,6 @@ pub trait World: 'static {
     fn now(&self) -> Instant;
     /// Nanoseconds of Unix time.
     fn unix_nanoseconds(&self) -> i64;
-    /// For jobs: waits.
-    fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static;
     /// Runs a job beside the passes. Its event arrives before a later pass.
     fn spawn(&self, job: impl Future<Output = Event<Self::Disk>> + 'static);
 
@@ -225,7 +223,7 @@ pub trait World: 'static {
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
 
     /// Whether pages of the newest view have to be read from disk now. Then the member prefetches them.
-    fn is_short_of_memory(&self, view: &View) -> bool;
+    fn is_under_memory_pressure(&self, view: &View) -> bool;
     /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows with its result.
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);
     /// Whether the member's thread has served reads since the last call.
@@ -254,7 +252,7 @@ pub trait World: 'static {
     /// `None` if there is no connection.
     fn connection(&self, member: MemberId) -> Option<Connection>;
     /// The members have changed: connects to new ones, and disconnects from removed ones.
-    fn follow_members(&self, members: &Members, leads: bool);
+    fn update_connections(&self, members: &Members, leads: bool);
     /// Refuses connections to members that do not understand this version.
     fn require_version(&self, version: Version);
 

@@ -140,7 +140,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut changes = ClusterChanges::default();
         changes.append(&window.after(store.applied().0));
         let (removal, conf_state) = Removal::at_start(options.member, &store);
-        let writes = LogWrites::new(&hard_state);
+        let (writes, committed) = (LogWrites::new(&hard_state), Index(hard_state.commit));
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
         let node = Node(RawNode::new(&config, window, &logging::logger())?);
@@ -160,7 +160,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             since_checkpoint: LogSinceCheckpoint::new(checkpoint.0 + 1, log_size),
             retention: Retention::new(options.window_entries),
             pending: Pending::new(options.member, options.start_id),
-            reads: ReadIndex::new(options.member, options.start_id),
+            reads: ReadIndex::new(options.member, options.start_id, committed),
             changes,
             removal,
             election_timeout: ElectionTimeout::new(options),
@@ -169,6 +169,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         };
         driver.election_timeout.apply(&mut driver.node.raft, false);
         Ok(driver)
+    }
+
+    fn confirm_read(&mut self, state: &raft::ReadState) -> Result<(), Fatal> {
+        if self.reads.is_of_other_cluster(&state.request_ctx, Index(state.index)) {
+            let (leader, committed) = (self.leader().unwrap_or_default(), self.committed().0);
+            return Err(Fatal::Diverged { leader, index: state.index + 1, committed });
+        }
+        self.reads.confirm(&state.request_ctx, Index(state.index));
+        Ok(())
     }
 
     /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. `waiting` is
@@ -233,9 +242,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             messages.into_iter().partition(|message| barriers.of(message).is_some());
         self.retention.sort_messages(messages, &self.state, output);
         self.queue.extend(ready.take_committed_entries());
-        for state in ready.take_read_states() {
-            self.reads.confirm(&state.request_ctx, Index(state.index));
-        }
+        ready.take_read_states().iter().try_for_each(|state| self.confirm_read(state))?;
         let (number, persisted) = (ready.number(), ready.take_persisted_messages());
         self.node.advance_append_async(ready);
         if self.writes.is_empty() && output.write.is_none() {

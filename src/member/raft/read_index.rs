@@ -17,6 +17,8 @@ use urd_base::ids::{Index, MemberId};
 pub(super) struct ReadIndex<R> {
     member: MemberId,
     start_id: u64,
+    /// The commit index at the start. Every leader of this cluster has at least that one.
+    floor: Index,
     last_sequence: u64,
     /// In the order of their contexts and ticks.
     requests: VecDeque<Unconfirmed<R>>,
@@ -34,9 +36,9 @@ struct Unconfirmed<R> {
 
 impl<R> ReadIndex<R> {
     /// `start_id` must differ at each start of this member.
-    pub(super) fn new(member: MemberId, start_id: u64) -> Self {
+    pub(super) fn new(member: MemberId, start_id: u64, floor: Index) -> Self {
         let (requests, confirmed) = (VecDeque::new(), VecDeque::new());
-        Self { member, start_id, last_sequence: 0, requests, confirmed }
+        Self { member, start_id, floor, last_sequence: 0, requests, confirmed }
     }
 
     /// Adds a request for `readers`, made at `tick`. Returns its context for raft-rs.
@@ -46,6 +48,11 @@ impl<R> ReadIndex<R> {
         let context = numbers.map(u64::to_le_bytes).concat();
         self.requests.push_back(Unconfirmed { context: context.clone(), tick, readers });
         context
+    }
+
+    /// Whether `index` shows that the leader lacks committed entries, as a cluster does that was formed anew with the same ids.
+    pub(super) fn is_of_other_cluster(&self, context: &[u8], index: Index) -> bool {
+        index < self.floor && self.requests.iter().any(|request| request.context == context)
     }
 
     /// raft-rs has confirmed `context` at `index`. This also confirms earlier requests. An unknown context confirms none.
@@ -90,20 +97,20 @@ mod tests {
 
     #[test]
     fn contexts_are_never_reused() {
-        let mut reads = ReadIndex::new(MemberId(1), 7);
+        let mut reads = ReadIndex::new(MemberId(1), 7, Index(0));
         let mut seen = Vec::new();
         for reader in 0..100 {
             let context = reads.request(1, vec![reader]);
             assert!(!seen.contains(&context));
             seen.push(context);
         }
-        let other_start = ReadIndex::new(MemberId(1), 8).request(1, vec![0]);
+        let other_start = ReadIndex::new(MemberId(1), 8, Index(0)).request(1, vec![0]);
         assert!(!seen.contains(&other_start));
     }
 
     #[test]
     fn a_read_is_released_once_its_index_is_applied() {
-        let mut reads = ReadIndex::new(MemberId(1), 7);
+        let mut reads = ReadIndex::new(MemberId(1), 7, Index(0));
         let context = reads.request(1, vec!["a"]);
         reads.confirm(&context, Index(5));
         assert!(released(&mut reads, 4).is_empty());
@@ -113,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_repeated_confirmation_releases_no_reader() {
-        let mut reads = ReadIndex::new(MemberId(1), 7);
+        let mut reads = ReadIndex::new(MemberId(1), 7, Index(0));
         let first = reads.request(1, vec!["a"]);
         reads.confirm(&first, Index(5));
         assert_eq!(released(&mut reads, 5), ["a"]);
@@ -125,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_confirmation_covers_earlier_requests() {
-        let mut reads = ReadIndex::new(MemberId(1), 7);
+        let mut reads = ReadIndex::new(MemberId(1), 7, Index(0));
         reads.request(1, vec!["a"]);
         let second = reads.request(1, vec!["b"]);
         reads.request(1, vec!["c"]);
@@ -135,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_confirmation_after_the_timeout_releases_no_reader() {
-        let mut reads = ReadIndex::new(MemberId(1), 7);
+        let mut reads = ReadIndex::new(MemberId(1), 7, Index(0));
         let first = reads.request(1, vec!["a"]);
         reads.request(5, vec!["b"]);
         assert_eq!(reads.expire(5), ["a"]);

@@ -90,7 +90,7 @@ impl From<Failure> for Setback {
     }
 }
 
-/// See the module's page.
+/// The findings about a member's files, and what its attempts have gathered so far.
 pub struct Repair<D> {
     files: Files<D>,
     findings: Findings,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use urd_base::error::Rejected;
 use urd_base::ids::MemberId;
 use urd_base::limits;
-use urd_member::peer_request::{HashAnswer, Kind};
+use urd_member::peer_request::{HistoryHash, Kind};
 use urd_runtime::Pool;
 use urd_store::{HashScan, View};
 
@@ -30,7 +30,7 @@ impl Hasher {
         &self,
         view: View,
         revision: i64,
-    ) -> impl Future<Output = Result<HashAnswer, Rejected>> + use<> {
+    ) -> impl Future<Output = Result<HistoryHash, Rejected>> + use<> {
         let waiter = Arc::new(());
         let is_awaited = Arc::downgrade(&waiter);
         let hashed = HashScan::new(view, revision).map(|mut scan| {
@@ -43,7 +43,7 @@ impl Hasher {
             let hash = hashed?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
             let (compacted, revision) = (hash.compact_revision, hash.revision);
-            Ok(HashAnswer { hash: hash.hash, compacted, revision })
+            Ok(HistoryHash { hash: hash.hash, compacted, revision })
         }
     }
 }
@@ -52,7 +52,7 @@ impl Hasher {
 pub async fn hash_of(
     transport: &Transport,
     member: MemberId,
-    own: HashAnswer,
+    own: HistoryHash,
     timeout: Duration,
 ) -> Option<u32> {
     let revision = own.revision;
@@ -61,7 +61,7 @@ pub async fn hash_of(
     let response = response.inspect_err(
         |error| tracing::debug!(%member, revision, "no hash to compare with: {error}"),
     );
-    let other = HashAnswer::decode(&response.ok()?)?;
+    let other = HistoryHash::decode(&response.ok()?)?;
     if (other.revision, other.compacted) != (revision, own.compacted) {
         return None;
     }

@@ -81,10 +81,6 @@ impl World for ServerWorld {
         unix_nanoseconds()
     }
 
-    fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
-        runtime::sleep(duration)
-    }
-
     fn spawn(&self, job: impl Future<Output = Event<runtime::Disk>> + 'static) {
         let inbox = Rc::clone(&self.inbox);
         runtime::spawn_local(async move { inbox.push(job.await) }).detach();
@@ -134,7 +130,7 @@ impl World for ServerWorld {
         }
     }
 
-    fn is_short_of_memory(&self, view: &View) -> bool {
+    fn is_under_memory_pressure(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
         if prefetcher.look(Instant::now(), view.revision()) {
             let is_on = prefetcher.is_on();
@@ -253,7 +249,7 @@ impl World for ServerWorld {
         Some(Connection { age, understands, priority })
     }
 
-    fn follow_members(&self, members: &Members, leads: bool) {
+    fn update_connections(&self, members: &Members, leads: bool) {
         let own = self.shared.identity.member;
         self.transport.set_peers(&member_list::peers(members.iter(), own));
         let is_promoted = |id: &&MemberId| members.get(**id).is_some() && !members.is_learner(**id);

@@ -214,10 +214,6 @@ impl World for SimulatedWorld {
         v2::unix(self.begun, self.now.get())
     }
 
-    fn sleep(_: Duration) -> impl Future<Output = ()> + 'static {
-        wait(1)
-    }
-
     fn spawn(&self, job: impl Future<Output = Event<MemoryDisk>> + 'static) {
         let is_late = self.sites.acts(Site::LateJob);
         let polls = if is_late { self.sites.below(200) } else { 0 };
@@ -249,7 +245,7 @@ impl World for SimulatedWorld {
         wait(0)
     }
 
-    fn is_short_of_memory(&self, _: &View) -> bool {
+    fn is_under_memory_pressure(&self, _: &View) -> bool {
         let (now, (is_short, until)) = (self.now.get(), self.memory.get());
         if now < until {
             return is_short;
@@ -337,7 +333,7 @@ impl World for SimulatedWorld {
         })
     }
 
-    fn follow_members(&self, _: &Members, _: bool) {}
+    fn update_connections(&self, _: &Members, _: bool) {}
 
     /// The cluster reads it from the driver.
     fn require_version(&self, _: Version) {}

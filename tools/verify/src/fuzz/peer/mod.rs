@@ -17,7 +17,7 @@ use urd::api::member_report::MemberReport;
 use urd::peer::probe::{self, Received};
 use urd::server::start::member_list::{self, MemberList};
 use urd_base::ids::MemberId;
-use urd_member::peer_request::{HashAnswer, Kind, PeerRequest, PeerResponse};
+use urd_member::peer_request::{HistoryHash, Kind, PeerRequest, PeerResponse};
 
 use self::member::Member;
 use super::{Outcome, Target, mutate, protobuf as wire, samples};
@@ -184,7 +184,7 @@ fn ask(kind: u8, body: Bytes, outcome: &mut Outcome) {
             PeerRequest::decode(kind, body.clone()).is_some()
                 || PeerResponse::decode(kind, body).is_some()
         }
-        Some(Kind::Hash) => HashAnswer::decode(&body).is_some(),
+        Some(Kind::Hash) => HistoryHash::decode(&body).is_some(),
         Some(Kind::Report) => MemberReport::decode(body).is_ok(),
         Some(Kind::Members) => member_list::is_request(&body) || MemberList::decode(&body).is_ok(),
         Some(Kind::Differs | Kind::Rejoin) | None => false,
