@@ -113,7 +113,8 @@ pub trait Leader: Log {
 pub trait Watching: State {
     /// Whether [`deliver_events`](super::v3::watch::deliver_events) is to be called after each change of the published state.
     fn set_watching(&self, watching: bool);
-    /// Whether the function for [v2's watches](super::v2::deliver_events) is to be called after each change of the published state.
+    /// Whether the function for [v2's watches](super::v2::deliver_events) is to be called after each change of the published
+    /// state.
     fn set_v2_watching(&self, watching: bool);
     /// Reports that this shard's watchers need no event before `next` any more, so that it may be compacted.
     fn set_watched(&self, next: Revision);

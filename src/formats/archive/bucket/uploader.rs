@@ -30,7 +30,8 @@ use crate::archive::{Status, Time};
 
 /// The name of an object that shows the owner, before the id of the cluster.
 const OWNER: &str = "cluster";
-/// Stands in place of the owner's id once that cluster has lost its data. Then every member takes the bucket for another cluster's.
+/// Stands in place of the owner's id once that cluster has lost its data. Then every member takes the bucket for another
+/// cluster's.
 const LOST: &str = "lost";
 const LOSS: &str = "it has data that this cluster has lost. Restore them with --restore-from in empty directories. To keep this \
                     cluster's data, use another prefix, or add --restore-from with this URL";
@@ -216,8 +217,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Keeps a leader that lacks the bucket's newest revision from hiding it, and from letting it expire. A cluster that was wiped has
-    /// its former id.
+    /// Keeps a leader that lacks the bucket's newest revision from hiding it, and from letting it expire. A cluster that was
+    /// wiped has its former id.
     fn check_not_behind(&mut self, seen: &Seen) -> Result<(), Error> {
         let last = self.listing().catalogue.pieces().last().copied();
         let Some(last) = last.filter(|it| it.end.revision > seen.view.revision()) else {

@@ -13,8 +13,8 @@ use crate::checkers::{linearizability, watching};
 
 /// How long the cluster may take to recover.
 const RECOVERY: Time = 120 * SECOND;
-/// Time to recover without pre-vote. A member that does not know of another voter cannot win, and raises its term with every election.
-/// The other voter's requests have a lower term, and are refused until its term happens to be higher.
+/// Time to recover without pre-vote. A member that does not know of another voter cannot win, and raises its term with every
+/// election. The other voter's requests have a lower term, and are refused until its term happens to be higher.
 const RECOVERY_WITHOUT_PRE_VOTE: Time = 20 * RECOVERY;
 /// Upper bound of the events in a [`RECOVERY`], some thirty times the usual number. It reveals members that repeat the same
 /// messages for ever.
