@@ -25,6 +25,12 @@ fn nothing_is_violated_by_the_first_seeds() {
     seeds(0, 12);
 }
 
+/// The end of the damaged log was never committed, and begins after the end of all other logs.
+#[test]
+fn a_repair_ends_in_an_idle_cluster() {
+    seeds(626, 627);
+}
+
 #[test]
 fn nothing_is_violated_by_some_more_seeds() {
     seeds(12, 24);

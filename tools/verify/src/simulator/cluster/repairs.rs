@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
+use urd_base::version::NEWER;
 use urd_member::peer_request::PeerRequest;
 use urd_store::View;
 
@@ -119,6 +120,11 @@ impl Cluster {
                 member.is_raised = true;
                 *self.counts.entry(Fault::Repaired).or_default() += 1;
                 self.after(1, Event::Start { member: id });
+            }
+            // Damage to a format's number and to its checksums looks like a newer format. The operator removes the files.
+            Poll::Ready(Err(reason)) if reason.contains(NEWER) && member.damage.flip.is_none() => {
+                member.disk.names().iter().for_each(|name| member.disk.take(name));
+                self.lose(id, Loss::Kill);
             }
             Poll::Ready(Err(reason)) => {
                 return Err(format!("the repair of member {id} fails: {reason}"));
