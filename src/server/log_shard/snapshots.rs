@@ -6,7 +6,8 @@
 //! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses after each piece as long
 //! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses [`PAUSES`] times as
 //! long as that took. It does not pause while nobody writes, or if the entries that follow the snapshot, which are kept
-//! in memory, have used up more of their allowance than is sent of the snapshot ([`Pace`]).
+//! in memory, have used up more of their allowance than is sent of the snapshot ([`Pace`]). Pauses never slow it
+//! below [`BYTES_PER_SECOND_MIN`].
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,6 +39,8 @@ const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
 const PAUSES: u32 = 3;
 /// The sender's longest pause: on a slow disk a member should not wait much longer than it must.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The cluster survives one failure less until the snapshot has arrived. At this rate a gigabyte takes half a minute.
+const BYTES_PER_SECOND_MIN: f64 = 36e6;
 /// The part of [`limits::CATCH_UP_BYTES_MAX`] that may be used up at the end of a transfer: the entries that follow the snapshot
 /// are sent from there, too, and the time that a transfer takes varies.
 const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
@@ -173,12 +176,14 @@ async fn stream(
     });
     drop(view);
     let mut begun: Option<Instant> = None;
-    let mut pace = Pace::default();
+    let (mut pace, start, mut bytes) = (Pace::default(), Instant::now(), 0);
     let next = async || {
         let mut source = export.take().ok_or("the chunk before has failed")?;
         if let Some(begun) = begun {
             let (took, sent) = (begun.elapsed(), source.progress());
-            runtime::sleep(pace.pause(took, sent, inbox.log.get())).await;
+            let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
+            let spare = due.saturating_sub(start.elapsed());
+            runtime::sleep(pace.pause(took, sent, inbox.log.get()).min(spare)).await;
         }
         begun = Some(Instant::now());
         // That thread, not this one, waits for pages that are not in memory.
@@ -188,6 +193,7 @@ async fn stream(
         };
         let (source, chunk) = disk.compute(read).await;
         export = Some(source);
+        bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
         chunk
     };
     let sent = transport.send_snapshot(to, header, next).await;

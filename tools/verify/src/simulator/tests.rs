@@ -28,7 +28,9 @@ fn nothing_is_violated_by_the_first_seeds() {
 /// The end of the damaged log was never committed, and begins after the end of all other logs.
 #[test]
 fn a_repair_ends_in_an_idle_cluster() {
-    seeds(626, 627);
+    if let Err(violation) = run(Settings::of(626, None)) {
+        panic!("{violation}");
+    }
 }
 
 #[test]
