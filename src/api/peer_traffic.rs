@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use urd_base::durations::{Attempts, Durations};
+use urd_base::durations::{Attempts, Histogram};
 use urd_base::ids::MemberId;
 
 /// Since this member's start.
@@ -24,11 +24,11 @@ pub struct PeerTraffic {
     pub disconnects: u64,
     /// Measured with pings, not with raft's messages.
     pub round_trips: RoundTrips,
-    pub round_trip_times: Durations,
+    pub round_trip_times: Histogram<16>,
     /// Snapshots sent to the member.
-    pub snapshots_sent: Attempts,
+    pub snapshots_sent: Attempts<10>,
     /// Snapshots received from the member.
-    pub snapshots_received: Attempts,
+    pub snapshots_received: Attempts<10>,
 }
 
 /// Statistics of round trip times.

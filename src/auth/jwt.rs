@@ -22,10 +22,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use thiserror::Error;
+use urd_base::pem;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::options::{Algorithm, JwtOptions};
-use super::pem;
 
 /// Signed with the private key and verified with the public key at the start, to detect keys that are not a pair.
 const PROBE: &[u8] = b"urd";

@@ -13,7 +13,6 @@ mod authenticator;
 mod jwt;
 mod options;
 mod passwords;
-mod pem;
 mod simple;
 
 use std::fmt;

@@ -1,62 +1,89 @@
 //! Histograms of durations.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A histogram that one thread fills. `/metrics` reads copies.
-#[derive(Clone, Debug)]
-pub struct Durations {
+/// A histogram with `N` bounds. Any thread can fill it, but it is fastest with one.
+#[derive(Debug)]
+pub struct Histogram<const N: usize> {
     /// Upper bounds, ascending.
-    bounds: &'static [Duration],
-    /// One count for each bound, and one for longer durations.
-    counts: Vec<u64>,
-    total: Duration,
+    pub bounds: &'static [Duration; N],
+    buckets: [AtomicU64; N],
+    count: AtomicU64,
+    nanoseconds: AtomicU64,
 }
 
-impl Durations {
-    /// An empty histogram. The bounds must be in ascending order.
-    pub fn new(bounds: &'static [Duration]) -> Self {
-        Self { bounds, counts: vec![0; bounds.len() + 1], total: Duration::ZERO }
-    }
-
-    /// Counts a duration.
-    pub fn add(&mut self, duration: Duration) {
-        let bucket = self.bounds.partition_point(|bound| *bound < duration);
-        if let Some(count) = self.counts.get_mut(bucket) {
-            *count += 1;
+impl<const N: usize> Histogram<N> {
+    pub const fn new(bounds: &'static [Duration; N]) -> Self {
+        Self {
+            bounds,
+            buckets: [const { AtomicU64::new(0) }; N],
+            count: AtomicU64::new(0),
+            nanoseconds: AtomicU64::new(0),
         }
-        self.total += duration;
     }
 
-    /// Each bound, with the number of durations up to it that are above the previous bound.
-    pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
-        self.bounds.iter().copied().zip(self.counts.iter().copied())
+    pub fn observe(&self, duration: Duration) {
+        self.observe_many(duration, 1);
     }
 
-    /// The number of durations.
+    /// Counts `count` events that took `duration` each.
+    pub fn observe_many(&self, duration: Duration, count: u64) {
+        let bucket = self.bounds.partition_point(|bound| *bound < duration);
+        if let Some(bucket) = self.buckets.get(bucket) {
+            bucket.fetch_add(count, Relaxed);
+        }
+        self.count.fetch_add(count, Relaxed);
+        let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        self.nanoseconds.fetch_add(nanoseconds.saturating_mul(count), Relaxed);
+    }
+
+    /// Adds the durations of a histogram with the same bounds.
+    pub fn add(&self, other: &Self) {
+        let totals = [(&self.count, &other.count), (&self.nanoseconds, &other.nanoseconds)];
+        for (sum, part) in self.buckets.iter().zip(&other.buckets).chain(totals) {
+            sum.fetch_add(part.load(Relaxed), Relaxed);
+        }
+    }
+
+    /// The number of all durations, those above the last bound included.
     pub fn count(&self) -> u64 {
-        self.counts.iter().sum()
+        self.count.load(Relaxed)
+    }
+
+    /// The count of each bucket, without those of the buckets below it.
+    pub fn buckets(&self) -> [u64; N] {
+        self.buckets.each_ref().map(|bucket| bucket.load(Relaxed))
     }
 
     /// The sum of all durations.
     pub fn total(&self) -> Duration {
-        self.total
+        Duration::from_nanos(self.nanoseconds.load(Relaxed))
+    }
+}
+
+impl<const N: usize> Clone for Histogram<N> {
+    fn clone(&self) -> Self {
+        let copy = Self::new(self.bounds);
+        copy.add(self);
+        copy
     }
 }
 
 /// Attempts at an operation, such as sending a snapshot.
 #[derive(Clone, Debug)]
-pub struct Attempts {
+pub struct Attempts<const N: usize> {
     /// Durations of the successful attempts.
-    pub succeeded: Durations,
+    pub succeeded: Histogram<N>,
     pub failed: u64,
     /// Attempts in progress.
     pub under_way: u64,
 }
 
-impl Attempts {
+impl<const N: usize> Attempts<N> {
     /// `bounds` are those of the histogram of successful attempts, in ascending order.
-    pub fn new(bounds: &'static [Duration]) -> Self {
-        Self { succeeded: Durations::new(bounds), failed: 0, under_way: 0 }
+    pub fn new(bounds: &'static [Duration; N]) -> Self {
+        Self { succeeded: Histogram::new(bounds), failed: 0, under_way: 0 }
     }
 
     /// Counts the begin of an attempt.
@@ -68,7 +95,7 @@ impl Attempts {
     pub fn end(&mut self, succeeded: Option<Duration>) {
         self.under_way -= 1;
         match succeeded {
-            Some(took) => self.succeeded.add(took),
+            Some(took) => self.succeeded.observe(took),
             None => self.failed += 1,
         }
     }
@@ -92,13 +119,12 @@ mod tests {
     #[test]
     fn each_duration_is_counted_in_its_bucket() {
         const BOUNDS: [Duration; 3] = doubling(Duration::from_millis(1));
-        let mut durations = Durations::new(&BOUNDS);
+        let durations = Histogram::new(&BOUNDS);
         for milliseconds in [1, 2, 3, 5] {
-            durations.add(Duration::from_millis(milliseconds));
+            durations.observe(Duration::from_millis(milliseconds));
         }
-        let expected =
-            [(1, 1), (2, 1), (4, 1)].map(|(ms, count)| (Duration::from_millis(ms), count));
-        assert_eq!(durations.buckets().collect::<Vec<_>>(), expected);
+        let durations = durations.clone();
+        assert_eq!(durations.buckets(), [1, 1, 1]);
         assert_eq!((durations.count(), durations.total()), (4, Duration::from_millis(11)));
     }
 }

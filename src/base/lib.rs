@@ -6,6 +6,7 @@
 //! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
+//! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`durations`], [`random`], [`scripts`] | histograms, random numbers, the scripts of tests |
 //!
 //! # What it may know
@@ -26,6 +27,7 @@ pub mod ids;
 pub mod limits;
 pub mod manual;
 pub mod ownership;
+pub mod pem;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;

@@ -16,6 +16,7 @@
 //! | modules | what they do |
 //! |---|---|
 //! | `link`, `members` | choose an endpoint, log in, fail over, and learn endpoints from the list of members |
+//! | `source`, [`call`] | the settings of a client; the metadata of a call, and what its status means |
 //! | [`connect`] | opens connections for tonic: TCP or a unix socket, with or without TLS |
 //! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
 //! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
@@ -32,6 +33,7 @@
 //! - A write that may have been carried out is not sent again.
 //! - The system's resolver runs on separate threads, so it blocks no executor.
 
+pub mod call;
 pub mod connect;
 pub mod dns;
 mod get;
@@ -40,12 +42,10 @@ pub mod lookup;
 mod members;
 mod passing;
 mod raw;
+mod source;
 pub mod tls;
 
-use std::fmt;
 use std::future::Future;
-use std::io;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -63,20 +63,14 @@ use urd_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
 };
 
+use self::call::AUTH_NOT_ENABLED;
+pub use self::call::Metadata;
+pub use self::link::LEARNER;
 use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
-pub use self::passing::Metadata;
 pub use self::raw::Raw;
+pub use self::source::{Login, Password, Source, StartError, Timing};
 
 use urd_base::url::Url;
-
-/// Part of the status text if etcd may have carried out the request.
-const OUTCOME_UNKNOWN: &str = "it is not known whether the request was carried out";
-
-/// Part of the status text of a login while authentication is disabled.
-const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
-
-/// The reason why the endpoint of a learner is not used.
-pub const LEARNER: &str = "it is a learner";
 
 /// Timeout of [`Client::unary`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
@@ -84,89 +78,6 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
 const LEASE_REQUESTS_MAX: usize = 64;
 /// Messages of a stream that may wait for their reader.
 const RESPONSES_MAX: usize = 64;
-
-/// A running cluster of etcd or Urd, and how to connect to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
-    /// Client URLs of its members.
-    pub endpoints: Vec<Url>,
-    /// Certificates for `https` and `unixs` endpoints.
-    pub tls: tls::Settings,
-    /// Needed if authentication is enabled and the certificate does not name a user.
-    pub login: Option<Login>,
-    /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
-    pub ca_flag: &'static str,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Time for one endpoint to accept a connection and to respond to a first request.
-    pub dial_timeout: Duration,
-    /// Silence after which the client sends a ping. etcd closes connections with more than one ping in 5 s.
-    pub keepalive_interval: Duration,
-    /// Time for the response to a ping.
-    pub keepalive_timeout: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            dial_timeout: Duration::from_secs(2),
-            keepalive_interval: Duration::from_secs(6),
-            keepalive_timeout: Duration::from_secs(3),
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
-    pub user: String,
-    pub password: Password,
-}
-
-/// A password, or where it is.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Password {
-    /// The text itself, which `Debug` does not show.
-    Text(String),
-    /// A file that has only the password. A line feed at its end is ignored.
-    File(PathBuf),
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Password::Text(_) => f.write_str("(secret)"),
-            Password::File(path) => path.fmt(f),
-        }
-    }
-}
-
-impl Password {
-    fn read(&self) -> Result<String, StartError> {
-        match self {
-            Password::Text(text) => Ok(text.clone()),
-            Password::File(path) => match std::fs::read_to_string(path) {
-                Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
-                Err(error) => Err(StartError::Password { path: path.clone(), error }),
-            },
-        }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(transparent)]
-    Tls(#[from] tls::Error),
-    /// The host of an endpoint is not a valid name in a certificate.
-    #[error("cannot connect to {0} with TLS: its host is not a valid name in a certificate")]
-    Name(String),
-    /// The file with the password cannot be read.
-    #[error("read the password for etcd in {path}: {error}")]
-    Password { path: PathBuf, error: io::Error },
-    #[error("start the thread of the client for etcd: {0}")]
-    Thread(#[from] io::Error),
-}
 
 /// Runs on the client's thread.
 type Job = Box<dyn FnOnce(Rc<Endpoints>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;

@@ -26,16 +26,18 @@ use urd_base::url::{Scheme, Url};
 use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
-use super::{LEARNER, Login, Metadata, OUTCOME_UNKNOWN, Source, StartError, Timing};
+use crate::call::{AUTH_NOT_ENABLED, LOGINS_MAX, Metadata, TOKEN_AGE_MAX, is_broken, needs_login};
+use crate::source::{Login, Source, StartError, Timing};
 use crate::tls::{Failure, Identity};
+
+/// Part of the status text if etcd may have carried out the request.
+const OUTCOME_UNKNOWN: &str = "it is not known whether the request was carried out";
+
+/// The reason why the endpoint of a learner is not used.
+pub const LEARNER: &str = "it is a learner";
 
 /// Pause after all endpoints have failed.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
-/// Logins for one request. Each change of users and roles makes a new one necessary.
-const LOGINS_MAX: usize = 10;
-/// Oldest token for a new stream. etcd checks the token only when the stream sends a request.
-const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
-
 const UNTRUSTED: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
 /// End of the status text with which a learner refuses a request. Its code and its beginning differ between versions of etcd.
@@ -174,7 +176,7 @@ impl Endpoints {
                     return Err(self.broken(path, &link, NO_RESPONSE));
                 }
             };
-            if self.needs_login(&status) && logins < LOGINS_MAX {
+            if needs_login(&status, self.login.is_some()) && logins < LOGINS_MAX {
                 logins += 1;
                 self.renew(&link).await?;
                 continue;
@@ -414,7 +416,7 @@ impl Endpoints {
         let path = "/etcdserverpb.Auth/Authenticate";
         match unary(link, path, &Metadata::default(), login.clone()).await {
             Ok(pb::AuthenticateResponse { token, .. }) => Ok(Some(token.into())),
-            Err(status) if status.message().contains(super::AUTH_NOT_ENABLED) => Ok(None),
+            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(None),
             Err(status) if self.is_of_learner(&status) => Err(Unusable::new(LEARNER)),
             Err(status) if is_broken(&status) || status.code() == Code::Unavailable => {
                 Err(Unusable::new(reason(&status)))
@@ -444,18 +446,6 @@ impl Endpoints {
             (current.metadata.token, current.since) = (token, Instant::now());
         }
         Ok(())
-    }
-
-    /// Whether etcd may accept the request with a new token.
-    fn needs_login(&self, status: &Status) -> bool {
-        match status.message() {
-            // A user with a certificate has no token, and sends the same request again.
-            "etcdserver: revision of auth store is old" => true,
-            "etcdserver: invalid auth token" | "etcdserver: user name is empty" => {
-                self.login.is_some()
-            }
-            _ => false,
-        }
     }
 
     /// Gives up the connection, unless another call has already done so. The next call connects to the next endpoint.
@@ -576,12 +566,6 @@ where
 async fn status(link: &Link) -> Result<pb::StatusResponse, Status> {
     let path = "/etcdserverpb.Maintenance/Status";
     unary(link, path, &link.metadata, pb::StatusRequest {}).await
-}
-
-/// Whether the connection has failed. Otherwise the status is from etcd.
-pub(super) fn is_broken(status: &Status) -> bool {
-    let codes = [Code::Unavailable, Code::Unknown, Code::Cancelled, Code::Internal];
-    status.source().is_some() && codes.contains(&status.code())
 }
 
 pub(super) fn reason(status: &Status) -> String {

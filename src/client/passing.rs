@@ -10,40 +10,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
-use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
-use super::link::{
-    Endpoints, Link, NO_LEADER, PAUSE, is_broken, is_read, reason, streaming, unary,
-};
+use super::link::{Endpoints, Link, NO_LEADER, PAUSE, is_read, reason, streaming, unary};
 use super::{CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, Requests, Responses, forward, requests};
+use crate::call::{Metadata, is_broken};
 
 /// Begin of the status text with which etcd's members end calls while they have no leader.
 const TIMED_OUT: &str = "etcdserver: request timed out";
-
-/// Metadata of a call that is passed on.
-#[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Metadata {
-    pub token: Option<Bytes>,
-    /// The call ends with an error while the member knows no leader.
-    pub needs_leader: bool,
-}
-
-impl Metadata {
-    pub(super) fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        let metadata = request.metadata_mut();
-        let token = self.token.as_ref().map(|token| MetadataValue::try_from(&token[..]));
-        if let Some(Ok(mut token)) = token {
-            token.set_sensitive(true);
-            metadata.insert("token", token);
-        }
-        if self.needs_leader {
-            metadata.insert("hasleader", MetadataValue::from_static("true"));
-        }
-        request
-    }
-}
 
 impl Client {
     /// Passes on a unary call. Dropping the future cancels the call.

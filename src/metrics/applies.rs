@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_store::{Outcome, Response};
 
 use super::Metrics;
-use super::histogram::Histogram;
 use super::page::Page;
 
 /// etcd's bounds.
@@ -96,8 +95,8 @@ impl Applies {
         page.head(name, "Durations of applying the batch of each request.", "histogram");
         for (index, (histogram, operation)) in self.0.iter().zip(OPERATIONS).enumerate() {
             if histogram.count() > 0 {
-                histogram.show_series(
-                    page,
+                page.duration_series(
+                    histogram,
                     name,
                     &[("op", &operation), ("success", &(index != 0)), ("version", &"v3")],
                 );

@@ -3,12 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 
 use super::Metrics;
-use super::histogram::Histogram;
 use super::page::Page;
 
 /// etcd's bounds, which begin at 1 ms, and smaller ones for fast disks.
@@ -83,21 +82,21 @@ impl Metrics {
 impl Disk {
     pub(super) fn show(&self, page: &mut Page, own: MemberId, published: &Published) {
         let help = "Durable writes of the log.";
-        self.log_writes.show(page, "etcd_disk_wal_fsync_duration_seconds", help);
+        page.durations(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);
         let help = "The same durations: a write of the log includes its flush.";
-        self.log_writes.show(page, "etcd_disk_wal_write_duration_seconds", help);
+        page.durations(&self.log_writes, "etcd_disk_wal_write_duration_seconds", help);
         let bytes = self.log_bytes.load(Relaxed);
         page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", bytes);
         let help = "Time from entries being durable in the logs of a quorum until readers see them. Writes do not wait for \
                     checkpoints, which write the tree's file.";
-        self.commits.show(page, "etcd_disk_backend_commit_duration_seconds", help);
+        page.durations(&self.commits, "etcd_disk_backend_commit_duration_seconds", help);
         let help =
             "Durations of checkpoints of the tree. They are written slowly in the background.";
-        self.checkpoints.show(page, "urd_disk_checkpoint_duration_seconds", help);
+        page.durations(&self.checkpoints, "urd_disk_checkpoint_duration_seconds", help);
         let help = "Time in which a checkpoint wrote and flushed its pages, without its pauses.";
-        self.checkpoint_writes.show(page, "etcd_snap_fsync_duration_seconds", help);
+        page.durations(&self.checkpoint_writes, "etcd_snap_fsync_duration_seconds", help);
         let help = "Durations of defragmentations of the tree's file.";
-        self.defragmentations.show(page, "etcd_disk_backend_defrag_duration_seconds", help);
+        page.durations(&self.defragmentations, "etcd_disk_backend_defrag_duration_seconds", help);
         let under_way = self.defragmentations_under_way.load(Relaxed);
         page.gauge(
             "etcd_disk_defrag_inflight",

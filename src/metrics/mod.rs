@@ -14,7 +14,6 @@ mod certificates;
 mod clients;
 mod disk;
 mod features;
-mod histogram;
 mod memory;
 mod migration;
 mod observers;

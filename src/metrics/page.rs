@@ -4,6 +4,8 @@ use std::fmt::{Arguments, Display, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use urd_base::durations::Histogram;
+
 pub(super) struct Page(pub(super) String);
 
 /// Labels of a series with their values, sorted by label.
@@ -70,6 +72,24 @@ impl Page {
         self.series(name, &[label], 1);
     }
 
+    /// Adds a histogram without labels.
+    pub(super) fn durations<const N: usize>(&mut self, of: &Histogram<N>, name: &str, help: &str) {
+        self.head(name, help, "histogram");
+        self.duration_series(of, name, &[]);
+    }
+
+    /// Adds a histogram with these labels to the metric that [`Page::head`] has begun.
+    pub(super) fn duration_series<const N: usize>(
+        &mut self,
+        of: &Histogram<N>,
+        name: &str,
+        labels: Labels<'_>,
+    ) {
+        let (count, total) = (of.count(), of.total());
+        let buckets = &mut of.bounds.iter().copied().zip(of.buckets());
+        self.histogram(name, labels, Counted { buckets, count, total });
+    }
+
     /// Adds a histogram in seconds to the metric that [`Page::head`] has begun.
     pub(super) fn histogram(&mut self, name: &str, labels: Labels<'_>, counted: Counted<'_>) {
         let mut bucket = |bound: &dyn Display, below: u64| {
@@ -121,6 +141,22 @@ mod tests {
         let buckets = &mut [(Duration::from_secs(1), 3)].into_iter();
         page.histogram("h", &[], Counted { buckets, count: 2, total: Duration::from_secs(1) });
         let expected = "h_bucket{le=\"1\"} 3\nh_bucket{le=\"+Inf\"} 3\nh_sum 1\nh_count 3\n";
+        assert_eq!(page.0, expected);
+    }
+
+    #[test]
+    fn a_histogram_counts_each_duration_in_its_bucket() {
+        const BOUNDS: [Duration; 4] = urd_base::durations::doubling(Duration::from_micros(125));
+        let histogram = Histogram::new(&BOUNDS);
+        histogram.observe(Duration::from_micros(100));
+        histogram.observe(Duration::from_micros(125));
+        histogram.observe(Duration::from_micros(126));
+        histogram.observe(Duration::from_secs(3600));
+        let mut page = Page(String::new());
+        page.durations(&histogram, "h", "Help.");
+        let expected = "# HELP h Help.\n# TYPE h histogram\nh_bucket{le=\"0.000125\"} 2\n\
+                        h_bucket{le=\"0.00025\"} 3\nh_bucket{le=\"0.0005\"} 3\nh_bucket{le=\"0.001\"} 3\n\
+                        h_bucket{le=\"+Inf\"} 4\nh_sum 3600.000351\nh_count 4\n";
         assert_eq!(page.0, expected);
     }
 }

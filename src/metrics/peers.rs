@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use urd_base::durations::Durations;
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 
 use super::Metrics;
-use super::page::{Counted, Page};
+use super::page::{Labels, Page};
 use crate::api::peer_traffic::PeerTraffic;
 
 #[derive(Debug, Default)]
@@ -33,7 +32,7 @@ impl Metrics {
 struct OfPeers(&'static str, &'static str, &'static str, &'static str);
 
 type Number = fn(&PeerTraffic) -> u64;
-type Times = fn(&PeerTraffic) -> &Durations;
+type Times = fn(&mut Page, &PeerTraffic, &str, Labels<'_>);
 
 const NUMBERS: [(OfPeers, Number); 10] = [
     (
@@ -115,7 +114,7 @@ const TIMES: [(OfPeers, Times); 3] = [
             "histogram",
             "To",
         ),
-        |peer| &peer.round_trip_times,
+        |page, peer, name, labels| page.duration_series(&peer.round_trip_times, name, labels),
     ),
     (
         OfPeers(
@@ -124,7 +123,9 @@ const TIMES: [(OfPeers, Times); 3] = [
             "histogram",
             "To",
         ),
-        |peer| &peer.snapshots_sent.succeeded,
+        |page, peer, name, labels| {
+            page.duration_series(&peer.snapshots_sent.succeeded, name, labels)
+        },
     ),
     (
         OfPeers(
@@ -133,7 +134,9 @@ const TIMES: [(OfPeers, Times); 3] = [
             "histogram",
             "From",
         ),
-        |peer| &peer.snapshots_received.succeeded,
+        |page, peer, name, labels| {
+            page.duration_series(&peer.snapshots_received.succeeded, name, labels)
+        },
     ),
 ];
 
@@ -176,16 +179,10 @@ impl Peers {
                 page.series(name, &[("Local", &own), (label, &peer.member)], value(peer));
             }
         }
-        for (OfPeers(name, help, kind, label), times) in TIMES {
+        for (OfPeers(name, help, kind, label), add_series) in TIMES {
             page.head(name, help, kind);
             for peer in peers.iter() {
-                let times = times(peer);
-                let counted = Counted {
-                    buckets: &mut times.buckets(),
-                    count: times.count(),
-                    total: times.total(),
-                };
-                page.histogram(name, &[(label, &peer.member)], counted);
+                add_series(page, peer, name, &[(label, &peer.member)]);
             }
         }
     }

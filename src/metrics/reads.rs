@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
-use super::histogram::Histogram;
 use super::page::Page;
 use crate::api::node::Measured;
 
@@ -59,12 +58,12 @@ impl Reads {
             let sum = Histogram::new(&RANGE_BOUNDS);
             self.ranges.iter().for_each(|Ranges(of)| sum.add(&of[usize::from(is_success)]));
             if sum.count() > 0 {
-                sum.show_series(page, name, &[("success", &is_success)]);
+                page.duration_series(&sum, name, &[("success", &is_success)]);
             }
         }
         let help = "Time to hash all data for Hash.";
-        self.hashes.show(page, "etcd_mvcc_hash_duration_seconds", help);
+        page.durations(&self.hashes, "etcd_mvcc_hash_duration_seconds", help);
         let help = "Time to hash the history of keys for HashKV.";
-        self.key_hashes.show(page, "etcd_mvcc_hash_rev_duration_seconds", help);
+        page.durations(&self.key_hashes, "etcd_mvcc_hash_rev_duration_seconds", help);
     }
 }

@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
-use super::histogram::Histogram;
 use super::page::Page;
 
 /// etcd's bounds.
@@ -78,12 +77,12 @@ impl Metrics {
 impl Snapshots {
     pub(super) fn show(&self, page: &mut Page) {
         let help = "Durations of snapshot downloads, cancelled ones included.";
-        self.durations.show(page, "etcd_disk_backend_snapshot_duration_seconds", help);
+        page.durations(&self.durations, "etcd_disk_backend_snapshot_duration_seconds", help);
         let help = "Time to receive a snapshot of the leader and to make it durable.";
-        self.saves.show(page, "etcd_snap_db_save_total_duration_seconds", help);
+        page.durations(&self.saves, "etcd_snap_db_save_total_duration_seconds", help);
         let help =
             "Time to write and flush a snapshot of the leader, without waiting for the network.";
-        self.flushes.show(page, "etcd_snap_db_fsync_duration_seconds", help);
+        page.durations(&self.flushes, "etcd_snap_db_fsync_duration_seconds", help);
         let under_way = self.under_way.load();
         let help = "Snapshot downloads in progress. Each keeps its pages from being freed.";
         page.gauge("urd_snapshots_under_way", help, under_way.len());

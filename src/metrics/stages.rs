@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
-use super::histogram::Histogram;
 use super::page::Page;
 
 /// From a microsecond to eight seconds.
@@ -88,7 +87,7 @@ impl Stages {
         let help = "Time that writes of this member's clients spend in each stage.";
         page.head(name, help, "histogram");
         for (stage, durations) in NAMES.iter().zip(&self.0) {
-            durations.show_series(page, name, &[("stage", stage)]);
+            page.duration_series(durations, name, &[("stage", stage)]);
         }
     }
 }

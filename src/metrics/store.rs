@@ -3,16 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 use urd_member::published::Published;
 
 use super::Metrics;
-use super::histogram::Histogram;
 use super::page::Page;
 use crate::api::operations::Operations;
 use crate::api::v3::watch::Watched;
 
-/// etcd's bounds for pauses of a compaction. The metric is in milliseconds and [`Histogram`] prints seconds, so a second
+/// etcd's bounds for pauses of a compaction. The metric is in milliseconds and the page prints seconds, so a second
 /// here is a millisecond there.
 const PAUSE_BOUNDS: [Duration; 13] = doubling(Duration::from_secs(1));
 /// etcd's bounds for whole compactions, with a second for each millisecond.
@@ -173,7 +172,7 @@ impl Store {
         ];
         page.counters(&counters);
         let help = "TTLs of granted leases, in seconds.";
-        self.lease_ttls.show(page, "etcd_debugging_lease_ttl_total", help);
+        page.durations(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
     }
 
     fn show_watchers(&self, page: &mut Page) {
@@ -197,9 +196,9 @@ impl Store {
 impl Compaction {
     fn show(&self, page: &mut Page) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
-        self.slices.show(page, name, "Pauses of all other work by slices of compactions.");
+        page.durations(&self.slices, name, "Pauses of all other work by slices of compactions.");
         let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
-        self.totals.show(page, name, "Durations of compactions.");
+        page.durations(&self.totals, name, "Durations of compactions.");
         let removed = self.changes_removed.load(Relaxed);
         let name = "etcd_debugging_mvcc_db_compaction_keys_total";
         page.counter(name, "Old versions of keys removed by compactions.", removed);

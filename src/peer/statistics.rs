@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use urd_base::durations::{Attempts, Durations, doubling};
+use urd_base::durations::{Attempts, Histogram, doubling};
 
 /// Upper bounds of the histogram's buckets, as in etcd.
 const ROUND_TRIP_BOUNDS: [Duration; 16] = doubling(Duration::from_micros(100));
@@ -28,10 +28,10 @@ pub struct Statistics {
     pub disconnects: Cell<u64>,
     /// Round-trip times of pings.
     pub round_trips: Cell<RoundTrips>,
-    /// Histogram of the same.
-    pub round_trip_times: RefCell<Durations>,
-    pub snapshots_sent: RefCell<Attempts>,
-    pub snapshots_received: RefCell<Attempts>,
+    /// Round-trip times of pings, in the buckets of the metric.
+    pub round_trip_times: Histogram<16>,
+    pub snapshots_sent: RefCell<Attempts<10>>,
+    pub snapshots_received: RefCell<Attempts<10>>,
 }
 
 impl Default for Statistics {
@@ -47,7 +47,7 @@ impl Default for Statistics {
             failures: Cell::default(),
             disconnects: Cell::default(),
             round_trips: Cell::default(),
-            round_trip_times: RefCell::new(Durations::new(&ROUND_TRIP_BOUNDS)),
+            round_trip_times: Histogram::new(&ROUND_TRIP_BOUNDS),
             snapshots_sent: RefCell::new(Attempts::new(&SNAPSHOT_BOUNDS)),
             snapshots_received: RefCell::new(Attempts::new(&SNAPSHOT_BOUNDS)),
         }
@@ -57,7 +57,7 @@ impl Default for Statistics {
 impl Statistics {
     pub(super) fn record_round_trip(&self, took: Duration) {
         self.round_trips.set(self.round_trips.get().and(took));
-        self.round_trip_times.borrow_mut().add(took);
+        self.round_trip_times.observe(took);
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn add(counter: &Cell<u64>, more: u64) {
 /// [`Transfer::succeeded`].
 pub(super) struct Transfer {
     statistics: Rc<Statistics>,
-    attempts: fn(&Statistics) -> &RefCell<Attempts>,
+    attempts: fn(&Statistics) -> &RefCell<Attempts<10>>,
     begun: Instant,
     took: Option<Duration>,
 }
@@ -78,7 +78,7 @@ impl Transfer {
     /// Counts a new transfer. `attempts` selects the direction.
     pub(super) fn begin(
         statistics: &Rc<Statistics>,
-        attempts: fn(&Statistics) -> &RefCell<Attempts>,
+        attempts: fn(&Statistics) -> &RefCell<Attempts<10>>,
     ) -> Self {
         attempts(statistics).borrow_mut().begin();
         Self { statistics: Rc::clone(statistics), attempts, begun: Instant::now(), took: None }

@@ -30,7 +30,6 @@ mod server_name;
 mod settings;
 mod signature;
 mod stream;
-mod system;
 #[cfg(test)]
 mod tests;
 mod verifier;
@@ -46,6 +45,5 @@ pub use self::remote::{Resolver, check_remote};
 pub use self::server_name::HANDSHAKE_RECORD;
 pub use self::settings::{ServerDomain, Settings};
 pub use self::stream::{Encrypted, Stream};
-pub use self::system::system_authorities;
 pub use self::verifier::check_client;
 pub use self::watch::{Expiry, expiries, watch};

@@ -8,30 +8,21 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
+use urd_base::pem::{Block, CERTIFICATE, File};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::{Certificate, serial};
 use super::error::{Cause, Error, Flaw, Role};
 
 /// Labels of PEM blocks.
-const CERTIFICATE: &str = "CERTIFICATE";
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 const CRL: &str = "X509 CRL";
 
 /// The first byte of every certificate and list in DER.
 const DER_SEQUENCE: u8 = 0x30;
-
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::STANDARD,
-    GeneralPurposeConfig::new()
-        .with_decode_allow_trailing_bits(true)
-        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// The certificate chain of this side.
 pub(super) struct Chain {
@@ -48,7 +39,7 @@ pub(super) fn chain(path: &Path) -> Result<Chain, Error> {
     let file = File::parse(&bytes);
     let all = file.contents(CERTIFICATE);
     let Some((first, others)) = all.split_first() else {
-        return Err(failed(file.lacks(CERTIFICATE)));
+        return Err(failed(lacks(&file, CERTIFICATE)));
     };
     let leaf = Certificate::parse(first).map_err(|it| failed(Cause::Invalid(it.to_string())))?;
     let invalid = others.iter().find_map(|der| Certificate::parse(der).err());
@@ -72,19 +63,12 @@ pub(super) fn authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>
         }
     }
     if file.blocks.is_empty() {
-        return Ok((found, Some(Flaw::Empty(file.lacks(CERTIFICATE).to_string()))));
+        return Ok((found, Some(Flaw::Empty(lacks(&file, CERTIFICATE).to_string()))));
     }
     if found.is_empty() {
-        return Err(failed(file.lacks(CERTIFICATE)));
+        return Err(failed(lacks(&file, CERTIFICATE)));
     }
     Ok((found, file.damage.map(|damage| Flaw::Damaged(damage.to_owned()))))
-}
-
-/// The certificates in one of the system's files, DER. Go ignores blocks with headers there.
-pub(super) fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
-    let blocks = File::parse(bytes).blocks.into_iter();
-    let plain = blocks.filter(|block| block.label == CERTIFICATE && block.headers.is_empty());
-    plain.map(|block| block.contents).collect()
 }
 
 /// The private key of a file, the first if it has several.
@@ -94,7 +78,7 @@ pub(super) fn key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
     let file = File::parse(&bytes);
     let is_key =
         |block: &&Block| block.label == PRIVATE_KEY || block.label.ends_with(" PRIVATE KEY");
-    let block = file.blocks.iter().find(is_key).ok_or_else(|| failed(file.lacks(PRIVATE_KEY)))?;
+    let block = file.blocks.iter().find(is_key).ok_or_else(|| failed(lacks(&file, PRIVATE_KEY)))?;
     let der = block.contents.as_slice();
     let formats = [
         PrivateKeyDer::Pkcs8(der.into()),
@@ -121,7 +105,7 @@ pub(super) fn revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
     let mut lists = file.contents(CRL);
     if lists.is_empty() {
         if !file.blocks.is_empty() || bytes.first() != Some(&DER_SEQUENCE) {
-            return Err(failed(file.lacks(CRL)));
+            return Err(failed(lacks(&file, CRL)));
         }
         lists.push(bytes.clone());
     }
@@ -141,62 +125,13 @@ fn read(role: Role, path: &Path) -> Result<Vec<u8>, Error> {
     })
 }
 
-struct File<'a> {
-    bytes: &'a [u8],
-    blocks: Vec<Block>,
-    /// Why a block was skipped. It does not quote the file, which may have a key.
-    damage: Option<&'static str>,
-}
-
-struct Block {
-    label: String,
-    headers: Vec<String>,
-    /// Base64 until the block has ended.
-    contents: Vec<u8>,
-}
-
-impl<'a> File<'a> {
-    fn parse(bytes: &'a [u8]) -> Self {
-        const NO_END: &str = "a PEM block has no end";
-        let mut file = Self { bytes, blocks: Vec::new(), damage: None };
-        let mut open: Option<Block> = None;
-        for line in String::from_utf8_lossy(bytes).split(['\n', '\r']) {
-            let line = line.trim_end_matches([' ', '\t']);
-            let label = |start: &str| line.strip_prefix(start)?.strip_suffix("-----");
-            if let Some(label) = label("-----BEGIN ") {
-                let new =
-                    Block { label: label.to_owned(), headers: Vec::new(), contents: Vec::new() };
-                file.damage = open.replace(new).map(|_| NO_END).or(file.damage);
-            } else if let Some(block) = open.take_if(|_| line.starts_with("-----END ")) {
-                match BASE64.decode(&block.contents) {
-                    _ if label("-----END ") != Some(&block.label) => file.damage = Some(NO_END),
-                    Ok(contents) => file.blocks.push(Block { contents, ..block }),
-                    Err(_) => file.damage = Some("a PEM block is not base64"),
-                }
-            } else if let Some(block) = &mut open {
-                if block.contents.is_empty() && line.contains(':') {
-                    block.headers.push(line.to_owned());
-                } else {
-                    block.contents.extend(line.bytes().filter(|byte| !b" \t".contains(byte)));
-                }
-            }
-        }
-        file.damage = open.map(|_| NO_END).or(file.damage);
-        file
+/// The error for a file without an expected block. It names the blocks that the file has.
+fn lacks(file: &File<'_>, expected: &'static str) -> Cause {
+    if let Some(damage) = file.damage {
+        return Cause::Damaged(damage);
     }
-
-    fn contents(&self, label: &str) -> Vec<Vec<u8>> {
-        let blocks = self.blocks.iter().filter(|block| block.label == label);
-        blocks.map(|block| block.contents.clone()).collect()
-    }
-
-    /// The error for a file without an expected block. It names the blocks that the file has.
-    fn lacks(&self, expected: &'static str) -> Cause {
-        if let Some(damage) = self.damage {
-            return Cause::Damaged(damage);
-        }
-        let labels: Vec<String> = self.blocks.iter().map(|it| format!("{:?}", it.label)).collect();
-        let found = match self.bytes {
+    let labels: Vec<String> = file.blocks.iter().map(|it| format!("{:?}", it.label)).collect();
+    let found = match file.bytes {
             _ if !labels.is_empty() => format!(", only {}", labels.join(", ")),
             [] => ": it is empty".to_owned(),
             [DER_SEQUENCE, ..] => {
@@ -205,6 +140,11 @@ impl<'a> File<'a> {
             [0xef, 0xbb, 0xbf, ..] => ": it begins with a byte order mark, which must be removed".to_owned(),
             _ => String::new(),
         };
-        Cause::NoBlock { expected, found }
-    }
+    Cause::NoBlock { expected, found }
+}
+
+/// The system's trusted CAs, without those that cannot be parsed. There may be none. Blocks.
+pub(super) fn system_authorities() -> Vec<Certificate> {
+    let found = urd_base::pem::system_authorities();
+    found.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
 }

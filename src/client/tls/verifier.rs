@@ -19,7 +19,7 @@ use super::failure::Failure;
 use super::names::Names;
 use super::rules::Rules;
 use super::signature::HANDSHAKE_SCHEMES;
-use super::{chain, server_name, system};
+use super::{chain, pem, server_name};
 
 /// The certificates of a CA file.
 pub(super) type Trusted = Arc<[Certificate]>;
@@ -106,7 +106,11 @@ impl ClientVerifier {
     pub(super) fn new(trusted: Option<Trusted>, rules: Rules) -> Self {
         let listed = trusted.iter().flat_map(|trusted| trusted.iter());
         let subjects = listed.map(|certificate| certificate.subject.clone().into()).collect();
-        Self { subjects, trusted: trusted.unwrap_or_else(|| system::authorities().into()), rules }
+        Self {
+            subjects,
+            trusted: trusted.unwrap_or_else(|| pem::system_authorities().into()),
+            rules,
+        }
     }
 
     /// In TLS 1.2 a client signs all messages so far, which begin with its `ClientHello`.
@@ -173,7 +177,7 @@ impl ServerCertVerifier for ServerVerifier {
             Servers::Any => return Ok(ServerCertVerified::assertion()),
             Servers::IssuedBy(trusted) => trusted,
             Servers::IssuedBySystem(trusted) => {
-                trusted.get_or_init(|| system::authorities().into())
+                trusted.get_or_init(|| pem::system_authorities().into())
             }
         };
         let (leaf, sent) = (Certificate::parse(end_entity)?, parse_all(intermediates)?);

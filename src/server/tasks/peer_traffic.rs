@@ -22,7 +22,7 @@ pub fn count(transport: &Transport, members: &Members, own: MemberId) -> Vec<Pee
             dropped_messages: counted.dropped_messages.get(),
             failures: counted.failures.get(),
             disconnects: counted.disconnects.get(),
-            round_trip_times: counted.round_trip_times.borrow().clone(),
+            round_trip_times: counted.round_trip_times.clone(),
             snapshots_sent: counted.snapshots_sent.borrow().clone(),
             snapshots_received: counted.snapshots_received.borrow().clone(),
             round_trips: RoundTrips {

@@ -1,42 +1,15 @@
-//! The command line. It has the flags and defaults of etcd's benchmark tool, and further ones.
-//!
-//! A flag that the workload does not support is refused.
+//! The flags that several workloads share, and those of `put` and `range`.
 
-use crate::report::PageArgs;
-use crate::scenarios::connect::ConnectArgs;
-use crate::scenarios::fairness::FairnessArgs;
-use crate::scenarios::gateway::GatewayArgs;
-use crate::scenarios::kubernetes::KubernetesArgs;
-use crate::scenarios::lease_keepalive::LeaseKeepaliveArgs;
-use crate::scenarios::stm::StmArgs;
-use crate::scenarios::txn_mixed::TxnMixedArgs;
-use crate::scenarios::txn_put::TxnPutArgs;
-use crate::scenarios::watch::WatchArgs;
-use crate::scenarios::watch_get::WatchGetArgs;
-use crate::scenarios::watch_latency::WatchLatencyArgs;
-use crate::workload::{check_key_size, key, value};
-use bytes::Bytes;
-use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
-use urd_tools::flags::duration;
-use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::login::{Credentials, Secret, ask_password};
-use urd_tools::tls::{ClientTls, HTTP_2, TlsFlags};
 
-/// Measures an etcd-compatible server.
-///
-/// Without --rate, a latency is the time from sending a request to its response, and there are as many open requests as
-/// clients. With --rate, it is the time since the request was due. So a delay of the server counts for all requests
-/// that were due meanwhile.
-#[derive(Debug, Parser)]
-#[command(name = "benchmark", version, args_override_self = true)]
-pub(crate) struct Cli {
-    #[command(flatten)]
-    pub(crate) common: Common,
-    #[command(subcommand)]
-    pub(crate) workload: WorkloadArgs,
-}
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use urd_tools::flags::duration;
+use urd_tools::login::{Credentials, Secret, ask_password};
+use urd_tools::tls::{ClientTls, TlsFlags};
+
+use crate::generate::{check_key_size, key, value};
 
 #[derive(Debug, Args)]
 pub(crate) struct Common {
@@ -108,52 +81,6 @@ pub(crate) struct Common {
 pub(crate) enum Output {
     Text,
     Json,
-}
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum WorkloadArgs {
-    /// Benchmark put
-    Put(PutArgs),
-    /// Benchmark range: single requests, all pages of a range, or a stream
-    Range(RangeArgs),
-    /// Benchmark watch: creates watchers, then puts the watched keys
-    ///
-    /// The report has the creations, one after the other on each stream; the puts; the events, with the delay from the
-    /// put's response to the event's arrival (0 if the event came first); and the same from the time the put was due
-    /// (event-from-put). Every watcher must get every event once, in order.
-    Watch(WatchArgs),
-    /// Benchmark watch latency: one put at a time, until all watchers have its event
-    ///
-    /// The report is that of watch.
-    WatchLatency(WatchLatencyArgs),
-    /// Benchmark serializable gets while watchers catch up from an old revision
-    WatchGet(WatchGetArgs),
-    /// Benchmark lease keepalives, over one stream per client
-    LeaseKeepalive(LeaseKeepaliveArgs),
-    /// Benchmark transactions of puts
-    TxnPut(TxnPutArgs),
-    /// Benchmark a mix of transactions with one range or one put each
-    TxnMixed(TxnMixedArgs),
-    /// Benchmark software transactional memory: reads, then a transaction that checks them
-    ///
-    /// An attempt whose check fails is retried. The latency includes all attempts.
-    Stm(StmArgs),
-    /// Benchmark new connections: each request makes and closes one, with TLS if the endpoint uses it
-    Connect(ConnectArgs),
-    /// Benchmark puts beside clients that list everything
-    ///
-    /// Puts at a fixed rate run alone at first, and then beside clients that list 100 MB in a loop. The report has the puts
-    /// of both halves. Their latency counts from the time when they were due.
-    Fairness(FairnessArgs),
-    /// Benchmark puts or ranges as JSON over HTTP/1.1
-    Gateway(GatewayArgs),
-    /// Benchmark a mix of the calls of Kubernetes' API servers
-    ///
-    /// Objects are created, updated and deleted by transactions that compare one mod revision, and read the object if
-    /// it differs. Lists are pages at the revision of the first one. Watchers with previous values and progress
-    /// notifications follow the prefix. They must get every event once, in order. Event objects share leases of an
-    /// hour.
-    Kubernetes(KubernetesArgs),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -266,7 +193,7 @@ pub(crate) struct Amount {
 impl Amount {
     const TOTAL_DEFAULT: u64 = 10_000;
 
-    fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> Limits {
         Limits { rate: self.rate, total: self.total, total_default: Some(Amount::TOTAL_DEFAULT) }
     }
 }
@@ -278,82 +205,6 @@ pub(crate) struct Limits {
     pub(crate) total: Option<u64>,
     /// The total if neither total nor duration is given.
     pub(crate) total_default: Option<u64>,
-}
-
-impl WorkloadArgs {
-    pub(crate) fn name(&self) -> &'static str {
-        match self {
-            WorkloadArgs::Put(_) => "put",
-            WorkloadArgs::Range(_) => "range",
-            WorkloadArgs::Watch(_) => "watch",
-            WorkloadArgs::WatchLatency(_) => "watch-latency",
-            WorkloadArgs::WatchGet(_) => "watch-get",
-            WorkloadArgs::LeaseKeepalive(_) => "lease-keepalive",
-            WorkloadArgs::TxnPut(_) => "txn-put",
-            WorkloadArgs::TxnMixed(_) => "txn-mixed",
-            WorkloadArgs::Stm(_) => "stm",
-            WorkloadArgs::Connect(_) => "connect",
-            WorkloadArgs::Fairness(_) => "fairness",
-            WorkloadArgs::Gateway(_) => "gateway",
-            WorkloadArgs::Kubernetes(_) => "kubernetes",
-        }
-    }
-
-    /// Whether all requests are alike and complete by themselves.
-    pub(crate) fn is_alike(&self) -> bool {
-        match self {
-            WorkloadArgs::Put(_) => true,
-            WorkloadArgs::Range(range) => !range.paginate && !range.stream,
-            _ => false,
-        }
-    }
-
-    fn limits(&self) -> Limits {
-        match self {
-            WorkloadArgs::Put(put) => put.amount.limits(),
-            WorkloadArgs::Range(range) => range.amount.limits(),
-            WorkloadArgs::Watch(watch) => watch.limits(),
-            WorkloadArgs::WatchLatency(watch) => watch.limits(),
-            WorkloadArgs::WatchGet(watch) => watch.limits(),
-            WorkloadArgs::LeaseKeepalive(lease) => lease.amount.limits(),
-            WorkloadArgs::TxnPut(txn) => txn.amount.limits(),
-            WorkloadArgs::TxnMixed(txn) => txn.amount.limits(),
-            WorkloadArgs::Stm(stm) => stm.amount.limits(),
-            WorkloadArgs::Connect(connect) => connect.amount.limits(),
-            WorkloadArgs::Fairness(fairness) => fairness.limits(),
-            WorkloadArgs::Gateway(gateway) => gateway.amount.limits(),
-            WorkloadArgs::Kubernetes(kubernetes) => kubernetes.amount.limits(),
-        }
-    }
-}
-
-impl Cli {
-    pub(crate) fn rate(&self) -> u64 {
-        self.workload.limits().rate
-    }
-
-    /// The number of requests, or `None` if only the duration is limited.
-    pub(crate) fn total(&self) -> Option<u64> {
-        let limits = self.workload.limits();
-        let unlimited = self.common.duration.is_zero();
-        limits.total.or(limits.total_default.filter(|_| unlimited))
-    }
-
-    /// Returns the endpoints, or an error for an unsupported combination of flags.
-    pub(crate) fn checked_endpoints(&self) -> Result<Vec<Endpoint>, String> {
-        let common = &self.common;
-        let survives =
-            self.workload.is_alike() || matches!(self.workload, WorkloadArgs::Kubernetes(_));
-        if common.survive_failover && !survives {
-            let only = "only for put, for range in one request, and for kubernetes";
-            return Err(format!("--survive-failover: {only}"));
-        }
-        let tls = common.tls(HTTP_2)?;
-        let endpoint = |text: &String| {
-            Endpoint::new(text, &tls).map_err(|error| format!("--endpoints: {error}"))
-        };
-        common.endpoints.iter().map(endpoint).collect()
-    }
 }
 
 impl Common {
@@ -383,51 +234,19 @@ impl Common {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::CommandFactory;
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PageArgs {
+    /// Also write the result as an HTML page with plots over time and by percentile, and with the servers' CPU and
+    /// memory. It opens without a network
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) report: Option<PathBuf>,
+    /// Show the run of an earlier --report beside this one
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) report_compare: Option<PathBuf>,
+}
 
-    fn parse(line: &str) -> Cli {
-        Cli::try_parse_from(line.split_whitespace()).unwrap()
-    }
-
-    #[test]
-    fn command_is_well_formed() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn flags_may_precede_or_follow_the_subcommand() {
-        let cli =
-            parse("benchmark --conns=100 --clients 1000 put --total=5 --endpoints=a:1,http://b:2");
-        assert_eq!((cli.common.conns, cli.common.clients, cli.total()), (100, 1000, Some(5)));
-        let endpoints = cli.checked_endpoints().unwrap();
-        assert_eq!(endpoints[1].authority, "b:2");
-    }
-
-    #[test]
-    fn defaults_equal_those_of_etcds_tool() {
-        let cli = parse("benchmark put");
-        assert_eq!((cli.common.conns, cli.common.clients, cli.rate()), (1, 1, 0));
-        assert_eq!((cli.total(), cli.common.endpoints.len()), (Some(10_000), 1));
-        let WorkloadArgs::Put(put) = cli.workload else { panic!("not put") };
-        assert_eq!((put.pairs.key_size, put.pairs.val_size, put.pairs.key_space_size), (8, 8, 1));
-        assert_eq!((put.compact_index_delta, put.sequential_keys), (1000, false));
-        assert_eq!(parse("benchmark put --duration=3s").total(), None);
-    }
-
-    #[test]
-    fn unsupported_flags_are_refused_by_name() {
-        let refusal = |line| parse(line).checked_endpoints().unwrap_err();
-        assert!(refusal("benchmark put --cacert=/no/such").contains("/no/such"));
-        assert!(refusal("benchmark --survive-failover stm").contains("--survive-failover"));
-        assert!(refusal("benchmark range a z --stream --survive-failover").contains("only"));
-        assert!(refusal("benchmark --endpoints=ftp://a:1 put").contains("ftp://"));
-        assert!(refusal("benchmark --key=k range a").contains("must both be present"));
-        assert!(
-            parse("benchmark range a b").checked_endpoints().is_ok(),
-            "a range's key is another"
-        );
+impl PageArgs {
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.report.is_some()
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// A request taken by a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Request {
+pub(crate) struct Arrival {
     /// Its number in the run, from 0.
     pub(crate) number: u64,
     /// The time at which it was due, in nanoseconds from the start.
@@ -22,7 +22,7 @@ pub(crate) struct Request {
 /// The result of [`Arrivals::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    Taken(Request),
+    Taken(Arrival),
     /// The next request is due at this time, in nanoseconds from the start.
     NotBefore(u64),
     /// There are no further requests.
@@ -54,7 +54,7 @@ impl Arrivals {
     }
 
     /// When a request was due.
-    pub(crate) fn due_at(&self, request: &Request) -> Instant {
+    pub(crate) fn due_at(&self, request: &Arrival) -> Instant {
         self.start() + Duration::from_nanos(request.due_ns)
     }
 
@@ -98,7 +98,7 @@ impl Arrivals {
             }
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             return match number < self.total {
-                true => Claim::Taken(Request { number, due_ns: now_ns, retries: 0 }),
+                true => Claim::Taken(Arrival { number, due_ns: now_ns, retries: 0 }),
                 false => Claim::Exhausted,
             };
         }
@@ -118,7 +118,7 @@ impl Arrivals {
                 Ordering::Relaxed,
             );
             match taken {
-                Ok(_) => return Claim::Taken(Request { number, due_ns, retries: 0 }),
+                Ok(_) => return Claim::Taken(Arrival { number, due_ns, retries: 0 }),
                 Err(other) => number = other,
             }
         }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     fn taken(number: u64, due_ns: u64) -> Claim {
-        Claim::Taken(Request { number, due_ns, retries: 0 })
+        Claim::Taken(Arrival { number, due_ns, retries: 0 })
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub(crate) struct Served {
 
 impl Served {
     /// Records a successful response at `now_ns` from the start.
-    pub(crate) fn note(&self, now_ns: u64) {
+    pub(crate) fn record(&self, now_ns: u64) {
         let last_ns = self.last_ns.fetch_max(now_ns, Ordering::Relaxed);
         self.longest_without_ns.fetch_max(now_ns.saturating_sub(last_ns), Ordering::Relaxed);
     }
@@ -211,12 +211,12 @@ mod tests {
     #[test]
     fn longest_time_without_answers_may_be_at_either_end() {
         let served = Served::default();
-        served.note(500);
+        served.record(500);
         assert_eq!(served.longest_without_ns(600), 500, "nobody was served at first");
-        served.note(700);
-        served.note(650);
+        served.record(700);
+        served.record(650);
         assert_eq!(served.longest_without_ns(700), 500, "threads may note in any order");
-        served.note(1300);
+        served.record(1300);
         assert_eq!(served.longest_without_ns(1400), 600);
         assert_eq!(served.longest_without_ns(5000), 3700, "or to the very end");
     }

@@ -10,7 +10,7 @@
 //!
 //! Calls that are refused because their token has expired are sent again once with a new token.
 
-use crate::arrivals::{Arrivals, Claim, Request};
+use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, Failover, FailoverPlan, TryElsewhere};
 use crate::record::Record;
 use crate::workload::Workload;
@@ -59,7 +59,7 @@ pub(crate) struct Load {
 struct Line {
     plan: LinePlan,
     /// Requests that were taken and not sent yet.
-    queue: RefCell<VecDeque<Request>>,
+    queue: RefCell<VecDeque<Arrival>>,
     waker: RefCell<Option<Waker>>,
     /// Connecting again has failed.
     dead: Cell<bool>,
@@ -76,7 +76,7 @@ struct Line {
 /// The current connection of a line.
 pub(crate) struct Link {
     transport: Transport,
-    connection: Connection<Request>,
+    connection: Connection<Arrival>,
     /// Calls that ended on this connection.
     finished: u64,
 }
@@ -95,7 +95,7 @@ enum Ended {
 }
 
 impl Link {
-    fn new((transport, connection): (Transport, Connection<Request>)) -> Link {
+    fn new((transport, connection): (Transport, Connection<Arrival>)) -> Link {
         Link { transport, connection, finished: 0 }
     }
 
@@ -218,7 +218,7 @@ impl Load {
     }
 
     /// Gives a due request to the client that has been idle longest.
-    fn hand_over(&self, request: Request) {
+    fn hand_over(&self, request: Arrival) {
         loop {
             let Some(nth) = self.idle.borrow_mut().pop_front() else {
                 let error = "not sent: all connections are lost".into();
@@ -357,7 +357,7 @@ impl Load {
     fn fail(
         &self,
         nth: usize,
-        requests: impl Iterator<Item = Request>,
+        requests: impl Iterator<Item = Arrival>,
         error: &str,
         survives: bool,
     ) {
@@ -374,7 +374,7 @@ impl Load {
     }
 
     /// Repeats a failed request of line `nth` elsewhere.
-    fn ask_again(&self, nth: usize, request: Request, now_ns: u64, error: String) {
+    fn ask_again(&self, nth: usize, request: Arrival, now_ns: u64, error: String) {
         self.record.borrow_mut().survived(now_ns, error);
         match self.arrivals.is_past(now_ns) {
             true => self.set_over(),
@@ -420,7 +420,7 @@ impl Load {
             link.connection.take_finished(&mut finished);
             if !finished.is_empty() {
                 link.finished += finished.len() as u64;
-                self.note(nth, finished.drain(..));
+                self.record_finished(nth, finished.drain(..));
             }
             match received {
                 Poll::Pending => {
@@ -438,7 +438,7 @@ impl Load {
         Poll::Pending
     }
 
-    fn start_calls(&self, line: &Line, connection: &mut Connection<Request>) {
+    fn start_calls(&self, line: &Line, connection: &mut Connection<Arrival>) {
         let mut queue = line.queue.borrow_mut();
         if queue.is_empty() || line.leaving.get() || line.expired.get() {
             return;
@@ -460,13 +460,13 @@ impl Load {
         expired
     }
 
-    fn note(&self, nth: usize, finished: impl Iterator<Item = Finished<Request>>) {
+    fn record_finished(&self, nth: usize, finished: impl Iterator<Item = Finished<Arrival>>) {
         let now_ns = self.arrivals.now_ns();
         for Finished { context: request, outcome } in finished {
             match outcome {
                 Ok(response) => {
                     if let Some(failover) = &self.failover {
-                        failover.served().note(now_ns);
+                        failover.served().record(now_ns);
                     }
                     let message_bytes = response.message_bytes;
                     self.record.borrow_mut().answered(now_ns, request.due_ns, message_bytes);
@@ -475,7 +475,7 @@ impl Load {
                     if request.retries < RETRIES_MAX
                         && (error == CallError::Unprocessed || self.has_expired(nth, &error)) =>
                 {
-                    let again = Request { retries: request.retries + 1, ..request };
+                    let again = Arrival { retries: request.retries + 1, ..request };
                     self.lines[nth].queue.borrow_mut().push_front(again);
                     continue;
                 }

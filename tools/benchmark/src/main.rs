@@ -6,9 +6,11 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | [`cli`], [`args`] | the command line, and the flags that workloads share |
+//! | [`generate`], [`workload`] | keys and values, and the encoded requests |
 //! | [`arrivals`] | the schedule of requests |
 //! | [`record`] | their results |
-//! | [`run`] | connects, starts the threads and adds up |
+//! | [`run`], [`start`] | connects, starts the threads and adds up |
 //! | [`text`], [`mod@report`] | the results as text, and as a page with plots |
 //! | [`load`], [`failover`] | requests that are all alike (put, range): one task per connection, which survives lost members |
 //! | [`scenarios`] | workloads with several steps or streams: one task per client |
@@ -18,17 +20,20 @@
 
 mod args;
 mod arrivals;
+mod cli;
 mod control;
 mod failover;
+mod generate;
 mod load;
 mod record;
 mod report;
 mod run;
 mod scenarios;
+mod start;
 mod text;
 mod workload;
 
-use args::{Cli, Output, WorkloadArgs};
+use cli::{Cli, WorkloadArgs};
 use report::Page;
 use run::Task;
 use std::io::{self, Write};
@@ -37,6 +42,8 @@ use std::sync::Arc;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::login::Credentials;
 use urd_tools::tls::HTTP_2;
+
+use self::args::Output;
 
 fn main() -> ExitCode {
     let cli = urd_tools::flags::parse::<Cli>();
@@ -78,10 +85,10 @@ fn benchmark(
     let (endpoints, others) = match (cli.common.target_leader, cli.common.survive_failover) {
         (true, _) => {
             let tls = cli.common.tls(HTTP_2)?;
-            let (leader, all) = run::executor()?.run(control::leader(&endpoints, &tls))?;
+            let (leader, all) = start::executor()?.run(control::leader(&endpoints, &tls))?;
             (vec![leader], all)
         }
-        (false, true) => (run::executor()?.run(control::reachable(&endpoints))?, endpoints),
+        (false, true) => (start::executor()?.run(control::reachable(&endpoints))?, endpoints),
         (false, false) => (endpoints.clone(), endpoints),
     };
     let finished = run::run(cli, &endpoints, &others, task)?;
@@ -112,12 +119,12 @@ fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> 
         return Ok(endpoints);
     }
     let login = control::log_in(&endpoints, credentials, cli.common.dial_timeout());
-    let login = Some(Arc::new(run::executor()?.run(login)?));
+    let login = Some(Arc::new(start::executor()?.run(login)?));
     Ok(endpoints.into_iter().map(|endpoint| endpoint.with_login(login.clone())).collect())
 }
 
 fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
-    let hash_kv = run::executor()?.run(control::hash_kv(endpoint));
+    let hash_kv = start::executor()?.run(control::hash_kv(endpoint));
     let hash_kv = hash_kv.map_err(|error| format!("--check-hashkv: {error}"))?;
     let summary = format!(
         "\nHashKV Summary:\n\tHashKV: {}\n\tEndpoint: {}\n\tTime taken to get hashkv: {:?}\n\tDB size: {} bytes\n",

@@ -86,7 +86,7 @@ impl Record {
         second.slowest_ns = second.slowest_ns.max(latency_ns);
         second.sum_ns += latency_ns;
         if let Some(latencies) = &mut self.latencies {
-            latencies.note((now_ns / SECOND_NS) as usize, latency_ns);
+            latencies.record((now_ns / SECOND_NS) as usize, latency_ns);
         }
     }
 
@@ -226,14 +226,14 @@ mod tests {
     #[test]
     fn merged_records_equal_one_record_of_all() {
         let events = [(1_000, 0, false), (2_500_000_000, 900_000, false), (2_600_000_000, 0, true)];
-        let note = |record: &mut Record, &(now, due, fails): &(u64, u64, bool)| match fails {
+        let add = |record: &mut Record, &(now, due, fails): &(u64, u64, bool)| match fails {
             true => record.failed(now, "error".into()),
             false => record.answered(now, due, 7),
         };
         let (mut one, mut first, mut second) = (Record::new(), Record::new(), Record::new());
         for (nth, event) in events.iter().enumerate() {
-            note(&mut one, event);
-            note(if nth % 2 == 0 { &mut first } else { &mut second }, event);
+            add(&mut one, event);
+            add(if nth % 2 == 0 { &mut first } else { &mut second }, event);
         }
         first.merge(second);
         assert_eq!(first.histogram, one.histogram);

@@ -3,31 +3,26 @@
 //! The clock starts when all connections are open and all preparations of a scenario are done, so no latency includes
 //! these.
 
-use crate::args::{Cli, WorkloadArgs};
 use crate::arrivals::Arrivals;
+use crate::cli::{self, Cli, WorkloadArgs};
 use crate::control;
 use crate::failover::{FailoverPlan, Served};
 use crate::load::{LinePlan, Link, Load};
 use crate::record::Record;
 use crate::report::timeline::Latencies;
+use crate::scenarios::Scenario;
 use crate::scenarios::site::{Method, Site, SitePlan};
-use crate::scenarios::{self, Scenario};
+use crate::start::{Begin, Gate, connect_all, executor, process_cpu};
 use crate::workload::Workload;
-use rustix::time::{ClockId, clock_gettime};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Barrier, OnceLock};
+use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::grpc::transport::TransportError;
 use urd_tools::progress::Progress;
 use urd_tools::report::{Failover, Latency, Report, histogram_pairs};
-use urd_tools::runtime::{self, Executor, Timer};
-
-/// Connections that a thread makes at the same time. A listener's backlog is limited.
-const CONNECTING_MAX: usize = 64;
+use urd_tools::runtime::{self, Timer};
 
 pub(crate) enum Task {
     /// Requests that are all alike, for [`load`](crate::load).
@@ -64,21 +59,6 @@ struct Compaction {
     delta: i64,
 }
 
-/// Starts all threads at the same time.
-pub(crate) struct Gate {
-    barrier: Barrier,
-    /// A thread could not connect, so none starts.
-    failed: AtomicBool,
-    begin: OnceLock<Begin>,
-}
-
-/// Clocks at the start.
-#[derive(Clone, Copy)]
-struct Begin {
-    cpu: Duration,
-    unix_seconds: u64,
-}
-
 impl Task {
     /// Fails for an invalid combination of flags.
     pub(crate) fn new(cli: &Cli) -> Result<Task, String> {
@@ -91,7 +71,7 @@ impl Task {
         };
         match alike {
             Some(workload) => Ok(Task::Alike(workload)),
-            None => Ok(Task::Scenario(scenarios::new(cli)?)),
+            None => Ok(Task::Scenario(cli::scenario(cli)?)),
         }
     }
 
@@ -155,11 +135,7 @@ pub(crate) fn run(
 
 /// Runs each job on its own thread, and adds up.
 fn on_threads(jobs: Vec<Job>, arrivals: &Arc<Arrivals>) -> Result<(Record, Begin), String> {
-    let gate = Arc::new(Gate {
-        barrier: Barrier::new(jobs.len()),
-        failed: AtomicBool::new(false),
-        begin: OnceLock::new(),
-    });
+    let gate = Arc::new(Gate::new(jobs.len()));
     let start = |job: Job| {
         let (arrivals, gate) = (arrivals.clone(), gate.clone());
         thread::spawn(move || job(&arrivals, &gate))
@@ -247,7 +223,7 @@ fn site_thread(
     executor.run(async {
         let site = Site::open(plan, arrivals.clone(), gate.clone());
         let site = site.await.inspect_err(|_| gate.fail())?;
-        site.run(scenario).await
+        site.run(scenario.run(site.clone())).await
     })
 }
 
@@ -275,52 +251,6 @@ fn load_thread(
     })
 }
 
-impl Gate {
-    /// Reports that this thread cannot start.
-    pub(crate) fn fail(&self) {
-        self.failed.store(true, Ordering::SeqCst);
-        self.barrier.wait();
-    }
-
-    /// Waits for the other threads. Returns false if one failed.
-    pub(crate) fn pass(&self, arrivals: &Arrivals) -> bool {
-        self.barrier.wait();
-        if self.failed.load(Ordering::SeqCst) {
-            return false;
-        }
-        self.begin.get_or_init(|| {
-            let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            Begin { cpu: process_cpu(), unix_seconds: unix.as_secs() }
-        });
-        arrivals.start();
-        true
-    }
-}
-
-/// An executor. An error has its remedy.
-pub(crate) fn executor() -> Result<Executor, String> {
-    Executor::new().map_err(|error| error.to_string())
-}
-
-/// Makes all connections, many at the same time.
-pub(crate) async fn connect_all<T: 'static, F: Future<Output = Result<T, TransportError>>>(
-    plans: &[LinePlan],
-    connect: impl Fn(Dial) -> F + Clone + 'static,
-) -> Result<Vec<T>, String> {
-    let mut connected = Vec::with_capacity(plans.len());
-    for chunk in plans.chunks(CONNECTING_MAX) {
-        let begin = |plan: &LinePlan| {
-            let (connect, dial) = (connect.clone(), plan.dial.clone());
-            runtime::spawn_local(async move { connect(dial).await })
-        };
-        let connecting: Vec<_> = chunk.iter().map(begin).collect();
-        for connection in connecting {
-            connected.push(connection.await.map_err(|error| error.to_string())?);
-        }
-    }
-    Ok(connected)
-}
-
 async fn compact(load: Rc<Load>, compaction: Compaction) {
     loop {
         Timer::new(compaction.interval).await;
@@ -328,12 +258,6 @@ async fn compact(load: Rc<Load>, compaction: Compaction) {
             load.failed(&error, format!("compaction: {error}"));
         }
     }
-}
-
-/// User and system time of all threads, with those of the kernel's ring workers.
-fn process_cpu() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
 fn report(

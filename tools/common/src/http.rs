@@ -1,7 +1,7 @@
 //! HTTP/1.1 requests, with TLS or without, on one connection each. Calls block.
 //!
-//! hyper's client would be one more dependency, for a few requests per command. Bodies end by length, by chunks, or
-//! with the connection.
+//! hyper's client needs an executor, which most callers do not have. Bodies end by length, by chunks, or with the
+//! connection.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -28,9 +28,9 @@ const HEAD_BYTES_MAX: u64 = 64 << 10;
 const DEFAULT: Timeouts =
     Timeouts { connect: Duration::from_secs(2), response: Some(Duration::from_secs(5)) };
 
-/// A request.
+/// A request without `Host`, `User-Agent`, `Connection` and `Content-Length`, which [`send`] adds.
 #[derive(Debug, Clone, Default)]
-pub struct Request {
+pub struct HttpRequest {
     pub method: &'static str,
     /// With the query.
     pub path: String,
@@ -87,7 +87,7 @@ pub fn within_sentence(error: &str) -> String {
 
 /// `GET path` at an endpoint with or without a scheme.
 pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<Answer, Error> {
-    let request = Request { method: "GET", path: path.to_owned(), ..Default::default() };
+    let request = HttpRequest { method: "GET", path: path.to_owned(), ..Default::default() };
     send(endpoint, tls, &request, DEFAULT)
 }
 
@@ -95,7 +95,7 @@ pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<Answer, Error>
 pub fn send(
     endpoint: &str,
     tls: &ClientTls,
-    request: &Request,
+    request: &HttpRequest,
     timeouts: Timeouts,
 ) -> Result<Answer, Error> {
     let refused = |why: String| Error::NotConnected(io::Error::new(ErrorKind::InvalidInput, why));
@@ -194,7 +194,7 @@ fn connect_tcp(authority: &str, port: u16, timeout: Duration) -> io::Result<TcpS
 fn exchange(
     stream: &mut Box<dyn Socket>,
     authority: &str,
-    request: &Request,
+    request: &HttpRequest,
 ) -> io::Result<Answer> {
     let mut head = format!(
         "{} {} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: urd-tools\r\nConnection: close\r\n",
@@ -243,9 +243,8 @@ fn broken(why: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, why.to_owned())
 }
 
-type Head = (u16, Vec<(String, String)>);
-
-fn read_head(reader: &mut impl BufRead) -> io::Result<Head> {
+/// Reads the status and the headers of a response.
+pub fn read_head(reader: &mut impl BufRead) -> io::Result<(u16, Vec<(String, String)>)> {
     let mut reader = reader.take(HEAD_BYTES_MAX);
     let mut line = String::new();
     reader.read_line(&mut line)?;
@@ -267,26 +266,25 @@ fn read_head(reader: &mut impl BufRead) -> io::Result<Head> {
     }
 }
 
-fn read_chunks(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
+/// Reads a chunked body to its end.
+pub fn read_chunks(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
-    loop {
-        let mut line = String::new();
-        reader.take(HEAD_BYTES_MAX).read_line(&mut line)?;
-        let length = line.trim_end().split(';').next().unwrap_or_default();
-        let length =
-            u64::from_str_radix(length, 16).map_err(|_| broken("a chunk without a length"))?;
-        let before = body.len() as u64;
-        reader.take(length).read_to_end(&mut body)?;
-        if body.len() as u64 != before + length {
-            return Err(broken("a chunk's end is missing"));
-        }
-        // The end of line after a chunk.
-        let mut end = String::new();
-        reader.take(HEAD_BYTES_MAX).read_line(&mut end)?;
-        if length == 0 {
-            return Ok(body);
-        }
+    while read_chunk(reader, &mut body)? {}
+    Ok(body)
+}
+
+/// Appends the next chunk to `body`. Returns false at the end of the body.
+pub fn read_chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
+    let mut line = String::new();
+    reader.take(HEAD_BYTES_MAX).read_line(&mut line)?;
+    let length = line.trim_end().split(';').next().unwrap_or_default();
+    let length = u64::from_str_radix(length, 16).map_err(|_| broken("a chunk without a length"))?;
+    if reader.take(length).read_to_end(body)? as u64 != length {
+        return Err(broken("a chunk's end is missing"));
     }
+    // The end of line after a chunk.
+    reader.take(HEAD_BYTES_MAX).read_line(&mut line)?;
+    Ok(length > 0)
 }
 
 /// A path with percent-encoding.

@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod flags;
 pub mod grpc;
 pub mod http;
+pub mod keys;
 pub mod login;
 pub mod member;
 pub mod members;

@@ -1,6 +1,6 @@
 //! Status requests to the members.
 
-use crate::cluster::Member;
+use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::process::State;
 use std::time::Duration;
@@ -8,7 +8,6 @@ use urd_proto::etcdserverpb::StatusResponse;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::members;
 use urd_tools::runtime::Executor;
-use urd_tools::tls::ClientTls;
 
 /// Timeout of a status request.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) type Answer = Result<StatusResponse, String>;
 
 /// Requests the status of all running members at the same time. `None` for stopped and paused members.
-pub(crate) fn all(members: &[Member], tls: &ClientTls) -> Result<Vec<Option<Answer>>, Failure> {
+pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Option<Answer>>, Failure> {
+    let (members, tls) = (&cluster.settings.members, &cluster.client_tls()?);
     let running = members.iter().enumerate().filter(|(_, member)| member.state() == State::Running);
     let (mut places, mut endpoints) = (Vec::new(), Vec::new());
     for (nth, member) in running {

@@ -3,7 +3,6 @@
 //! Each command locks the directory until it ends, so commands run one after the other. The file is replaced as a
 //! whole, at once after the start of each process.
 
-use crate::ask;
 use crate::failure::Failure;
 use crate::process::{Process, State};
 use rustix::fs::{FlockOperation, flock};
@@ -142,18 +141,13 @@ impl Cluster {
         self.dir.join(format!("{}.log", self.settings.members[nth].name))
     }
 
-    /// The status of the running members.
-    pub(crate) fn ask(&self) -> Result<Vec<Option<ask::Answer>>, Failure> {
-        ask::all(&self.settings.members, &self.client_tls()?)
-    }
-
     /// The cluster's certificates if it uses TLS.
     pub(crate) fn certificates(&self) -> Option<Certificates> {
         let tls = self.settings.members.iter().any(|member| member.tls);
         tls.then(|| Certificates::at(&self.dir.join(TLS_DIR)))
     }
 
-    fn client_tls(&self) -> Result<ClientTls, Failure> {
+    pub(crate) fn client_tls(&self) -> Result<ClientTls, Failure> {
         let Some(certificates) = self.certificates() else { return Ok(ClientTls::none(HTTP_2)) };
         certificates.client().load(HTTP_2).map_err(|error| Failure::Failed(error.to_string()))
     }

@@ -1,5 +1,6 @@
 //! Starts members and waits until they are ready.
 
+use crate::ask;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::process::{Process, State};
@@ -106,7 +107,7 @@ impl Cluster {
 
     /// One of the members at `places` that is not ready, with the reason.
     fn not_ready(&self, places: &[usize]) -> Result<Option<(usize, String)>, Failure> {
-        let answers = self.ask()?;
+        let answers = ask::all(self)?;
         for &nth in places {
             match &answers[nth] {
                 None => return Ok(Some((nth, "it does not run".into()))),

@@ -1,6 +1,6 @@
 //! `localcluster status`: prints the members' processes and status.
 
-use crate::ask::Answer;
+use crate::ask::{self, Answer};
 use crate::cluster::{Cluster, Member};
 use crate::failure::Failure;
 use crate::process::State;
@@ -43,7 +43,7 @@ struct Row {
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
-    let responses = cluster.ask()?;
+    let responses = ask::all(&cluster)?;
     let rows: Vec<Row> = cluster.settings.members.iter().zip(responses).map(row).collect();
     match args.write_out {
         Format::Json => writeln!(out, "{}", serde_json::to_value(&rows).map_err(json_failure)?)?,

@@ -4,7 +4,7 @@
 //! The member may continue to archive meanwhile: files with their final names are complete.
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
@@ -16,37 +16,17 @@ use urd_formats::archive::{Error, Source, Time};
 use urd_store::storage;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::failure::Failure;
+use crate::archive_place::{Place, open};
+use crate::failure::{Failure, complain};
 use crate::output::Format;
 use crate::target::Target;
-use crate::{archive_log, archive_verify, complain};
+use crate::{archive_log, archive_verify};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     List(ListArgs),
     Log(archive_log::Args),
     Verify(archive_verify::Args),
-}
-
-// A doc comment would become the help text of every command.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Place {
-    /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
-    #[arg(value_name = "DIR|URL")]
-    pub(crate) archive: PathBuf,
-    /// A file with the private key of age, for an encrypted archive
-    #[arg(long, value_name = "FILE")]
-    identity: Option<PathBuf>,
-}
-
-impl Place {
-    pub(crate) fn open(&self) -> Result<Source, Failure> {
-        open(&self.archive, self.identity.as_deref())
-    }
-}
-
-fn open(archive: &Path, identity: Option<&Path>) -> Result<Source, Failure> {
-    Ok(Source::open(archive, identity).map_err(RestoreError::File)?)
 }
 
 /// Print the revisions and times that can be restored from an archive

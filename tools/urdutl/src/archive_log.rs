@@ -23,9 +23,8 @@ use urd_formats::archive::{Source, Time};
 use urd_store::Version;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive::Place;
-use crate::complain;
-use crate::failure::Failure;
+use crate::archive_place::Place;
+use crate::failure::{Failure, complain};
 use crate::output::Format;
 
 /// Print the changes of keys in an archive, oldest first

@@ -15,8 +15,8 @@ use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive::Place;
 use crate::archive_log::{create_scratch, unusable};
+use crate::archive_place::Place;
 use crate::failure::Failure;
 use crate::member::check_store;
 

@@ -14,8 +14,7 @@ use urd_store::Store;
 use urd_store::{storage, tree};
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
-use crate::complain;
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 use crate::member::{Member, Place, check_store};
 
 /// `accepts_loss`: also opens a checkpoint without its log, with a warning.

@@ -27,22 +27,22 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = Member::open(&args.place)?;
     let mut faults = Faults::default();
-    let identity = faults.note(member.identity())?;
+    let identity = faults.record(member.identity())?;
     if let Some(None) = identity {
         let directory = args.place.data_dir.display();
         faults.add(format!("{directory}: no identity.json, without which no server starts here"));
     }
-    let checkpoint = faults.note(member.checkpoint())?;
-    let log = faults.note(member.log())?;
+    let checkpoint = faults.record(member.checkpoint())?;
+    let log = faults.record(member.log())?;
     let store = match checkpoint {
-        Some(engine) => faults.note(check_checkpoint(engine, out))?,
+        Some(engine) => faults.record(check_checkpoint(engine, out))?,
         None => None,
     };
     let stamp = store.as_ref().map(|store| store.view().stamp());
     if let Some(log) = &log {
         describe_log(log, out)?;
         let checked = check_entries(log, stamp.unwrap_or_default(), &mut faults);
-        faults.note(checked)?;
+        faults.record(checked)?;
     }
     // The result of applying a log to damaged data means nothing.
     if faults.0.is_empty()
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     {
         let replayed = replay(identity.flatten().as_ref(), &log, &mut store)
             .and_then(|()| check_store(&store));
-        if faults.note(replayed)?.is_some() {
+        if faults.record(replayed)?.is_some() {
             let view = store.view();
             writeln!(out, "both: revision {}, {} live keys", view.revision(), view.live_keys())?;
         }
@@ -71,7 +71,7 @@ impl Faults {
     }
 
     /// Records damage, so that the check continues. Returns any other error.
-    fn note<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    fn record<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(Failure::Damaged(lines)) => {
@@ -127,6 +127,6 @@ fn check_entries(log: &Log, stamp: Stamp, faults: &mut Faults) -> Result<(), Fai
             ));
         }
         last_term = term;
-        faults.note(decode_batch(entry).map_err(Failure::from)).map(drop)
+        faults.record(decode_batch(entry).map_err(Failure::from)).map(drop)
     })
 }

@@ -8,8 +8,7 @@ use urd_formats::etcd::bolt::read::Database;
 use urd_store::Store;
 use urd_store::storage;
 
-use crate::complain;
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 use crate::member::Member;
 
 /// Give the space of a stopped member's compacted data back to the file system

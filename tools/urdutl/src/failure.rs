@@ -1,17 +1,16 @@
 //! Errors and their exit codes: damaged data, or data that could not be read. Under the name `etcdutl` the codes are
 //! those of etcdutl.
 
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use urd::server::data_dir::DataDirError;
+use urd_base::command_line::is_called;
 use urd_base::error::Rejected;
 use urd_member::raft::Fatal;
 use urd_store::Fault;
 use urd_store::storage;
 use urd_wal::ReadError;
-
-use crate::is_etcdutl;
 
 #[derive(Debug)]
 pub(crate) enum Failure {
@@ -118,4 +117,14 @@ impl From<Rejected> for Failure {
     fn from(rejected: Rejected) -> Failure {
         Failure::Unusable(rejected.to_string())
     }
+}
+
+pub(crate) fn is_etcdutl() -> bool {
+    is_called("etcdutl")
+}
+
+pub(crate) fn complain(text: &str) {
+    let name = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
+    // If this fails, the exit code still reports the error.
+    writeln!(io::stderr(), "{name}: {text}").ok();
 }

@@ -10,8 +10,7 @@ use urd_formats::etcd::buckets::Member;
 use urd_formats::etcd::import::{Error, Report, Source};
 use urd_formats::etcd::restore;
 
-use crate::complain;
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 use crate::target::Target;
 
 /// Create a member's data directory from that of a stopped etcd member

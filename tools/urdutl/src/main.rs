@@ -11,6 +11,7 @@
 
 mod archive;
 mod archive_log;
+mod archive_place;
 mod archive_verify;
 mod backup;
 mod check;
@@ -38,9 +39,9 @@ use std::time::{Duration, Instant};
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
-use failure::Failure;
+use failure::{Failure, complain, is_etcdutl};
 use output::Format;
-use urd_base::command_line::{accept_go_flags, commands_first, is_called};
+use urd_base::command_line::{accept_go_flags, commands_first};
 use urd_base::version::ETCD_VERSION;
 use urd_tools::flags;
 
@@ -135,10 +136,6 @@ fn main() -> ExitCode {
     }
 }
 
-fn is_etcdutl() -> bool {
-    is_called("etcdutl")
-}
-
 /// Parses the command line, or exits.
 fn parse() -> Cli {
     let line = commands_first(&accept_go_flags(Cli::command()), std::env::args_os().collect());
@@ -214,10 +211,4 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
             Ok(writeln!(out, "{name} version: {version}\nAPI version: 3.7")?)
         }
     }
-}
-
-fn complain(text: &str) {
-    let name = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
-    // If this fails, the exit code still reports the error.
-    writeln!(io::stderr(), "{name}: {text}").ok();
 }

@@ -18,8 +18,7 @@ use urd_wal::Offline;
 use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
-use crate::complain;
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 
 // The member to read. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, Args)]

@@ -7,8 +7,7 @@ use urd::server::data_dir::DataDir;
 use urd::server::takeover::back::{self, Error, Options, Revert};
 use urd_member::raft::{Fatal, replay};
 
-use crate::complain;
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 use crate::member::{Member, Place};
 
 const REMOVING_V2: &str =

@@ -5,14 +5,12 @@ use std::path::PathBuf;
 use std::thread;
 
 use urd::server::start::new_member::{self, NewMember};
-use urd_formats::etcd;
-use urd_formats::etcd::restore;
 use urd_formats::etcd::snapshot::{Status, has_hash, verify};
+use urd_formats::etcd::{self, restore};
 use urd_tools::size::show_size;
 
 use crate::backup::{self, failure};
-use crate::complain;
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 use crate::output::{Format, Row};
 use crate::target::Target;
 

@@ -9,8 +9,7 @@ use urd::server::start::bootstrap;
 use urd::server::start::new_member;
 use urd_base::url;
 
-use crate::failure::Failure;
-use crate::is_etcdutl;
+use crate::failure::{Failure, is_etcdutl};
 
 // Names and defaults are those of etcdutl. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, clap::Args)]

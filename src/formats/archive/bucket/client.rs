@@ -12,9 +12,9 @@ use http::{Method, Request, Response};
 use md5::{Digest, Md5};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action};
-use urd_client::tls;
+use urd_base::pem;
 use ureq::Agent;
-use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use super::address::{Address, credentials, variable};
 use crate::archive::file::Error;
@@ -272,14 +272,13 @@ fn element(body: &[u8], name: &str) -> Option<String> {
 }
 
 fn authorities() -> Result<Vec<Certificate<'static>>, String> {
-    let Some(path) = variable(&["AWS_CA_BUNDLE"]) else {
-        let all = tls::system_authorities().into_iter();
-        return Ok(all.map(|der| Certificate::from_der(&der).to_owned()).collect());
+    let found = match variable(&["AWS_CA_BUNDLE"]) {
+        None => Vec::from_iter(pem::system_authorities()),
+        Some(path) => {
+            let text =
+                fs::read(&path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
+            pem::File::parse(&text).contents(pem::CERTIFICATE)
+        }
     };
-    let text = fs::read(&path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
-    let found = parse_pem(&text).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(certificate),
-        _ => None,
-    });
-    Ok(found.collect())
+    Ok(found.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
 }

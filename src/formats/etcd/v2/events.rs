@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Time;
 use urd_store::v2::{Event, EventAction, Node};
 
-use super::{CLUSTER, IsRefresh, Space, etcd_path, expiration, node};
+use super::fields::{CLUSTER, IsRefresh, Space, etcd_path, expiration, node};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -15,37 +15,17 @@
 //! - [`request`]: v2 requests in the log.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::Deserialize;
-use urd_base::rfc3339::Time;
-use urd_store::v2::{Counts, Ends, Event, Node, Path};
+use urd_store::v2::{Counts, Ends, Event};
 
 pub(crate) mod events;
+mod fields;
 pub(crate) mod nodes;
 pub mod request;
 pub mod write;
 
-/// The directory with members and the cluster version.
-pub const CLUSTER: &str = "/0";
-/// The directory with clients' nodes.
-const CLIENTS: &str = "/1";
-/// The directory with users and roles.
-const AUTH: &str = "/2";
-
-/// `ExpireTime` of a node that never expires: Go's zero time.
-const NEVER: &str = "0001-01-01T00:00:00Z";
-
-/// An invalid store.
-#[derive(Debug, thiserror::Error)]
-#[error("v2's keys are not readable: {0}")]
-pub struct Malformed(String);
-
-impl Malformed {
-    pub(super) fn new(what: impl fmt::Display) -> Self {
-        Self(what.to_string())
-    }
-}
+pub use self::fields::{CLUSTER, IsRefresh, Malformed, Space};
 
 /// A store in a `.snap` file.
 pub struct Contents<'a> {
@@ -55,9 +35,6 @@ pub struct Contents<'a> {
     pub counts: Counts,
     pub root: nodes::Stored<'a>,
 }
-
-/// Whether an event only extended a node's life.
-pub type IsRefresh = bool;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -91,58 +68,6 @@ impl<'a> Contents<'a> {
             expired: count("expireCount"),
         };
         Ok(Self { index, events, counts, root })
-    }
-}
-
-/// The kind of a node in etcd's store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Space {
-    /// A client's node or one of auth, with its path in Urd's store.
-    Store(Path),
-    /// One of etcd's own nodes, with its path below [`CLUSTER`].
-    Cluster(String),
-}
-
-impl Space {
-    /// `None` outside of the three directories.
-    pub fn of(path: &str) -> Option<Self> {
-        let below = |directory: &str| {
-            let rest = path.strip_prefix(directory)?;
-            (rest.is_empty() || rest.starts_with('/')).then_some(rest)
-        };
-        below(CLIENTS)
-            .map(|path| Self::Store(Path::new(path)))
-            .or_else(|| below(AUTH).map(|path| Self::Store(Path::auth(path))))
-            .or_else(|| below(CLUSTER).map(|path| Self::Cluster(path.to_owned())))
-    }
-}
-
-/// The path that a node of Urd's store has in etcd's.
-fn etcd_path(path: &str) -> String {
-    // Paths of auth's nodes have the number of their directory before their first slash.
-    if path.starts_with('/') { format!("{CLIENTS}{path}") } else { format!("/{path}") }
-}
-
-/// Parses a time in JSON.
-fn expiration(text: &str) -> Result<Option<i64>, Malformed> {
-    if text == NEVER {
-        return Ok(None);
-    }
-    let time = Time::parse(text).ok_or_else(|| Malformed::new(format!("{text:?} is no time")))?;
-    Ok(Some(time.0))
-}
-
-/// A node without its contents.
-fn node(key: String, value: Option<String>, expiration: Option<i64>, indexes: [u64; 2]) -> Node {
-    let [created_index, modified_index] = indexes;
-    Node {
-        key,
-        dir: value.is_none(),
-        value: value.map(Into::into),
-        expiration,
-        modified_index,
-        created_index,
-        ..Node::default()
     }
 }
 

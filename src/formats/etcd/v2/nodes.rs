@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use urd_store::v2::Node;
 
-use super::{Malformed, expiration, node};
+use super::fields::{Malformed, expiration, node};
 
 /// A node with its contents. Paths and values stay in the JSON, so that a large store needs little memory.
 #[derive(Default, Deserialize)]

@@ -6,7 +6,7 @@
 use prost::Message;
 use urd_store::v2::{Action, Request as Urds};
 
-use super::{CLUSTER, Space};
+use super::fields::{CLUSTER, Space};
 
 /// etcd's `etcdserverpb.Request`.
 #[derive(Clone, PartialEq, Message)]

@@ -1,7 +1,7 @@
 //! Loads a store that etcd 3.4 has written into Urd's, and writes it again.
 
 use urd_store::Store;
-use urd_store::v2::{Action, EventAction};
+use urd_store::v2::{Action, EventAction, Node, Path};
 
 use super::*;
 

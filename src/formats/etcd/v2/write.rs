@@ -8,7 +8,7 @@ use urd_store::View;
 use urd_store::v2::{Counts, Ends, Node};
 
 use super::events::Stored;
-use super::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
+use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
 
 /// The store's JSON. `cluster`: the nodes below [`CLUSTER`] with whole paths, each directory before its contents.
 /// `has_keys`: includes clients' nodes, users and roles. Invalid UTF-8 in values is replaced, as in etcd's own files.

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::http::{self, Request, Timeouts};
+use urd_tools::http::{self, HttpRequest, Timeouts};
 use urd_tools::tls::{ClientTls, HTTP_1};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -103,7 +103,8 @@ fn url(text: &str, authority: &str) -> String {
 
 impl Samples {
     fn take(&mut self, url: &str, tls: &ClientTls) {
-        let request = Request { method: "GET", path: "/metrics".into(), ..Request::default() };
+        let request =
+            HttpRequest { method: "GET", path: "/metrics".into(), ..HttpRequest::default() };
         let taken = match http::send(url, tls, &request, TIMEOUTS) {
             Ok(answer) if answer.status == 200 => {
                 let page = String::from_utf8_lossy(&answer.body);

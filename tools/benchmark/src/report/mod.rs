@@ -12,32 +12,14 @@ mod setup;
 pub(crate) mod timeline;
 mod unit;
 
-use crate::args::Common;
+use crate::args::{Common, PageArgs};
 use crate::run::Finished;
-use clap::Args;
 use document::Run;
 use members::Watch;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use timeline::{Latencies, Timeline};
 use urd_tools::grpc::endpoint::Endpoint;
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct PageArgs {
-    /// Also write the result as an HTML page with plots over time and by percentile, and with the servers' CPU and
-    /// memory. It opens without a network
-    #[arg(long, global = true, value_name = "FILE")]
-    report: Option<PathBuf>,
-    /// Show the run of an earlier --report beside this one
-    #[arg(long, global = true, value_name = "FILE")]
-    report_compare: Option<PathBuf>,
-}
-
-impl PageArgs {
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.report.is_some()
-    }
-}
 
 /// The page to write after the run.
 pub(crate) struct Page {

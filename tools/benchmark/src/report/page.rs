@@ -2,18 +2,12 @@
 
 use super::axis::{Across, Axis};
 use super::document::{self, BEGIN, Curve, END, POINTS_PER_NINE, Run};
-use super::plot::{Plot, Series};
+use super::plot::{Plot, Series, escaped};
 use super::unit::{Unit, grouped, seconds};
 use std::collections::BTreeSet;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
-
-/// Text in HTML, also in the value of an attribute.
-pub(super) fn escaped(text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    text.replace('"', "&quot;")
-}
 
 /// The page. The first run is the new one.
 pub(super) fn page(runs: &[&Run]) -> Result<String, String> {
@@ -442,7 +436,7 @@ mod tests {
         for second in 0..seconds {
             for nth in 1..=100 {
                 histogram.saturating_record(nth * 50_000);
-                latencies.note(second as usize, nth * 50_000);
+                latencies.record(second as usize, nth * 50_000);
             }
             let errors = u64::from(second == 1);
             over_time.push(Second {

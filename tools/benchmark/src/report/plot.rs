@@ -4,7 +4,6 @@
 //! readable on paper and on a telephone, without a script. `page.js` shows the values under the pointer.
 
 use super::axis::{Across, Axis};
-use super::page::escaped;
 use serde_json::json;
 use std::fmt::Write;
 
@@ -145,4 +144,10 @@ impl Plot {
         };
         json!({ "unit": self.axis.unit.name(), "across": end, "series": series }).to_string()
     }
+}
+
+/// Text in HTML, also in the value of an attribute.
+pub(super) fn escaped(text: &str) -> String {
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    text.replace('"', "&quot;")
 }

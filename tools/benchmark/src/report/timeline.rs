@@ -51,7 +51,7 @@ impl Latencies {
     }
 
     /// Adds a latency that was measured in second `second` of the run.
-    pub(crate) fn note(&mut self, second: usize, latency_ns: u64) {
+    pub(crate) fn record(&mut self, second: usize, latency_ns: u64) {
         while second / self.interval >= INTERVALS_MAX {
             self.double();
         }
@@ -172,8 +172,8 @@ mod tests {
     #[test]
     fn a_short_end_belongs_to_the_last_interval() {
         let mut latencies = Latencies::new();
-        (0..100).for_each(|nth| latencies.note(0, nth * 1000));
-        latencies.note(1, 1_000_000);
+        (0..100).for_each(|nth| latencies.record(0, nth * 1000));
+        latencies.record(1, 1_000_000);
         let timeline = Timeline::new(&rows(&[100, 50, 1]), latencies, 2.02);
         assert_eq!(timeline.rate, [100.0, 50.0]);
         assert_eq!(timeline.spans().last(), Some((1.0, 2.02)));
@@ -195,8 +195,8 @@ mod tests {
     fn long_runs_have_long_intervals() {
         const SECONDS: usize = 3 * INTERVALS_MAX;
         let (mut first, mut second) = (Latencies::new(), Latencies::new());
-        (0..SECONDS).for_each(|nth| first.note(nth, 1000));
-        second.note(7, 1_000_000);
+        (0..SECONDS).for_each(|nth| first.record(nth, 1000));
+        second.record(7, 1_000_000);
         first.merge(second);
         let timeline = Timeline::new(&rows(&[1; SECONDS]), first, SECONDS as f64);
         assert_eq!((timeline.interval, timeline.rate.len()), (4, SECONDS / 4));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Parser;
 use h2::server::SendResponse;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 

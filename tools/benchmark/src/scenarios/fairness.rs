@@ -3,13 +3,13 @@
 //! Before the clock starts, the keys to list are written, unless they are there. The report has the puts of both halves
 //! (`put-alone`, `put-beside`) and the lists. The lists have a thread of their own, which drops the bytes as they arrive.
 
-use super::messages::{prefix_end, put, put_op};
+use super::messages::{put, put_op};
 use super::site::{Method, Site};
 use super::{Running, Scenario};
 use crate::args::{Consistency, Limits};
-use crate::arrivals::Request;
-use crate::run::executor;
-use crate::workload::value;
+use crate::arrivals::Arrival;
+use crate::generate::value;
+use crate::start::executor;
 use bytes::Bytes;
 use clap::Args;
 use futures_lite::FutureExt;
@@ -26,6 +26,7 @@ use urd_tools::grpc::channel::Channel;
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::unary::framed;
+use urd_tools::keys::prefix_end;
 use urd_tools::runtime::{self, Timer};
 
 const ALONE: &str = "put-alone";
@@ -185,7 +186,7 @@ impl Fairness {
         }
     }
 
-    async fn put(&self, site: &Site, request: Request) {
+    async fn put(&self, site: &Site, request: Arrival) {
         let kind = if self.is_alone(&request) { ALONE } else { BESIDE };
         let put = put(PUT_KEY.into(), request.number.to_string().into());
         let answered = site.call::<_, PutResponse>(&site.channel(0), Method::Put, &put).await;
@@ -196,7 +197,7 @@ impl Fairness {
     }
 
     /// Whether a request belongs to the first half.
-    fn is_alone(&self, request: &Request) -> bool {
+    fn is_alone(&self, request: &Arrival) -> bool {
         u128::from(request.due_ns) < self.args.half.as_nanos()
     }
 
@@ -293,7 +294,7 @@ impl Scenario for Fairness {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
 
     #[test]
     fn both_halves_have_as_many_puts() {
@@ -301,7 +302,7 @@ mod tests {
         assert_eq!((cli.rate(), cli.total()), (50, Some(200)));
         let WorkloadArgs::Fairness(args) = &cli.workload else { panic!("not fairness") };
         let fairness = Fairness::new(args, 1);
-        let request = |due_ns| Request { number: 0, due_ns, retries: 0 };
+        let request = |due_ns| Arrival { number: 0, due_ns, retries: 0 };
         assert!(fairness.is_alone(&request(1_999_999_999)));
         assert!(!fairness.is_alone(&request(2_000_000_000)));
     }

@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use urd_tools::grpc::endpoint::Address;
+use urd_tools::grpc::transport::Address;
 use urd_tools::runtime::TcpStream;
 
 /// Size of the receive buffer.

@@ -153,7 +153,7 @@ impl Scenario for LeaseKeepalive {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
 
     fn leases(line: &str) -> Result<(u64, u64), String> {
         let cli = parsed(line);

@@ -20,7 +20,6 @@ pub(crate) mod watch_get;
 pub(crate) mod watch_latency;
 pub(crate) mod watching;
 
-use crate::args::{Cli, WorkloadArgs};
 use site::{Client, Site};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -59,31 +58,9 @@ impl<R: Requests> Scenario for R {
     }
 }
 
-/// Creates the scenario of the command line. Fails for an invalid combination of flags.
-pub(crate) fn new(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
-    let seed = cli.common.seed;
-    Ok(match &cli.workload {
-        WorkloadArgs::Put(_) => unreachable!("invariant: put is no scenario"),
-        WorkloadArgs::Range(args) => Arc::new(range::Range::new(args)),
-        WorkloadArgs::Watch(args) => Arc::new(watch::Watch::new(args, seed)?),
-        WorkloadArgs::WatchLatency(args) => Arc::new(watch_latency::WatchLatency::new(args, seed)?),
-        WorkloadArgs::WatchGet(args) => Arc::new(watch_get::WatchGet::new(args)),
-        WorkloadArgs::LeaseKeepalive(args) => {
-            Arc::new(lease_keepalive::LeaseKeepalive::new(args, &cli.common)?)
-        }
-        WorkloadArgs::TxnPut(args) => Arc::new(txn_put::TxnPut::new(args, seed)?),
-        WorkloadArgs::TxnMixed(args) => Arc::new(txn_mixed::TxnMixed::new(args, seed)?),
-        WorkloadArgs::Stm(args) => Arc::new(stm::Stm::new(args, seed)?),
-        WorkloadArgs::Connect(args) => Arc::new(connect::Connect::new(args)),
-        WorkloadArgs::Fairness(args) => Arc::new(fairness::Fairness::new(args, seed)),
-        WorkloadArgs::Gateway(args) => Arc::new(gateway::Gateway::new(args, &cli.common)),
-        WorkloadArgs::Kubernetes(args) => Arc::new(kubernetes::Kubernetes::new(args, &cli.common)?),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::cli::Cli;
     use clap::Parser;
 
     /// Parses the valid command line `benchmark LINE`.

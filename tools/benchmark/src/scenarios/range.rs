@@ -133,7 +133,7 @@ fn explained(error: CallError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Cli;
+    use crate::cli::Cli;
     use clap::Parser;
 
     #[test]

@@ -1,11 +1,10 @@
 //! A scenario's state on one thread: channels, clients, the schedule, and the record.
 
-use crate::arrivals::{Arrivals, Claim, Request};
+use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, FailoverPlan, TryElsewhere};
 use crate::load::LinePlan;
 use crate::record::Record;
-use crate::run::{Gate, connect_all};
-use crate::scenarios::Scenario;
+use crate::start::{Gate, connect_all};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
@@ -141,10 +140,10 @@ impl Site {
 
     /// Runs the part of one thread. `None` if another thread could not start.
     pub(crate) async fn run(
-        self: Rc<Self>,
-        scenario: Arc<dyn Scenario>,
+        &self,
+        part: impl Future<Output = Result<(), String>>,
     ) -> Result<Option<Record>, String> {
-        let outcome = scenario.run(self.clone()).await;
+        let outcome = part.await;
         match self.begun.get() {
             Begun::NotYet => {
                 self.gate.fail();
@@ -261,13 +260,13 @@ impl Site {
         };
         let answer = answer.or(silence).await;
         if answer.outcome.is_ok() && self.has_begun() {
-            failover.served.note(self.arrivals.ns_of(answer.at));
+            failover.served.record(self.arrivals.ns_of(answer.at));
         }
         answer
     }
 
     /// The next request, once it is due.
-    pub(crate) async fn next(&self) -> Option<Request> {
+    pub(crate) async fn next(&self) -> Option<Arrival> {
         // In an open loop a free client takes the next request and waits until it is due.
         let due_before =
             if self.arrivals.is_open_loop() { u64::MAX } else { self.arrivals.now_ns() };
@@ -292,7 +291,7 @@ impl Site {
     /// response or an error.
     pub(crate) async fn drive<F>(self: &Rc<Self>, operation: F)
     where
-        F: AsyncFn(&Site, &Client, Request) -> (&'static str, Result<Instant, String>) + 'static,
+        F: AsyncFn(&Site, &Client, Arrival) -> (&'static str, Result<Instant, String>) + 'static,
     {
         let operation = Rc::new(operation);
         let drive = |client: Client| {
@@ -318,7 +317,7 @@ impl Site {
     }
 
     /// Records a successful response at `at`.
-    pub(crate) fn answered(&self, kind: &'static str, request: &Request, at: Instant) {
+    pub(crate) fn answered(&self, kind: &'static str, request: &Arrival, at: Instant) {
         let mut record = self.record.borrow_mut();
         record.answered(self.arrivals.ns_of(at), request.due_ns, 0);
         record.kind(kind).ended(self.arrivals.due_at(request), at);

@@ -18,7 +18,7 @@ use super::Requests;
 use super::messages::{changed_before, get, pair_read, put, put_op, range_op, unchanged_since};
 use super::site::{Client, Method, Site};
 use crate::args::Amount;
-use crate::workload::{below, key, mixed, value};
+use crate::generate::{below, key, mixed, value};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use std::collections::BTreeSet;
@@ -212,7 +212,7 @@ fn read_by(response: &TxnResponse) -> Result<ReadSet, String> {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
 
     fn stm(line: &str) -> Result<Stm, String> {
         let WorkloadArgs::Stm(args) = parsed(line).workload else { panic!("{line}") };

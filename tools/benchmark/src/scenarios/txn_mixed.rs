@@ -4,7 +4,7 @@ use super::Requests;
 use super::messages::{put, put_op, range_op};
 use super::site::{Client, Method, Site};
 use crate::args::{Amount, Consistency, Pairs};
-use crate::workload::{below, mixed};
+use crate::generate::{below, mixed};
 use bytes::Bytes;
 use clap::Args;
 use std::time::Instant;
@@ -97,7 +97,7 @@ impl Requests for TxnMixed {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
     use urd_proto::etcdserverpb::request_op;
 
     fn txn_mixed(line: &str) -> Result<TxnMixed, String> {

@@ -65,7 +65,7 @@ impl Requests for TxnPut {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
     use std::collections::BTreeSet;
     use urd_proto::etcdserverpb::request_op;
 

@@ -1,6 +1,6 @@
 //! `watch`: many watchers, then puts of the watched keys.
 
-use super::messages::{prefix_end, put};
+use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
 use super::site::{Client, Site};
 use super::watching::{
@@ -8,13 +8,14 @@ use super::watching::{
 };
 use super::{Running, Scenario};
 use crate::args::Limits;
-use crate::workload::{below, check_key_size, key, mixed, value};
+use crate::generate::{below, check_key_size, key, mixed, value};
 use bytes::Bytes;
 use clap::Args;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use urd_proto::etcdserverpb::WatchCreateRequest;
+use urd_tools::keys::prefix_end;
 use urd_tools::runtime;
 
 #[derive(Clone, Debug, Args)]
@@ -172,7 +173,7 @@ impl Scenario for Watch {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
     use std::collections::BTreeSet;
 
     fn watch(line: &str) -> Result<Watch, String> {

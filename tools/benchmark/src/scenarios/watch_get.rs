@@ -142,7 +142,7 @@ impl Scenario for WatchGet {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
 
     #[test]
     fn watchers_are_spread_over_the_streams() {

@@ -11,7 +11,7 @@ use super::watching::{
 };
 use super::{Running, Scenario};
 use crate::args::Limits;
-use crate::workload::value;
+use crate::generate::value;
 use bytes::Bytes;
 use clap::Args;
 use std::rc::Rc;
@@ -161,7 +161,7 @@ impl Scenario for WatchLatency {
 mod tests {
     use super::super::tests::parsed;
     use super::*;
-    use crate::args::WorkloadArgs;
+    use crate::cli::WorkloadArgs;
 
     #[test]
     fn defaults_equal_those_of_etcds_tool() {

@@ -90,7 +90,7 @@ impl Writes {
     }
 
     pub(super) fn acknowledged(&self, target: usize, revision: i64, at_ns: u64) {
-        self.times.note(revision, at_ns);
+        self.times.record(revision, at_ns);
         self.acknowledged[target].fetch_add(1, Ordering::SeqCst);
     }
 
@@ -150,7 +150,7 @@ impl Times {
         (slot, (revision / Self::SLOTS + 1) % (1 << (u64::BITS - Self::TIME_BITS)))
     }
 
-    fn note(&self, revision: i64, at_ns: u64) {
+    fn record(&self, revision: i64, at_ns: u64) {
         let (slot, round) = self.place(revision);
         let time = at_ns % (1 << Self::TIME_BITS);
         slot.store(round << Self::TIME_BITS | time, Ordering::SeqCst);
@@ -233,7 +233,7 @@ impl Feed {
     }
 
     /// Receives events until the stream ends or an event is wrong. Returns the reason.
-    pub(super) async fn follow(&self, site: &Site, writes: &Writes) -> String {
+    pub(super) async fn receive_events(&self, site: &Site, writes: &Writes) -> String {
         loop {
             let taken = match self.next().await {
                 Ok(message) => self.absorb(site, writes, message),
@@ -334,7 +334,7 @@ impl Following {
             let (site, writes) = (site.clone(), writes.clone());
             let (feed, broken) = (feed.clone(), broken.clone());
             runtime::spawn_local(async move {
-                let error = feed.follow(&site, &writes).await;
+                let error = feed.receive_events(&site, &writes).await;
                 broken.set(true);
                 site.failed(EVENT, error);
             })
@@ -415,11 +415,11 @@ mod tests {
         let times = Times::new();
         let slots = Times::SLOTS as i64;
         assert_eq!(times.of(5), Acknowledged::NotYet);
-        times.note(5, 0);
+        times.record(5, 0);
         assert_eq!(times.of(5), Acknowledged::AtNs(0), "the first nanosecond is a time");
         assert_eq!(times.of(6), Acknowledged::NotYet);
         assert_eq!(times.of(5 + slots), Acknowledged::NotYet);
-        times.note(5 + slots, 1 << 40);
+        times.record(5 + slots, 1 << 40);
         assert_eq!(times.of(5 + slots), Acknowledged::AtNs(1 << 40));
         assert_eq!(times.of(5), Acknowledged::Forgotten);
     }

@@ -20,6 +20,7 @@
 use super::login::Token;
 use super::request_head::{HeadEncoder, RequestHead};
 use super::response::Incoming;
+pub use super::response::{Keep, MESSAGE_HEAD_BYTES, Response};
 use super::status::CallError;
 use super::window::{Windows, put_settings, put_update};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -30,8 +31,6 @@ use urd_proto::http2::frame::{
 };
 use urd_proto::http2::hpack::{Decoder, Fields, HeaderError};
 
-/// Head of a gRPC message: compressed flag and length.
-pub const MESSAGE_HEAD_BYTES: usize = 5;
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
 /// Limit of the responses to PING and SETTINGS that the server does not read.
@@ -46,23 +45,6 @@ pub enum ConnectionError {
     Headers(#[from] HeaderError),
     #[error("connection ended by the server: {code}{}{debug}", if debug.is_empty() { "" } else { ": " })]
     Goaway { code: ErrorCode, debug: String },
-}
-
-/// Which part of a response to keep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
-    Message,
-    Nothing,
-    /// The response is a stream. Each message is [`Arrived`].
-    Each,
-}
-
-/// A response with the status OK.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Response {
-    pub message_bytes: u64,
-    /// The message, if it was kept.
-    pub message: Vec<u8>,
 }
 
 /// A call that ended, with the context from its start.

@@ -8,10 +8,9 @@ use futures_lite::FutureExt;
 use urd_runtime::{self as runtime, Timer};
 
 use super::connection::Connection;
-use super::endpoint::Address;
 use super::login::Login;
 use super::request_head::RequestHead;
-use super::transport::{Transport, TransportError};
+use super::transport::{Address, Transport, TransportError};
 use crate::tls::Encryption;
 
 /// Pauses between attempts to connect again. They double from the first to the last.

@@ -1,9 +1,7 @@
 //! Servers as users write them, and how to connect to them.
 
-use std::fmt;
 use std::io::{Error, ErrorKind};
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
+use std::net::ToSocketAddrs;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +9,7 @@ use std::time::Duration;
 use super::dial::Dial;
 use super::login::Login;
 use super::request_head::RequestHead;
+use super::transport::Address;
 use crate::target::{ServerAddress, Target, TargetError};
 use crate::tls::{ClientTls, Encryption, HTTP_2, TlsError};
 
@@ -25,13 +24,6 @@ pub struct Endpoint {
     server: ServerAddress,
     encryption: Option<Encryption>,
     login: Option<Arc<Login>>,
-}
-
-/// An address to connect to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
-    Tcp(SocketAddr),
-    Unix(PathBuf),
 }
 
 /// Why an endpoint is unusable.
@@ -120,21 +112,6 @@ fn with_port(authority: &str) -> Option<String> {
     match authority[host_end..].split_once(':') {
         None => Some(format!("{authority}:{PORT_DEFAULT}")),
         Some((_, port)) => port.parse::<u16>().is_ok().then(|| authority.to_owned()),
-    }
-}
-
-impl From<SocketAddr> for Address {
-    fn from(address: SocketAddr) -> Address {
-        Address::Tcp(address)
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Address::Tcp(address) => address.fmt(f),
-            Address::Unix(path) => path.display().fmt(f),
-        }
     }
 }
 

@@ -1,11 +1,29 @@
 //! The received part of a call's response.
 
-use super::connection::{Keep, MESSAGE_HEAD_BYTES, Response};
 use super::status::CallError;
 use super::window::StreamWindow;
 
 /// The largest first allocation for a message.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
+/// Head of a gRPC message: compressed flag and length.
+pub const MESSAGE_HEAD_BYTES: usize = 5;
+
+/// Which part of a response to keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    Message,
+    Nothing,
+    /// The response is a stream. Each message is [`Arrived`](super::connection::Arrived).
+    Each,
+}
+
+/// A response with the status OK.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Response {
+    pub message_bytes: u64,
+    /// The message, if it was kept.
+    pub message: Vec<u8>,
+}
 
 /// An open call.
 pub(super) struct Incoming<T> {

@@ -7,17 +7,18 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use urd_client::tls::Stream;
 use urd_runtime::TcpStream;
 
 use super::connection::{Connection, ConnectionError, RECEIVE_BYTES_MIN};
-use super::endpoint::Address;
 use crate::tls::{self, Encryption};
 
 /// Size of the receive buffer that the connections of a thread share.
@@ -154,5 +155,27 @@ fn plain_reason(error: io::Error) -> String {
     match (error.raw_os_error(), error.kind()) {
         (None, io::ErrorKind::TimedOut) => "timed out".into(),
         _ => error.to_string(),
+    }
+}
+
+/// An address to connect to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Address {
+    Tcp(SocketAddr),
+    Unix(PathBuf),
+}
+
+impl From<SocketAddr> for Address {
+    fn from(address: SocketAddr) -> Address {
+        Address::Tcp(address)
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Tcp(address) => address.fmt(f),
+            Address::Unix(path) => path.display().fmt(f),
+        }
     }
 }

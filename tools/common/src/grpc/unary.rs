@@ -1,17 +1,27 @@
-//! A single call on its own connection, for requests beside the load: status, compaction, hashes.
+//! A single call on its own connection, for requests beside the load: status, compaction, hashes, logins.
 
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_lite::{FutureExt, future};
 use prost::Message;
+use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use urd_runtime::Timer;
 
 use super::connection::{Keep, MESSAGE_HEAD_BYTES};
 use super::dial::Dial;
 use super::endpoint::{Endpoint, EndpointError};
+use super::login::{Login, State, Token};
 use super::status::CallError;
 use super::transport::TransportError;
+use crate::login::{Credentials, Secret};
+
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+/// For a login the server hashes a password. Many clients may log in at the same time.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a task checks whether another task's login has ended.
+const LOGIN_PAUSE: Duration = Duration::from_millis(2);
 
 /// Why a call has no response.
 #[derive(Debug, thiserror::Error)]
@@ -96,4 +106,72 @@ pub fn framed(message: &impl Message) -> Vec<u8> {
     frame.extend_from_slice(&(length as u32).to_be_bytes());
     message.encode(&mut frame).expect("invariant: a vector grows as needed");
     frame
+}
+
+impl Login {
+    /// Logs in at `dial`'s server.
+    pub async fn new(dial: &Dial, credentials: Credentials) -> Result<Login, UnaryError> {
+        let text = match &credentials {
+            Credentials::None => None,
+            Credentials::Token(token) => Some(Arc::new(token.clone())),
+            Credentials::Password { user, password } => authenticate(dial, user, password).await?,
+        };
+        let state = State { token: Token { text, number: 0 }, renewing: false };
+        Ok(Login { credentials, state: Mutex::new(state) })
+    }
+
+    /// Returns a token newer than number `old`, from `dial`'s server. A token given by the user is never replaced.
+    pub async fn renew(&self, dial: &Dial, old: u64) -> Result<Token, UnaryError> {
+        let Credentials::Password { user, password } = &self.credentials else {
+            return Ok(self.token());
+        };
+        loop {
+            {
+                let mut state = self.state();
+                if state.token.number > old {
+                    return Ok(state.token.clone());
+                }
+                if !state.renewing {
+                    state.renewing = true;
+                    break;
+                }
+            }
+            Timer::new(LOGIN_PAUSE).await;
+        }
+        let renewing = Renewing(self);
+        let text = authenticate(dial, user, password).await?;
+        let token = Token { text, number: old + 1 };
+        self.state().token = token.clone();
+        drop(renewing);
+        Ok(token)
+    }
+}
+
+/// Lets other tasks try when this login ends, also if it is cancelled.
+struct Renewing<'a>(&'a Login);
+
+impl Drop for Renewing<'_> {
+    fn drop(&mut self) {
+        self.0.state().renewing = false;
+    }
+}
+
+async fn authenticate(
+    dial: &Dial,
+    user: &str,
+    password: &Secret,
+) -> Result<Option<Arc<Secret>>, UnaryError> {
+    let (name, password) = (user.to_owned(), password.reveal().to_owned());
+    let request = AuthenticateRequest { name, password };
+    let head = dial.head.for_path(AUTHENTICATE);
+    let dial = Dial { login: None, head, ..dial.clone() };
+    match call_at::<_, AuthenticateResponse>(&dial, &request, LOGIN_TIMEOUT).await {
+        Ok(response) => Ok(Some(Arc::new(response.token.into()))),
+        Err(UnaryError::Call(CallError::Status { message, .. }))
+            if message.contains("authentication is not enabled") =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
-use urd_tools::http::{self, Answer, Error, Request, Timeouts};
+use urd_tools::http::{self, Answer, Error, HttpRequest, Timeouts};
 use urd_tools::login::{Credentials, Secret};
 use urd_tools::tls::ClientTls;
 
-use super::Global;
+use super::global::Global;
 use crate::failure::Failure;
 
 #[derive(Debug)]
@@ -26,6 +26,15 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// A client for all members, or with `--no-sync` for the given endpoints.
+    pub(crate) fn synced(global: &Global) -> Result<Client, Failure> {
+        let mut client = Client::new(global)?;
+        if !global.no_sync {
+            client.sync()?;
+        }
+        Ok(client)
+    }
+
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
         let authorization = match global.credentials()? {
             Credentials::Password { user, password } => {
@@ -87,12 +96,12 @@ impl Client {
     }
 
     /// Sends a request within the command's timeout.
-    pub(crate) fn send(&self, request: &Request) -> Result<Answer, Failure> {
+    pub(crate) fn send(&self, request: &HttpRequest) -> Result<Answer, Failure> {
         self.send_for(request, false)
     }
 
     /// Sends a request. One that waits for a change has no timeout.
-    pub(crate) fn send_for(&self, request: &Request, waits: bool) -> Result<Answer, Failure> {
+    pub(crate) fn send_for(&self, request: &HttpRequest, waits: bool) -> Result<Answer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {
             request.headers.push(("Authorization", authorization.reveal().to_owned()));
@@ -163,12 +172,12 @@ fn unavailable(reasons: &[String]) -> Failure {
     Failure::with_code(4, text.trim_end())
 }
 
-pub(crate) fn request(method: &'static str, path: &str) -> Request {
-    Request { method, path: path.to_owned(), ..Default::default() }
+pub(crate) fn request(method: &'static str, path: &str) -> HttpRequest {
+    HttpRequest { method, path: path.to_owned(), ..Default::default() }
 }
 
-pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -> Request {
-    Request {
+pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -> HttpRequest {
+    HttpRequest {
         method,
         path: path.to_owned(),
         headers: vec![("Content-Type", "application/json".to_owned())],

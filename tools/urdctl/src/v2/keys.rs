@@ -3,10 +3,11 @@
 use std::io::Read;
 
 use clap::Args;
-use urd_tools::http::{Request, escape_path, form};
+use urd_tools::http::{HttpRequest, escape_path, form};
 
+use super::client::Client;
+use super::global::{Global, plain_error, wrong};
 use super::node::{Node, Response, print};
-use super::{Global, plain_error, wrong};
 use crate::failure::Failure;
 use crate::go;
 
@@ -165,9 +166,12 @@ fn read(
         ("recursive", recursive.to_string()),
         ("sorted", sorted.to_string()),
     ]);
-    let request =
-        Request { method: "GET", path: format!("{}?{query}", path_of(key)), ..Default::default() };
-    Response::read(&global.client()?.send(&request)?)
+    let request = HttpRequest {
+        method: "GET",
+        path: format!("{}?{query}", path_of(key)),
+        ..Default::default()
+    };
+    Response::read(&Client::synced(global)?.send(&request)?)
 }
 
 pub(crate) fn set(global: &Global, args: &SetArgs) -> Result<(), Failure> {
@@ -262,13 +266,13 @@ fn write(
     if !query.is_empty() {
         path += &format!("?{}", form(query));
     }
-    let request = Request {
+    let request = HttpRequest {
         method,
         path,
         headers: vec![("Content-Type", "application/x-www-form-urlencoded".to_owned())],
         body: form(body).into_bytes(),
     };
-    Response::read(&global.client()?.send(&request)?)
+    Response::read(&Client::synced(global)?.send(&request)?)
 }
 
 pub(crate) fn key_of(words: &[String]) -> Result<&str, Failure> {

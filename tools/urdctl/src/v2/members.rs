@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use urd_tools::http;
 
 use super::client::{Client, Member, expect, json as json_of, json_request, request};
+use super::global::{Global, plain_error};
 use super::node::print;
-use super::{Global, plain_error};
 use crate::failure::Failure;
 use crate::go;
 use crate::options::NoArguments;
@@ -75,7 +75,7 @@ fn unprefixed<T>(result: Result<T, Failure>) -> Result<T, Failure> {
 }
 
 fn list(global: &Global) -> Result<(), Failure> {
-    let client = global.client()?;
+    let client = Client::synced(global)?;
     let members = unprefixed(client.members())?;
     let leader = leader(&client).map_err(|failure| {
         plain_error(format!(
@@ -106,7 +106,7 @@ fn leader(client: &Client) -> Result<String, Failure> {
 }
 
 fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
-    let client = global.client()?;
+    let client = Client::synced(global)?;
     let added = json_request("POST", "/v2/members", &json!({ "peerURLs": [url] }));
     let added = unprefixed(client.send(&added).and_then(|response| {
         expect(&response, &[201])?;
@@ -128,7 +128,7 @@ fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
 }
 
 fn remove(global: &Global, id: &str) -> Result<(), Failure> {
-    let client = global.client()?;
+    let client = Client::synced(global)?;
     let members = client.members().map_err(|failure| {
         let text = failure.text().unwrap_or_default().trim_start().to_owned();
         plain_error(format!("Error while verifying ID against known members: {text}"))
@@ -156,7 +156,7 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
 fn update(global: &Global, id: &str, urls: &str) -> Result<(), Failure> {
     let urls: Vec<&str> = urls.split(',').collect();
     let path = format!("/v2/members/{}", http::escape_path(id));
-    let client = global.client()?;
+    let client = Client::synced(global)?;
     let updated = client.send(&json_request("PUT", &path, &json!({ "peerURLs": urls })));
     unprefixed(updated.and_then(|response| expect(&response, &[204])))?;
     print(&format!("Updated member with ID {id} in cluster\n"))

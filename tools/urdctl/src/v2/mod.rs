@@ -6,6 +6,7 @@
 //! There is no `backup`, which copies etcd's own files.
 
 mod client;
+mod global;
 mod keys;
 mod members;
 mod node;
@@ -14,18 +15,13 @@ mod users;
 mod watch;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::discovery::Discovery;
+use self::global::Global;
 use crate::failure::Failure;
-use crate::{go, options, prompt};
-use client::Client;
-use urd_tools::login::{Credentials, Secret};
-use urd_tools::tls::{ClientTls, HTTP_1, TlsFlags};
+use crate::options;
 
 /// A command-line client for etcd's v2 API, with etcdctl's commands and output.
 ///
@@ -38,66 +34,6 @@ struct Cli {
     global: Global,
     #[command(subcommand)]
     command: Commands,
-}
-
-#[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Global {
-    /// URLs of members, separated by commas; also as ETCDCTL_ENDPOINTS (by default `http://127.0.0.1:2379,http://127.0.0.1:4001`)
-    #[arg(long, global = true, default_value = "", hide_default_value = true)]
-    endpoints: String,
-    /// An older name of --endpoints; also as ETCDCTL_ENDPOINT
-    #[arg(long, global = true, default_value = "", hide_default_value = true)]
-    endpoint: String,
-    /// The oldest name of --endpoints; also as ETCDCTL_PEERS
-    #[arg(short = 'C', long, global = true, default_value = "", hide_default_value = true)]
-    peers: String,
-    /// Print requests on standard error
-    #[arg(long, global = true)]
-    debug: bool,
-    /// Use only the given endpoints, not all that the members advertise
-    #[arg(long, global = true)]
-    no_sync: bool,
-    /// Output format: simple, extended or json
-    #[arg(short, long, global = true, default_value = "simple", value_name = "FORMAT")]
-    output: String,
-    /// `NAME[:PASSWORD]` to authenticate with; also as ETCDCTL_USERNAME
-    #[arg(
-        short,
-        long,
-        global = true,
-        default_value = "",
-        hide_default_value = true,
-        value_name = "NAME"
-    )]
-    username: Secret,
-    /// Timeout for connecting to a member, and for its response
-    #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
-    timeout: Duration,
-    /// Timeout of a command, except watches
-    #[arg(long, global = true, default_value = "5s", value_parser = go::duration, value_name = "TIME")]
-    total_timeout: Duration,
-    /// Client certificate, PEM; also as ETCDCTL_CERT_FILE
-    #[arg(long, global = true, value_name = "FILE")]
-    cert_file: Option<PathBuf>,
-    /// Private key of --cert-file, PEM; also as ETCDCTL_KEY_FILE
-    #[arg(long, global = true, value_name = "FILE")]
-    key_file: Option<PathBuf>,
-    /// Certificates of the CAs to trust, PEM; also as ETCDCTL_CA_FILE
-    #[arg(long, global = true, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
-    /// Domain whose SRV records name the members, instead of --endpoints; also as ETCDCTL_DISCOVERY_SRV
-    #[arg(short = 'D', long, global = true, value_name = "DOMAIN")]
-    discovery_srv: Option<String>,
-    /// Accept members without TLS, and certificates that do not name the domain
-    #[arg(long, global = true)]
-    insecure_discovery: bool,
-    /// Print the version of urdctl
-    #[arg(short, long)]
-    version: bool,
-    /// API version: 3 (gRPC) or 2 (HTTP); also as ETCDCTL_API
-    #[arg(long = "api", global = true, default_value = "2", value_name = "VERSION")]
-    _api: String,
 }
 
 #[derive(Debug, Subcommand)]
@@ -181,84 +117,4 @@ fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Role(command) => roles::run(global, &command),
         Commands::Auth(command) => users::auth(global, &command),
     }
-}
-
-impl Global {
-    fn discovery(&self) -> Option<Discovery> {
-        let variable = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
-        let domain = self.discovery_srv.clone().or_else(variable)?;
-        let (name, is_insecure) = (String::new(), self.insecure_discovery);
-        (!domain.is_empty()).then_some(Discovery { domain, name, is_insecure })
-    }
-
-    /// Endpoints from DNS, or else from the flags.
-    fn endpoints(&self) -> Result<Vec<String>, Failure> {
-        match self.discovery() {
-            Some(discovery) => {
-                discovery.endpoints().map_err(|reason| Failure::with_code(1, reason))
-            }
-            None => Ok(self.given_endpoints()),
-        }
-    }
-
-    /// From the flags, the newest name first, each before its variable.
-    fn given_endpoints(&self) -> Vec<String> {
-        let variable = |name: &str| std::env::var(name).unwrap_or_default();
-        let given = [
-            self.endpoints.clone(),
-            variable("ETCDCTL_ENDPOINTS"),
-            self.endpoint.clone(),
-            variable("ETCDCTL_ENDPOINT"),
-            self.peers.clone(),
-            variable("ETCDCTL_PEERS"),
-        ];
-        let given = given.into_iter().find(|endpoints| !endpoints.is_empty());
-        let given =
-            given.unwrap_or_else(|| "http://127.0.0.1:2379,http://127.0.0.1:4001".to_owned());
-        given.split(',').map(|endpoint| endpoint.trim().to_owned()).collect()
-    }
-
-    /// TLS from the flags or their variables.
-    pub(super) fn tls(&self) -> Result<ClientTls, Failure> {
-        let file = |flag: &Option<PathBuf>, variable: &str| {
-            let variable = std::env::var_os(variable).map(PathBuf::from);
-            flag.clone().or(variable).filter(|path| !path.as_os_str().is_empty())
-        };
-        let flags = TlsFlags {
-            ca_file: file(&self.ca_file, "ETCDCTL_CA_FILE"),
-            cert_file: file(&self.cert_file, "ETCDCTL_CERT_FILE"),
-            key_file: file(&self.key_file, "ETCDCTL_KEY_FILE"),
-            domain: self.discovery().and_then(|discovery| discovery.required_name()),
-            ..TlsFlags::default()
-        };
-        flags.load(HTTP_1).map_err(|error| Failure::with_code(1, error))
-    }
-
-    fn credentials(&self) -> Result<Credentials, Failure> {
-        let variable = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
-        let user = if self.username.is_empty() { variable() } else { self.username.clone() };
-        let ask = || prompt::password("Password: ").map_err(|failure| failure.code(1));
-        Credentials::of_user(&user, &Secret::default(), ask)
-    }
-
-    /// A client for all members.
-    fn client(&self) -> Result<Client, Failure> {
-        let mut client = Client::new(self)?;
-        if !self.no_sync {
-            client.sync()?;
-        }
-        Ok(client)
-    }
-}
-
-/// An error that etcdctl 3.4 prints without `Error:`, with exit code 1.
-fn plain_error(text: impl std::fmt::Display) -> Failure {
-    eprintln!("{text}");
-    Failure::silent(1)
-}
-
-/// Wrong arguments.
-fn wrong(text: &str) -> Failure {
-    // etcdctl prints two spaces after the colon.
-    Failure::with_code(1, format!(" {text}"))
 }

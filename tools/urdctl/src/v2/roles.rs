@@ -4,11 +4,11 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::escape_path;
 
-use super::client::strings;
+use super::client::{Client, strings};
+use super::global::{Global, plain_error};
 use super::keys::canonical;
 use super::node::print;
 use super::users::ask;
-use super::{Global, plain_error};
 use crate::failure::Failure;
 use crate::options::{NoArguments, RoleName, one};
 
@@ -50,7 +50,7 @@ pub(crate) fn run(global: &Global, command: &RoleCommand) -> Result<(), Failure>
     match command {
         RoleCommand::Add(role) => add(global, name_of(role)?),
         RoleCommand::Get(role) => {
-            let role = ask(&global.client()?, "GET", &path_of(name_of(role)?), None)?;
+            let role = ask(&Client::synced(global)?, "GET", &path_of(name_of(role)?), None)?;
             let permitted = |kind: &str| -> String {
                 let paths = strings(&role["permissions"]["kv"][kind]);
                 paths.iter().map(|path| format!("\t{path}\n")).collect()
@@ -64,14 +64,14 @@ pub(crate) fn run(global: &Global, command: &RoleCommand) -> Result<(), Failure>
         }
         RoleCommand::List(none) => {
             none.check(|| plain_error("No arguments accepted"))?;
-            let roles = ask(&global.client()?, "GET", "/v2/auth/roles", None)?;
+            let roles = ask(&Client::synced(global)?, "GET", "/v2/auth/roles", None)?;
             let roles = roles["roles"].as_array().into_iter().flatten();
             let names = roles.filter_map(|role| role["role"].as_str());
             print(&names.map(|name| format!("{name}\n")).collect::<String>())
         }
         RoleCommand::Remove(role) => {
             let name = name_of(role)?;
-            ask(&global.client()?, "DELETE", &path_of(name), None)?;
+            ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
             print(&format!("Role {name} removed\n"))
         }
         RoleCommand::Grant(args) => change(global, args, "grant"),
@@ -88,7 +88,7 @@ fn name_of(role: &RoleName) -> Result<&str, Failure> {
 }
 
 fn add(global: &Global, name: &str) -> Result<(), Failure> {
-    let client = global.client()?;
+    let client = Client::synced(global)?;
     let path = path_of(name);
     let known = client.send(&super::client::request("GET", &path))?;
     if known.status == 200 {
@@ -115,7 +115,7 @@ fn change(global: &Global, args: &PermissionArgs, verb: &str) -> Result<(), Fail
         return Err(plain_error("Please specify exactly one of --read, --write or --readwrite"));
     }
     let name = name_of(&args.role)?;
-    let client = global.client()?;
+    let client = Client::synced(global)?;
     ask(&client, "GET", &path_of(name), None)?;
     let paths = |is_meant: bool| if is_meant { vec![path.clone()] } else { Vec::new() };
     let mut role = document(name);

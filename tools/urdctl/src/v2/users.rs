@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use urd_tools::http::escape_path;
 
 use super::client::{Client, expect, json as json_of, json_request, request};
+use super::global::{Global, plain_error};
 use super::node::print;
-use super::{Global, plain_error};
 use crate::failure::Failure;
 use crate::options::{NoArguments, one};
 use crate::prompt;
@@ -68,7 +68,7 @@ pub(crate) fn auth(global: &Global, command: &AuthCommand) -> Result<(), Failure
         AuthCommand::Disable(none) => ("DELETE", none, "Authentication Disabled\n"),
     };
     arguments.check(|| plain_error("No arguments accepted"))?;
-    ask(&global.client()?, method, "/v2/auth/enable", None)?;
+    ask(&Client::synced(global)?, method, "/v2/auth/enable", None)?;
     print(text)
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
     match command {
         UserCommand::Add { words } => {
             let word = name_of(words)?;
-            let client = global.client()?;
+            let client = Client::synced(global)?;
             let (name, password) = match word.split_once(':') {
                 Some((name, password)) => (name, password.to_owned()),
                 None => (word, new_password()?),
@@ -114,21 +114,21 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
         UserCommand::Get { words } => get(global, name_of(words)?),
         UserCommand::List(none) => {
             none.check(|| plain_error("No arguments accepted"))?;
-            let users = ask(&global.client()?, "GET", "/v2/auth/users", None)?;
+            let users = ask(&Client::synced(global)?, "GET", "/v2/auth/users", None)?;
             let users = users["users"].as_array().into_iter().flatten();
             let names = users.filter_map(|user| user["user"].as_str());
             print(&names.map(|name| format!("{name}\n")).collect::<String>())
         }
         UserCommand::Remove { words } => {
             let name = name_of(words)?;
-            ask(&global.client()?, "DELETE", &path_of(name), None)?;
+            ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
             print(&format!("User {name} removed\n"))
         }
         UserCommand::Grant { words, roles } => change_roles(global, words, "grant", roles),
         UserCommand::Revoke { words, roles } => change_roles(global, words, "revoke", roles),
         UserCommand::Passwd { words } => {
             let name = name_of(words)?;
-            let client = global.client()?;
+            let client = Client::synced(global)?;
             let user = json!({ "user": name, "password": new_password()?, "roles": null });
             ask(&client, "PUT", &path_of(name), Some(&user))?;
             print("Password updated\n")
@@ -143,7 +143,7 @@ fn new_password() -> Result<String, Failure> {
 }
 
 fn get(global: &Global, name: &str) -> Result<(), Failure> {
-    let user = ask(&global.client()?, "GET", &path_of(name), None)?;
+    let user = ask(&Client::synced(global)?, "GET", &path_of(name), None)?;
     let roles = user["roles"].as_array().into_iter().flatten();
     // For whole roles instead of names, etcdctl prints one more space each. Scripts may rely on it.
     let spaces = " ".repeat(roles.clone().filter(|role| role.is_object()).count());
@@ -163,6 +163,6 @@ fn change_roles(
     }
     let name = name_of(words)?;
     let user = json!({ "user": name, "roles": null, (verb): roles });
-    ask(&global.client()?, "PUT", &path_of(name), Some(&user))?;
+    ask(&Client::synced(global)?, "PUT", &path_of(name), Some(&user))?;
     print(&format!("User {name} updated\n"))
 }

@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use urd_tools::http::{Request, form};
+use urd_tools::http::{HttpRequest, form};
 
 use super::client::Client;
+use super::global::{Global, wrong};
 use super::keys::{key_of, path_of};
 use super::node::{Response, print};
-use super::{Global, wrong};
 use crate::failure::Failure;
 use crate::go;
 use crate::process::{self, Ended};
@@ -70,7 +70,7 @@ impl Watcher {
                 ("wait", "true".to_owned()),
                 ("waitIndex", self.index.to_string()),
             ]);
-            let request = Request {
+            let request = HttpRequest {
                 method: "GET",
                 path: format!("{}?{query}", self.path),
                 ..Default::default()
@@ -90,7 +90,7 @@ impl Watcher {
 pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
     let key = key_of(&args.words)?;
     end_on_interrupt()?;
-    let mut watcher = Watcher::new(global.client()?, key, args.recursive, args.after_index);
+    let mut watcher = Watcher::new(Client::synced(global)?, key, args.recursive, args.after_index);
     loop {
         let response = watcher.next()?;
         if response.node.dir {
@@ -115,7 +115,7 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
     };
     end_on_interrupt()?;
     let key = key.to_string_lossy().into_owned();
-    let mut watcher = Watcher::new(global.client()?, &key, args.recursive, args.after_index);
+    let mut watcher = Watcher::new(Client::synced(global)?, &key, args.recursive, args.after_index);
     loop {
         let response = watcher.next()?;
         if response.node.dir {

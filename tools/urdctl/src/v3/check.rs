@@ -1,22 +1,17 @@
-//! `check perf`, and its common parts with `check datascale`.
+//! `check`, and its command `perf`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use urd_proto::etcdserverpb as pb;
 
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::datascale;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::load::{Load, Outcome};
-use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, RANGE};
+use super::load::{After, Load, Outcome, clean_up, expect_empty, size_of};
 use super::print::put_text;
 use crate::failure::Failure;
 use crate::go;
-
-/// For the deletion, compaction and defragmentation after a check.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
@@ -39,30 +34,6 @@ pub(crate) struct PerfArgs {
     duration: Duration,
     #[command(flatten)]
     after: After,
-}
-
-/// The next step after a check.
-#[derive(Debug, Args)]
-pub(crate) struct After {
-    /// Compact up to the last revision after the check
-    #[arg(long)]
-    pub auto_compact: bool,
-    /// Defragment all endpoints after the check
-    #[arg(long)]
-    pub auto_defrag: bool,
-}
-
-/// The index of a load of `--load`.
-pub(crate) fn size_of(name: &str) -> Result<usize, Failure> {
-    match name {
-        "s" | "small" => Ok(0),
-        "m" | "medium" => Ok(1),
-        "l" | "large" => Ok(2),
-        "xl" | "xLarge" => Ok(3),
-        _ => Err(Failure::bad_feature(format!(
-            "unknown load option {name}; there are s, m, l and xl"
-        ))),
-    }
 }
 
 pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Failure> {
@@ -120,51 +91,4 @@ fn judge(outcome: &Outcome, rate: u32) -> Result<(), Failure> {
     }
     put_text(if passed { "PASS\n" } else { "FAIL\n" })?;
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
-}
-
-/// Fails if there are keys with the prefix: a check deletes them all in the end.
-pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Failure> {
-    let request = pb::RangeRequest {
-        key: prefix.to_owned().into(),
-        range_end: prefix_end(prefix.as_bytes()),
-        limit: 1,
-        ..Default::default()
-    };
-    if client.call(&RANGE, &request).await?.kvs.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::invalid_input(format!(
-        "prefix {} has keys. Delete with 'urdctl del --prefix {prefix}' first",
-        go::quote(prefix.as_bytes())
-    )))
-}
-
-/// Deletes the check's keys.
-pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Result<(), Failure> {
-    let request = pb::DeleteRangeRequest {
-        key: prefix.to_owned().into(),
-        range_end: prefix_end(prefix.as_bytes()),
-        prev_kv: false,
-    };
-    let timeout = Some(CLEANUP_TIMEOUT);
-    let deleted = client.call_within(timeout, &DELETE_RANGE, &request).await;
-    let deleted =
-        deleted.map_err(|failure| failure.context("Cleanup failed during key deletion"))?;
-    if after.auto_compact {
-        let revision = deleted.header.unwrap_or_default().revision;
-        put_text(&format!("Compacting with revision {revision}\n"))?;
-        let request = pb::CompactionRequest { revision, physical: true };
-        client.call_within(timeout, &COMPACT, &request).await?;
-        put_text(&format!("Compacted with revision {revision}\n"))?;
-    }
-    if after.auto_defrag {
-        for endpoint in client.endpoints() {
-            let quoted = go::quote(endpoint.as_bytes());
-            put_text(&format!("Defragmenting {quoted}\n"))?;
-            let client = client.only(endpoint)?;
-            client.call_within(timeout, &DEFRAGMENT, &pb::DefragmentRequest {}).await?;
-            put_text(&format!("Defragmented {quoted}\n"))?;
-        }
-    }
-    Ok(())
 }

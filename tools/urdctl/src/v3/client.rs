@@ -10,17 +10,22 @@
 //! and the error says so. A request with a response is not repeated either, with one exception: if the token was
 //! refused because it has expired or is older than the newest change of users and roles, the request is sent again with
 //! a new token.
+//!
+//! [`urd_client::Client`] fails over by other rules, which suit a server: it skips members without a leader and learners, and
+//! repeats reads until its timeout. An operator must be able to reach such members, and gets the first error.
 
 use std::cell::RefCell;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
-use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
+use tonic_prost::ProstCodec;
+use urd_client::call::{
+    AUTH_NOT_ENABLED, LOGINS_MAX, Metadata, TOKEN_AGE_MAX, is_broken, needs_login,
+};
 use urd_client::connect::Connector;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::grpc;
@@ -40,11 +45,6 @@ const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// Pause between two rounds over all endpoints.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often a request is sent again with a new token. Others may change users and roles all the time.
-const LOGINS_MAX: usize = 10;
-/// Before a stream opens, an older token is replaced: a server checks the token of a stream only later.
-const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
-
 /// A client of a cluster.
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -88,6 +88,13 @@ struct Connected {
     endpoint: String,
     channel: Channel,
     token: Option<Token>,
+}
+
+impl Connected {
+    fn metadata(&self, needs_leader: bool) -> Metadata {
+        let token = self.token.as_ref().map(|token| token.text.reveal().to_owned().into());
+        Metadata { token, needs_leader }
+    }
 }
 
 impl Client {
@@ -181,7 +188,8 @@ impl Client {
                 Some(Err(status)) => status,
                 None => return Err(no_answer(&connected.endpoint, timeout, method.effect)),
             };
-            if self.needs_login(&status) && logins < LOGINS_MAX {
+            let has_password = matches!(self.credentials, Credentials::Password { .. });
+            if needs_login(&status, has_password) && logins < LOGINS_MAX {
                 logins += 1;
                 self.log_in(&connected).await?;
                 continue;
@@ -223,12 +231,18 @@ impl Client {
         if connected.token.as_ref().is_some_and(|token| token.since.elapsed() > TOKEN_AGE_MAX) {
             connected.token = self.log_in(&connected).await.map_err(Broken::Unreachable)?;
         }
-        let mut request = Request::new(requests);
-        add_metadata(&mut request, &connected, leader);
+        let request = connected.metadata(leader).request(requests);
         let mut grpc = grpc(&self.settings, &connected);
         let ready = grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()));
         let opened = match ready {
-            Ok(()) => grpc.streaming(request, path(method.path), codec()).await,
+            Ok(()) => {
+                grpc.streaming(
+                    request,
+                    PathAndQuery::from_static(method.path),
+                    ProstCodec::default(),
+                )
+                .await
+            }
             Err(status) => Err(status),
         };
         opened.map(tonic::Response::into_inner).map_err(|status| {
@@ -375,23 +389,9 @@ impl Client {
         let asked = unary(&self.settings, &connected, &AUTHENTICATE, &request);
         match within(timeout, asked).await {
             Some(Ok(response)) => Ok(Some(response.token.into())),
-            Some(Err(status)) if status.message().contains("authentication is not enabled") => {
-                Ok(None)
-            }
+            Some(Err(status)) if status.message().contains(AUTH_NOT_ENABLED) => Ok(None),
             Some(Err(status)) => Err(Failure::connection(error_text(&status))),
             None => Err(no_answer(&connected.endpoint, timeout, Effect::Read)),
-        }
-    }
-
-    /// Whether the request may succeed with a new token.
-    fn needs_login(&self, status: &Status) -> bool {
-        match status.message() {
-            // A user with a certificate has no token. The request is sent again unchanged.
-            "etcdserver: revision of auth store is old" => true,
-            "etcdserver: invalid auth token" | "etcdserver: user name is empty" => {
-                matches!(self.credentials, Credentials::Password { .. })
-            }
-            _ => false,
         }
     }
 
@@ -487,18 +487,6 @@ fn target(endpoint: &str) -> Result<Target, Failure> {
     })
 }
 
-fn path(path: &'static str) -> PathAndQuery {
-    PathAndQuery::from_static(path)
-}
-
-fn codec<Q, A>() -> tonic_prost::ProstCodec<Q, A>
-where
-    Q: Message + Send + 'static,
-    A: Message + Default + Send + 'static,
-{
-    tonic_prost::ProstCodec::default()
-}
-
 fn grpc(settings: &Settings, connected: &Connected) -> tonic::client::Grpc<Channel> {
     tonic::client::Grpc::new(connected.channel.clone())
         .max_decoding_message_size(settings.answer_bytes_max)
@@ -517,21 +505,11 @@ where
 {
     let mut grpc = grpc(settings, connected);
     grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
-    let mut request = Request::new(request.clone());
-    add_metadata(&mut request, connected, false);
-    Ok(grpc.unary(request, path(method.path), codec()).await?.into_inner())
-}
-
-fn add_metadata<T>(request: &mut Request<T>, connected: &Connected, leader: bool) {
-    let metadata = request.metadata_mut();
-    let token = connected.token.as_ref().map(|token| token.text.reveal());
-    if let Some(mut token) = token.and_then(|token| MetadataValue::try_from(token).ok()) {
-        token.set_sensitive(true);
-        metadata.insert("token", token);
-    }
-    if leader {
-        metadata.insert("hasleader", MetadataValue::from_static("true"));
-    }
+    let request = connected.metadata(false).request(request.clone());
+    Ok(grpc
+        .unary(request, PathAndQuery::from_static(method.path), ProstCodec::default())
+        .await?
+        .into_inner())
 }
 
 /// The resolution of tokio's timers. As in etcdctl, a shorter timeout is over before the request is sent.
@@ -564,15 +542,6 @@ fn unknown_outcome(effect: Effect) -> &'static str {
     }
 }
 
-/// Whether the connection has failed, and the status is not from a server.
-fn is_broken(status: &Status) -> bool {
-    std::error::Error::source(status).is_some()
-        && matches!(
-            status.code(),
-            Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
-        )
-}
-
 fn reason(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost)
 }
@@ -596,16 +565,4 @@ pub(crate) fn error_text(status: &Status) -> String {
         return status.message().to_owned();
     }
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
-}
-
-pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    // No key is greater than the prefix.
-    Bytes::from_static(b"\0")
 }

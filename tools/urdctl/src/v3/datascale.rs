@@ -4,11 +4,10 @@ use clap::Args;
 use urd_tools::http;
 use urd_tools::tls::{ClientTls, HTTP_1};
 
-use super::check::{After, clean_up, expect_empty, size_of};
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::load::Load;
+use super::load::{After, Load, clean_up, expect_empty, size_of};
 use super::print::put_text;
 use crate::failure::Failure;
 

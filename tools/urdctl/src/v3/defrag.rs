@@ -13,7 +13,10 @@ use super::print;
 use crate::failure::Failure;
 use crate::go;
 
-/// Free the unused space in a member's file
+/// Give the space of a member's compacted data back to the file system
+///
+/// The member merges the files of its index, and rewrites each file of its history that has compacted changes. Reads and
+/// writes go on meanwhile. Members free most of this space by themselves after a compaction, so the command is rarely needed.
 #[derive(Debug, Args)]
 pub(crate) struct DefragArgs {
     /// Include all members of the cluster, not only --endpoints

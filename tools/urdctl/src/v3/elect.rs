@@ -9,9 +9,9 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::mvccpb::KeyValue;
 use urd_proto::mvccpb::event::EventType;
+use urd_tools::keys::prefix_end;
 
-use super::bytes_of;
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::methods::RANGE;
@@ -19,6 +19,7 @@ use super::print::Printer;
 use super::queue::{Place, prefix_of};
 use super::session::Session;
 use super::watching::{Watching, why_canceled};
+use super::words::bytes_of;
 use crate::failure::Failure;
 
 /// Seconds after which another candidate wins if this client fails.

@@ -9,6 +9,7 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{ALARM_LIST, HASH_KV, MEMBER_LIST, RANGE, STATUS};
+use super::print::endpoints::{EndpointHash, EndpointStatus, Health};
 use crate::failure::Failure;
 use crate::go;
 
@@ -37,26 +38,6 @@ enum EndpointCommand {
         #[arg(long, default_value = "0", value_parser = go::flag_number)]
         rev: i64,
     },
-}
-
-#[derive(Debug)]
-pub(crate) struct Health {
-    pub endpoint: String,
-    pub took: String,
-    /// `None` if it is healthy.
-    pub error: Option<String>,
-}
-
-#[derive(Debug)]
-pub(crate) struct EndpointStatus {
-    pub endpoint: String,
-    pub status: pb::StatusResponse,
-}
-
-#[derive(Debug)]
-pub(crate) struct EndpointHash {
-    pub endpoint: String,
-    pub hash: pb::HashKvResponse,
 }
 
 pub(crate) async fn run(global: &Global, args: EndpointArgs) -> Result<(), Failure> {

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use clap::Args;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use urd_tools::keys::prefix_end;
 
-use super::bytes_of;
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::global::Global;
 use super::methods::{DELETE_RANGE, PUT, RANGE, RANGE_STREAM};
 use super::print::Format;
+use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::go;
 

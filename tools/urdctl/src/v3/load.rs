@@ -1,4 +1,5 @@
-//! Puts of random keys by many clients, each on its own connection, and their latencies.
+//! Puts of random keys by many clients, each on its own connection, and their latencies. Also the steps before and after
+//! the load that `check perf` and `check datascale` share.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,15 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use clap::Args;
 use tokio::task::JoinSet;
 use urd_proto::etcdserverpb as pb;
+use urd_tools::keys::prefix_end;
 use urd_tools::progress::Progress;
 
 use super::client::Client;
 use super::global::Global;
-use super::methods::PUT;
+use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
 use super::print::put_text;
 use crate::failure::Failure;
+use crate::go;
 
 /// A load, limited by time or number.
 #[derive(Debug, Clone)]
@@ -153,6 +157,80 @@ impl Outcome {
         }
         Ok(false)
     }
+}
+
+/// For the deletion, compaction and defragmentation after a check.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The next step after a check.
+#[derive(Debug, Args)]
+pub(crate) struct After {
+    /// Compact up to the last revision after the check
+    #[arg(long)]
+    pub auto_compact: bool,
+    /// Defragment all endpoints after the check
+    #[arg(long)]
+    pub auto_defrag: bool,
+}
+
+/// The index of a load of `--load`.
+pub(crate) fn size_of(name: &str) -> Result<usize, Failure> {
+    match name {
+        "s" | "small" => Ok(0),
+        "m" | "medium" => Ok(1),
+        "l" | "large" => Ok(2),
+        "xl" | "xLarge" => Ok(3),
+        _ => Err(Failure::bad_feature(format!(
+            "unknown load option {name}; there are s, m, l and xl"
+        ))),
+    }
+}
+
+/// Fails if there are keys with the prefix: a check deletes them all in the end.
+pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Failure> {
+    let request = pb::RangeRequest {
+        key: prefix.to_owned().into(),
+        range_end: prefix_end(prefix.as_bytes()),
+        limit: 1,
+        ..Default::default()
+    };
+    if client.call(&RANGE, &request).await?.kvs.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::invalid_input(format!(
+        "prefix {} has keys. Delete with 'urdctl del --prefix {prefix}' first",
+        go::quote(prefix.as_bytes())
+    )))
+}
+
+/// Deletes the check's keys.
+pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Result<(), Failure> {
+    let request = pb::DeleteRangeRequest {
+        key: prefix.to_owned().into(),
+        range_end: prefix_end(prefix.as_bytes()),
+        prev_kv: false,
+    };
+    let timeout = Some(CLEANUP_TIMEOUT);
+    let deleted = client.call_within(timeout, &DELETE_RANGE, &request).await;
+    let deleted =
+        deleted.map_err(|failure| failure.context("Cleanup failed during key deletion"))?;
+    if after.auto_compact {
+        let revision = deleted.header.unwrap_or_default().revision;
+        put_text(&format!("Compacting with revision {revision}\n"))?;
+        let request = pb::CompactionRequest { revision, physical: true };
+        client.call_within(timeout, &COMPACT, &request).await?;
+        put_text(&format!("Compacted with revision {revision}\n"))?;
+    }
+    if after.auto_defrag {
+        for endpoint in client.endpoints() {
+            let quoted = go::quote(endpoint.as_bytes());
+            put_text(&format!("Defragmenting {quoted}\n"))?;
+            let client = client.only(endpoint)?;
+            client.call_within(timeout, &DEFRAGMENT, &pb::DefragmentRequest {}).await?;
+            put_text(&format!("Defragmented {quoted}\n"))?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use clap::Args;
 
-use super::bytes_of;
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::queue::Place;
 use super::session::Session;
+use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::{go, process};
 

@@ -9,10 +9,11 @@ use clap::{ArgAction, Args};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::event::EventType;
+use urd_tools::keys::prefix_end;
 use urd_tools::login::Secret;
 use urd_tools::tls::{ClientTls, HTTP_2, TlsFlags};
 
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::global::{Global, credentials, file};
 use super::methods::{PUT, RANGE, TXN};
 use super::print::put_text;
@@ -110,7 +111,7 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
         ..=1 => mirror.copy_all().await? + 1,
         revision => revision,
     };
-    mirror.follow(from).await
+    mirror.copy_changes(from).await
 }
 
 async fn report(copied: Rc<Cell<u64>>) {
@@ -170,7 +171,7 @@ impl Mirror {
     }
 
     /// Copies changes from `revision` on. Those of one revision are one transaction if possible.
-    async fn follow(&self, revision: i64) -> Result<(), Failure> {
+    async fn copy_changes(&self, revision: i64) -> Result<(), Failure> {
         let request = pb::WatchCreateRequest {
             key: if self.prefix.is_empty() {
                 Bytes::from_static(b"\0")

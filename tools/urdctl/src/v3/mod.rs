@@ -43,9 +43,9 @@ mod txn_text;
 mod user;
 mod watch;
 mod watching;
+mod words;
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use global::Global;
@@ -200,14 +200,4 @@ fn print_version() -> Result<(), Failure> {
         false => ("urdctl", env!("CARGO_PKG_VERSION")),
     };
     print::put_text(&format!("{name} version: {version}\nAPI version: 3.7\n"))
-}
-
-/// The bytes of an argument. Keys and values may be invalid UTF-8.
-fn bytes_of(word: OsString) -> bytes::Bytes {
-    word.into_vec().into()
-}
-
-/// Arguments that must be UTF-8, such as names.
-fn texts(words: &[OsString]) -> Vec<String> {
-    words.iter().map(|word| word.to_string_lossy().into_owned()).collect()
 }

@@ -9,8 +9,9 @@ use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::event::EventType;
+use urd_tools::keys::prefix_end;
 
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::methods::{RANGE, TXN};
 use super::session::Session;
 use super::watching::Watching;

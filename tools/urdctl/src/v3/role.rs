@@ -6,14 +6,15 @@ use bytes::Bytes;
 use clap::Subcommand;
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
+use urd_tools::keys::prefix_end;
 
 use super::auth::change;
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::global::Global;
 use super::methods::{
     ROLE_ADD, ROLE_DELETE, ROLE_GET, ROLE_GRANT_PERMISSION, ROLE_LIST, ROLE_REVOKE_PERMISSION,
 };
-use super::{bytes_of, texts};
+use super::words::{bytes_of, texts};
 use crate::failure::Failure;
 use crate::options::{NoArguments, RoleName, one};
 

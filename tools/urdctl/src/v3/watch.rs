@@ -7,13 +7,14 @@ use std::rc::Rc;
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use tokio::sync::mpsc;
 use urd_proto::etcdserverpb as pb;
+use urd_tools::keys::prefix_end;
 
-use super::bytes_of;
-use super::client::{Client, prefix_end};
+use super::client::Client;
 use super::global::Global;
 use super::print::{Printer, put_text};
 use super::txn_text;
 use super::watching::{Requests, Watching, is_progress, why_canceled};
+use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::{go, options, process};
 

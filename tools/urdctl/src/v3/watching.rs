@@ -69,7 +69,7 @@ impl Watching {
             };
             match answers.message().await {
                 Ok(Some(answer)) => {
-                    self.note(&answer);
+                    self.advance_start_revision(&answer);
                     if !answer.created || answer.canceled {
                         return Ok(answer);
                     }
@@ -113,7 +113,7 @@ impl Watching {
     }
 
     /// Records the revision that was reached.
-    fn note(&mut self, answer: &pb::WatchResponse) {
+    fn advance_start_revision(&mut self, answer: &pb::WatchResponse) {
         let revision = answer.header.unwrap_or_default().revision;
         let last_event = answer.events.last().and_then(|event| event.kv.as_ref());
         if let Some(kv) = last_event {

@@ -22,7 +22,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::history::{Request, Response, in_range};
+use super::history::{ClientRequest, Response, in_range};
 
 /// A state of the store.
 pub trait State {
@@ -79,31 +79,35 @@ impl fmt::Display for Refusal {
 }
 
 /// Returns the result of a request.
-pub fn execute<S: State>(state: &S, point: Point, request: &Request) -> Result<Executed, Refusal> {
+pub fn execute<S: State>(
+    state: &S,
+    point: Point,
+    request: &ClientRequest,
+) -> Result<Executed, Refusal> {
     let mut work = Work { state, point, changed: BTreeMap::new(), events: Vec::new() };
     let response = match request {
-        Request::Range(range) => Response::Range(work.lone_range(range)?),
-        Request::Put(put) => {
+        ClientRequest::Range(range) => Response::Range(work.lone_range(range)?),
+        ClientRequest::Put(put) => {
             work.check_lease(put)?;
             work.check_previous(put)?;
             Response::Put(work.put(put))
         }
-        Request::DeleteRange(delete) => Response::DeleteRange(work.delete_range(delete)),
-        Request::Txn(txn) => Response::Txn(work.txn(txn)?),
-        Request::Compaction(compaction) => Response::Compaction(work.compact(compaction)?),
-        Request::LeaseGrant(grant) if state.has_lease(grant.id) == Some(true) => {
+        ClientRequest::DeleteRange(delete) => Response::DeleteRange(work.delete_range(delete)),
+        ClientRequest::Txn(txn) => Response::Txn(work.txn(txn)?),
+        ClientRequest::Compaction(compaction) => Response::Compaction(work.compact(compaction)?),
+        ClientRequest::LeaseGrant(grant) if state.has_lease(grant.id) == Some(true) => {
             return Err(Refusal::LeaseExists);
         }
-        Request::LeaseGrant(grant) => Response::LeaseGrant(LeaseGrantResponse {
+        ClientRequest::LeaseGrant(grant) => Response::LeaseGrant(LeaseGrantResponse {
             header: work.header(),
             id: grant.id,
             ttl: grant.ttl,
             error: String::new(),
         }),
-        Request::LeaseRevoke(revoke) if state.has_lease(revoke.id) == Some(false) => {
+        ClientRequest::LeaseRevoke(revoke) if state.has_lease(revoke.id) == Some(false) => {
             return Err(Refusal::LeaseNotFound);
         }
-        Request::LeaseRevoke(revoke) => {
+        ClientRequest::LeaseRevoke(revoke) => {
             work.delete_attached(revoke.id);
             Response::LeaseRevoke(LeaseRevokeResponse { header: work.header() })
         }

@@ -28,12 +28,12 @@ pub struct Operation {
     pub begun: u64,
     /// Time of the response. `None`: no response.
     pub ended: Option<u64>,
-    pub request: Request,
+    pub request: ClientRequest,
     pub answer: Answer,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Request {
+pub enum ClientRequest {
     Range(RangeRequest),
     Put(PutRequest),
     DeleteRange(DeleteRangeRequest),
@@ -88,26 +88,31 @@ impl Operation {
     }
 }
 
-impl Request {
+impl ClientRequest {
     /// Whether the request can change a key.
     pub fn may_write(&self) -> bool {
         match self {
-            Request::Put(_) | Request::DeleteRange(_) | Request::LeaseRevoke(_) => true,
-            Request::Txn(txn) => txn_may_write(txn),
-            Request::Range(_) | Request::Compaction(_) | Request::LeaseGrant(_) => false,
+            ClientRequest::Put(_)
+            | ClientRequest::DeleteRange(_)
+            | ClientRequest::LeaseRevoke(_) => true,
+            ClientRequest::Txn(txn) => txn_may_write(txn),
+            ClientRequest::Range(_)
+            | ClientRequest::Compaction(_)
+            | ClientRequest::LeaseGrant(_) => false,
         }
     }
 
     /// Whether the request can change anything, also a lease. Clients may not repeat it.
     pub fn is_write(&self) -> bool {
-        self.may_write() || matches!(self, Request::LeaseGrant(_) | Request::Compaction(_))
+        self.may_write()
+            || matches!(self, ClientRequest::LeaseGrant(_) | ClientRequest::Compaction(_))
     }
 
     /// Whether the request can need more space, so that it may be refused without any.
     pub fn may_grow(&self) -> bool {
         match self {
-            Request::Put(_) | Request::LeaseGrant(_) => true,
-            Request::Txn(txn) => txn_may_put(txn),
+            ClientRequest::Put(_) | ClientRequest::LeaseGrant(_) => true,
+            ClientRequest::Txn(txn) => txn_may_put(txn),
             _ => false,
         }
     }
@@ -116,8 +121,8 @@ impl Request {
     /// ranges, or without operations.
     pub fn is_serializable(&self) -> bool {
         match self {
-            Request::Range(range) => range.serializable,
-            Request::Txn(txn) => txn.success.iter().chain(&txn.failure).all(
+            ClientRequest::Range(range) => range.serializable,
+            ClientRequest::Txn(txn) => txn.success.iter().chain(&txn.failure).all(
                 |op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable),
             ),
             _ => false,
@@ -330,22 +335,22 @@ pub fn shown_range(key: &Bytes, end: &Bytes) -> String {
     if end.is_empty() { shown(key) } else { format!("[{}, {})", shown(key), shown(end)) }
 }
 
-impl fmt::Display for Request {
+impl fmt::Display for ClientRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Request::Range(range) => {
+            ClientRequest::Range(range) => {
                 let kind = if range.serializable { "serializable range" } else { "range" };
                 write!(f, "{kind} {}", shown_range(&range.key, &range.range_end))?;
                 if range.revision > 0 { write!(f, " at {}", range.revision) } else { Ok(()) }
             }
-            Request::Put(put) => {
+            ClientRequest::Put(put) => {
                 write!(f, "put {} = {}", shown(&put.key), shown(&put.value))?;
                 if put.lease == 0 { Ok(()) } else { write!(f, " with lease {:x}", put.lease) }
             }
-            Request::DeleteRange(delete) => {
+            ClientRequest::DeleteRange(delete) => {
                 write!(f, "delete {}", shown_range(&delete.key, &delete.range_end))
             }
-            Request::Txn(txn) => {
+            ClientRequest::Txn(txn) => {
                 let (compares, then, otherwise) =
                     (txn.compare.len(), txn.success.len(), txn.failure.len());
                 write!(f, "txn of {compares} compares, {then} or {otherwise} operations")?;
@@ -354,9 +359,11 @@ impl fmt::Display for Request {
                     None => Ok(()),
                 }
             }
-            Request::Compaction(compaction) => write!(f, "compaction to {}", compaction.revision),
-            Request::LeaseGrant(grant) => write!(f, "grant of lease {:x}", grant.id),
-            Request::LeaseRevoke(revoke) => write!(f, "revocation of lease {:x}", revoke.id),
+            ClientRequest::Compaction(compaction) => {
+                write!(f, "compaction to {}", compaction.revision)
+            }
+            ClientRequest::LeaseGrant(grant) => write!(f, "grant of lease {:x}", grant.id),
+            ClientRequest::LeaseRevoke(revoke) => write!(f, "revocation of lease {:x}", revoke.id),
         }
     }
 }

@@ -19,18 +19,17 @@
 
 use urd_proto::etcdserverpb::ResponseHeader;
 
+use self::violations::{accuse, cut};
 use super::Violation;
-use super::history::{Answer, FIRST_REVISION, Operation, Request, Response, Timeline};
+use super::history::{Answer, ClientRequest, FIRST_REVISION, Operation, Response, Timeline};
 use super::model::Model;
-use unanswered::Unanswered;
+use unanswered::{Unanswered, same_events};
 
 mod search;
 mod unanswered;
+mod violations;
 
 pub use search::search;
-
-/// Length of a response in a text.
-const SHOWN_CHARACTERS: usize = 600;
 
 /// Numbers of a history, which show whether the check was worth it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -248,7 +247,7 @@ impl<'a> Check<'a> {
     /// A linearizable read must not refuse a revision as future if a client knew it before.
     fn refusals_of_the_future(&self) -> Result<(), Violation> {
         for (nth, operation) in self.operations.iter().enumerate() {
-            let (Request::Range(range), Answer::Refused(reason)) =
+            let (ClientRequest::Range(range), Answer::Refused(reason)) =
                 (&operation.request, &operation.answer)
             else {
                 continue;
@@ -292,7 +291,7 @@ impl<'a> Check<'a> {
     /// Checks a response without changes against its revision.
     fn check_read(&self, nth: usize, revision: i64, model: &Model) -> Result<(), Violation> {
         let request = &self.operations[nth].request;
-        if let Request::LeaseRevoke(revoke) = request {
+        if let ClientRequest::LeaseRevoke(revoke) = request {
             // The revocation made a revision only if keys were attached.
             return match model.is_attached(revoke.id, revision) {
                 true => Err(self.accuse(&[nth], "a lease is revoked and a key is still attached")),
@@ -319,7 +318,7 @@ impl<'a> Check<'a> {
             .iter()
             .enumerate()
             .filter_map(|(nth, operation)| match (&operation.request, &operation.answer) {
-                (Request::Compaction(compaction), Answer::Done(_)) => {
+                (ClientRequest::Compaction(compaction), Answer::Done(_)) => {
                     Some((operation.ended?, compaction.revision, nth))
                 }
                 _ => None,
@@ -341,7 +340,7 @@ impl<'a> Check<'a> {
         compactions: &[(u64, i64, usize)],
     ) -> Result<(), Violation> {
         let operation = &self.operations[nth];
-        let Request::Range(range) = &operation.request else { return Ok(()) };
+        let ClientRequest::Range(range) = &operation.request else { return Ok(()) };
         let later = compactions.partition_point(|(ended, ..)| *ended < operation.begun);
         let before = later.checked_sub(1).and_then(|last| compactions.get(last));
         match before {
@@ -359,15 +358,6 @@ impl<'a> Check<'a> {
     }
 }
 
-/// A violation with its text and the operations concerned.
-fn accuse(operations: &[Operation], concerned: &[usize], what: &str) -> Violation {
-    let mut text = what.to_owned();
-    for nth in concerned {
-        text.push_str(&format!("\n  operation {nth}: {}", operations[*nth]));
-    }
-    Violation { text, operations: concerned.to_vec() }
-}
-
 /// A revision as an index. An invalid one is out of range.
 fn index(revision: i64) -> usize {
     usize::try_from(revision).unwrap_or(usize::MAX - 1)
@@ -380,26 +370,10 @@ fn ends_a_lease(model: &Model, revision: i64, timeline: &Timeline) -> bool {
     first.is_some_and(|lease| same_events(&model.end_of_lease(lease), events))
 }
 
-/// Whether events are equal. Previous values are compared only if both have them, as a watch may omit them.
-fn same_events(expected: &[urd_proto::mvccpb::Event], given: &[urd_proto::mvccpb::Event]) -> bool {
-    expected.len() == given.len()
-        && expected.iter().zip(given).all(|(expected, given)| {
-            let before = given.prev_kv.is_none() || given.prev_kv == expected.prev_kv;
-            expected.r#type == given.r#type && expected.kv == given.kv && before
-        })
-}
-
 /// A response without the ids and the term in its headers.
 fn plain(mut response: Response) -> Response {
     response.for_each_header(&mut |header| {
         *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
     });
     response
-}
-
-fn cut(text: &str) -> String {
-    match text.char_indices().nth(SHOWN_CHARACTERS) {
-        Some((end, _)) => format!("{}...", text.get(..end).unwrap_or_default()),
-        None => text.to_owned(),
-    }
 }

@@ -11,7 +11,7 @@ use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::execute::{Executed, Point, Refusal, State, end_lease, execute};
-use super::history::{FIRST_REVISION, Request, Timeline, in_range, key_of, revision_of};
+use super::history::{ClientRequest, FIRST_REVISION, Timeline, in_range, key_of, revision_of};
 
 #[derive(Clone, Debug)]
 pub struct Model {
@@ -70,25 +70,25 @@ impl Model {
     }
 
     /// The result of a request at the newest revision.
-    pub fn execute(&self, request: &Request) -> Result<Executed, Refusal> {
+    pub fn execute(&self, request: &ClientRequest) -> Result<Executed, Refusal> {
         self.execute_at(self.revision, request)
     }
 
     /// The result of a request at the state in which `revision` was the newest.
-    pub fn execute_at(&self, revision: i64, request: &Request) -> Result<Executed, Refusal> {
+    pub fn execute_at(&self, revision: i64, request: &ClientRequest) -> Result<Executed, Refusal> {
         execute(self, self.point(revision), request)
     }
 
     /// Runs a request and keeps its changes.
-    pub fn run(&mut self, request: &Request) -> Result<Executed, Refusal> {
+    pub fn run(&mut self, request: &ClientRequest) -> Result<Executed, Refusal> {
         let executed = self.execute(request)?;
         self.apply(&executed.events);
         match (request, &mut self.leases) {
-            (Request::Compaction(compaction), _) => self.compacted = compaction.revision,
-            (Request::LeaseGrant(grant), Some(leases)) => {
+            (ClientRequest::Compaction(compaction), _) => self.compacted = compaction.revision,
+            (ClientRequest::LeaseGrant(grant), Some(leases)) => {
                 leases.insert(grant.id);
             }
-            (Request::LeaseRevoke(revoke), Some(leases)) => {
+            (ClientRequest::LeaseRevoke(revoke), Some(leases)) => {
                 leases.remove(&revoke.id);
             }
             _ => {}

@@ -8,7 +8,8 @@ use fastrand::Rng;
 use urd_store::Store;
 use urd_store::command::{Batch, FORMAT_VERSION};
 
-use super::{Outcome, Target, mutate, protobuf, samples};
+use super::target::Target;
+use super::{Outcome, mutate, protobuf, samples};
 
 /// Kind and length before each message.
 const HEAD_BYTES: usize = 5;
@@ -78,7 +79,7 @@ impl Target for BatchTarget {
         for (command, answer) in batch.commands().iter().zip(&outcomes) {
             let mut part = Outcome::default();
             let name = format!("{command:?}");
-            part.note(name.split('(').next().unwrap_or_default());
+            part.add_word(name.split('(').next().unwrap_or_default());
             if let Err(rejected) = answer {
                 part.text(rejected);
             }
@@ -103,9 +104,9 @@ fn apply(store: &mut Store, batch: &Batch) -> Vec<urd_store::Outcome> {
 }
 
 /// Kind and message of a request.
-type Request = (u8, Vec<u8>);
+type RawCommand = (u8, Vec<u8>);
 
-fn parse(mut bytes: &[u8]) -> Option<Vec<Request>> {
+fn parse(mut bytes: &[u8]) -> Option<Vec<RawCommand>> {
     bytes = bytes.strip_prefix(&[FORMAT_VERSION])?;
     let mut requests = Vec::new();
     while let Some((&[kind, a, b, c, d], rest)) = bytes.split_first_chunk::<HEAD_BYTES>() {
@@ -117,7 +118,7 @@ fn parse(mut bytes: &[u8]) -> Option<Vec<Request>> {
     bytes.is_empty().then_some(requests)
 }
 
-fn encode(requests: &[Request]) -> Vec<u8> {
+fn encode(requests: &[RawCommand]) -> Vec<u8> {
     let mut bytes = vec![FORMAT_VERSION];
     for (kind, message) in requests {
         bytes.push(*kind);

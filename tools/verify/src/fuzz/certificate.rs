@@ -11,7 +11,8 @@
 
 use rcgen::{Certificate, CertificateParams, CustomExtension, DnType, Issuer, KeyPair};
 
-use super::{Outcome, Target};
+use super::Outcome;
+use super::target::Target;
 
 const SEQUENCE: u8 = 0x30;
 
@@ -116,7 +117,7 @@ impl Target for Certificates {
             Ok(names) => assert_eq!(names.common_name, "leaf", "only the signed name is accepted"),
             Err(error) => outcome.text(error),
         }
-        outcome.note(if is_der { "der" } else { "extensions" });
+        outcome.add_word(if is_der { "der" } else { "extensions" });
         outcome
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &m
         Ok(store) => store,
         Err(fault) => return outcome.text(&fault),
     };
-    outcome.note("open");
+    outcome.add_word("open");
     let faults = store.check();
     if let Some(fault) = faults.first() {
         outcome.text(fault);

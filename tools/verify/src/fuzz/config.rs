@@ -12,7 +12,8 @@ use std::sync::OnceLock;
 use fastrand::Rng;
 use urd::config::{Config, Failure, Loaded};
 
-use super::{Outcome, Target, mutate};
+use super::target::Target;
+use super::{Outcome, mutate};
 
 #[derive(Clone, Copy, Debug)]
 pub struct ConfigTarget;
@@ -99,8 +100,8 @@ impl Target for ConfigTarget {
         let mut outcome = Outcome::default();
         match Config::load_with(arguments, variables, read_file) {
             Err(failure) => describe(&failure, &mut outcome),
-            Ok(Loaded::Help(_)) => outcome.note("help"),
-            Ok(Loaded::Version(_)) => outcome.note("version"),
+            Ok(Loaded::Help(_)) => outcome.add_word("help"),
+            Ok(Loaded::Version(_)) => outcome.add_word("version"),
             Ok(Loaded::Run { config, warnings }) => check(&config, &warnings, &mut outcome),
         }
         outcome
@@ -118,7 +119,7 @@ fn describe(failure: &Failure, outcome: &mut Outcome) {
         words(&help).map(str::to_owned).collect()
     });
     let debug = format!("{failure:?}");
-    outcome.note(debug.split([' ', '(', '{']).next().unwrap_or_default());
+    outcome.add_word(debug.split([' ', '(', '{']).next().unwrap_or_default());
     let text = failure.to_string();
     for word in self::words(&text).filter(|word| words.contains(*word)).take(WORDS_MAX) {
         outcome.once(word);
@@ -142,10 +143,10 @@ fn check(config: &Config, warnings: &[String], outcome: &mut Outcome) {
         "this member is an initial member"
     );
     assert!(!config.log_dir().as_os_str().is_empty() && !config.tree_dir().as_os_str().is_empty());
-    outcome.note("run");
+    outcome.add_word("run");
     outcome.count("members", first.len());
     outcome.count("clients", config.listen_client_urls.len());
-    outcome.note(if config.force_new_cluster { "forced" } else { "" });
+    outcome.add_word(if config.force_new_cluster { "forced" } else { "" });
     for warning in warnings {
         outcome.once(warning.get(..12).unwrap_or_default());
     }

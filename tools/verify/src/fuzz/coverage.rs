@@ -35,7 +35,7 @@ impl Coverage {
         let groups = counts.chunks(GROUP).enumerate().filter(|(_, group)| **group != [0; GROUP]);
         for (nth, group) in groups {
             for (at, &count) in group.iter().enumerate().filter(|(_, count)| **count != 0) {
-                has_news |= self.note(nth * GROUP + at, count);
+                has_news |= self.record_edge(nth * GROUP + at, count);
             }
         }
         self.counts = counts;
@@ -51,7 +51,7 @@ impl Coverage {
         None
     }
 
-    fn note(&mut self, edge: usize, count: u8) -> bool {
+    fn record_edge(&mut self, edge: usize, count: u8) -> bool {
         if edge >= self.seen.len() {
             self.seen.resize(edge + 1, 0);
         }
@@ -83,10 +83,10 @@ mod tests {
     #[test]
     fn each_class_of_an_edge_is_new_once() {
         let mut coverage = Coverage::default();
-        assert!(coverage.note(7, 1));
-        assert!(!coverage.note(7, 1));
-        assert!(coverage.note(7, 5) && !coverage.note(7, 4));
-        assert!(coverage.note(3, 255));
+        assert!(coverage.record_edge(7, 1));
+        assert!(!coverage.record_edge(7, 1));
+        assert!(coverage.record_edge(7, 5) && !coverage.record_edge(7, 4));
+        assert!(coverage.record_edge(3, 255));
         assert_eq!(coverage.edges, 2);
         let classes: std::collections::BTreeSet<u8> = (1..=u8::MAX).map(class).collect();
         assert_eq!(classes.len(), 8);

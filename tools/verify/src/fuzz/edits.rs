@@ -5,8 +5,9 @@
 
 use fastrand::Rng;
 
+use super::Outcome;
 use super::mutate::{list, number};
-use super::{Outcome, Target};
+use super::target::Target;
 
 /// Bytes before the edits.
 const HEAD_BYTES: usize = 2;

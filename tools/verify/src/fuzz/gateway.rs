@@ -18,7 +18,8 @@ use urd::api::gateway::{self, Settings};
 use urd::api::{Body, Client, Pieces, v3};
 
 use super::node::Member;
-use super::{Outcome, Target, mutate};
+use super::target::Target;
+use super::{Outcome, mutate};
 
 const MESSAGE_BYTES_MAX: usize = 1 << 16;
 /// Further requests are ignored.
@@ -89,10 +90,10 @@ impl Target for Gateway {
 
 fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
     let Ok(mut request) = Request::post(path).body(Body::Whole(Bytes::new())) else {
-        return outcome.note("no path");
+        return outcome.add_word("no path");
     };
     if !gateway::is_ours(request.method(), request.uri().path()) {
-        return outcome.note("not the gateway's");
+        return outcome.add_word("not the gateway's");
     }
     let body = Bytes::copy_from_slice(body);
     let is_stream = gateway::streams_requests(request.uri().path());
@@ -114,7 +115,7 @@ fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
         }
         member.work();
     }
-    outcome.note("open");
+    outcome.add_word("open");
 }
 
 /// Reads a response as a client does.
@@ -124,9 +125,9 @@ fn read(
     context: &mut Context<'_>,
     outcome: &mut Outcome,
 ) {
-    outcome.note(response.status().as_str());
+    outcome.add_word(response.status().as_str());
     let mut pieces = match response.into_body() {
-        Body::Whole(body) if body.is_empty() => return outcome.note("end"),
+        Body::Whole(body) if body.is_empty() => return outcome.add_word("end"),
         Body::Whole(body) => return check(&body, outcome),
         Body::Pieces(pieces) => pieces,
     };
@@ -136,7 +137,7 @@ fn read(
                 assert_eq!(line.iter().position(|byte| *byte == b'\n'), Some(line.len() - 1));
                 check(&line, outcome);
             }
-            Poll::Ready(None) => return outcome.note("end"),
+            Poll::Ready(None) => return outcome.add_word("end"),
             Poll::Pending => member.work(),
         }
     }

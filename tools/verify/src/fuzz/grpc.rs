@@ -18,7 +18,8 @@ use urd::net::probe;
 use urd_proto::etcdserverpb::WatchResponse;
 
 use super::node::Member;
-use super::{Outcome, Target, mutate, protobuf, samples};
+use super::target::Target;
+use super::{Outcome, mutate, protobuf, samples};
 
 /// Maximum size of a message: slightly more than the limit of requests.
 const MESSAGE_BYTES_MAX: usize = 1 << 17;
@@ -94,11 +95,11 @@ impl Target for Grpc {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        let calls: Vec<Request> = samples::calls()
+        let calls: Vec<InputCall> = samples::calls()
             .into_iter()
             .map(|(method, message)| (method, vec![message]))
             .chain(samples::streams())
-            .map(|(method, messages)| Request {
+            .map(|(method, messages)| InputCall {
                 method: METHODS.iter().position(|known| *known == method).unwrap_or(0),
                 in_pieces: false,
                 messages,
@@ -120,7 +121,7 @@ impl Target for Grpc {
             mutate::list(&mut calls, &others, random);
         } else {
             let at = random.usize(..calls.len());
-            let Request { method, in_pieces, messages } = &mut calls[at];
+            let InputCall { method, in_pieces, messages } = &mut calls[at];
             match random.u8(..12) {
                 0 => *method = random.usize(..METHODS.len()),
                 1 => *in_pieces = !*in_pieces,
@@ -157,7 +158,7 @@ impl Target for Grpc {
 }
 
 fn call(member: &Rc<Member>, method: Method, in_pieces: bool, body: &[u8], outcome: &mut Outcome) {
-    outcome.note(&format!("{method:?}"));
+    outcome.add_word(&format!("{method:?}"));
     let size = if in_pieces { 1 + body.len() / 3 } else { body.len().max(1) };
     let pieces = body.chunks(size);
     let received = Rc::new(RefCell::new(Received::default()));
@@ -184,10 +185,10 @@ fn call(member: &Rc<Member>, method: Method, in_pieces: bool, body: &[u8], outco
     outcome.count("messages", received.messages);
     match &received.end {
         Some(status) => outcome.text(&format!("{:?} {}", status.code, status.message)),
-        None => outcome.note("open"),
+        None => outcome.add_word("open"),
     }
     for watched in &received.watched {
-        outcome.note(watched);
+        outcome.add_word(watched);
     }
     assert!(received.ends <= 1, "the call has {} responses", received.ends);
 }
@@ -295,7 +296,7 @@ impl ReplyStream for Caller {
 
 /// A decoded call.
 #[derive(Clone, Debug)]
-struct Request {
+struct InputCall {
     method: usize,
     in_pieces: bool,
     messages: Vec<Vec<u8>>,
@@ -309,7 +310,7 @@ fn next_call<'a>(bytes: &mut &'a [u8]) -> Option<(usize, bool, &'a [u8])> {
     Some((usize::from(method) % METHODS.len(), length & IN_PIECES != 0, body))
 }
 
-fn decode(mut bytes: &[u8]) -> Vec<Request> {
+fn decode(mut bytes: &[u8]) -> Vec<InputCall> {
     let mut calls = Vec::new();
     while let Some((method, in_pieces, mut body)) = next_call(&mut bytes) {
         let mut messages = Vec::new();
@@ -319,14 +320,14 @@ fn decode(mut bytes: &[u8]) -> Vec<Request> {
             messages.push(message.to_vec());
             body = rest;
         }
-        calls.push(Request { method, in_pieces, messages });
+        calls.push(InputCall { method, in_pieces, messages });
     }
     calls
 }
 
-fn encode(calls: &[Request]) -> Vec<u8> {
+fn encode(calls: &[InputCall]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for Request { method, in_pieces, messages } in calls {
+    for InputCall { method, in_pieces, messages } in calls {
         let mut body = Vec::new();
         for message in messages {
             body.push(0);

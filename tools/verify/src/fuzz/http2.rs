@@ -8,7 +8,8 @@ use urd::net::probe::{Effect, Probe};
 use urd_proto::http2::frame::{HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, flag, kind};
 use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT, put_literal, put_string};
 
-use super::{Outcome, Target, mutate, samples};
+use super::target::Target;
+use super::{Outcome, mutate, samples};
 use urd_tools::grpc::request_head::{HeadEncoder, RequestHead};
 
 /// Maximum number of streams, low enough for inputs to reach it.

@@ -12,7 +12,7 @@ pub struct Outcome(String);
 
 impl Outcome {
     /// Adds a word.
-    pub fn note(&mut self, what: &str) {
+    pub fn add_word(&mut self, what: &str) {
         self.0.push_str(what);
         self.0.push(' ');
     }
@@ -20,7 +20,7 @@ impl Outcome {
     /// Adds a word unless the line has it already.
     pub fn once(&mut self, what: &str) {
         if !self.0.split(' ').any(|known| known == what) {
-            self.note(what);
+            self.add_word(what);
         }
     }
 
@@ -44,9 +44,9 @@ impl Outcome {
 
     /// Adds whether `result` is a success, or the text of its error.
     pub fn result<T, E: Display>(&mut self, what: &str, result: &Result<T, E>) {
-        self.note(what);
+        self.add_word(what);
         match result {
-            Ok(_) => self.note("ok"),
+            Ok(_) => self.add_word("ok"),
             Err(error) => self.text(error),
         }
     }
@@ -116,7 +116,7 @@ mod tests {
         second.count("frames", 127);
         assert_eq!(first, second);
         assert_eq!(first.hash(), second.hash());
-        second.note("more");
+        second.add_word("more");
         assert_ne!(first.hash(), second.hash());
     }
 }

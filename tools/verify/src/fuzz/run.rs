@@ -19,7 +19,8 @@ use fastrand::Rng;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::coverage::Coverage;
-use super::{Outcome, Target, outcome};
+use super::target::Target;
+use super::{Outcome, outcome};
 
 /// CPU time of a run from which it is a finding.
 pub const HANG_TIME: Duration = Duration::from_secs(1);

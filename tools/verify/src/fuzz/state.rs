@@ -84,7 +84,7 @@ pub(super) async fn install(chunks: &[File], state: Option<(Index, u32)>, outcom
         Err(failure) => return rejected(&disk, &failure, outcome),
     };
     let engine = incoming.install().await.expect("a complete snapshot can be opened");
-    outcome.note("installed");
+    outcome.add_word("installed");
     let states = state.map(|state| [state]);
     check(engine, states.as_ref().map(|states| &states[..]), outcome);
 }

@@ -27,11 +27,11 @@ impl Target for Toy {
         let mut outcome = Outcome::default();
         for expected in [0x7f, 0xff, 0x10] {
             if input.get(2) == Some(&expected) {
-                outcome.note(&format!("{expected}"));
+                outcome.add_word(&format!("{expected}"));
             }
         }
         if input.len() > 40 && input.contains(&0xff) {
-            outcome.note("long");
+            outcome.add_word("long");
             assert!(
                 self.is_correct || !input.starts_with(&input[input.len() - 2..]),
                 "a planted bug"

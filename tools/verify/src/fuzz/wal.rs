@@ -83,7 +83,7 @@ fn check(
     is_fixed: bool,
     outcome: &mut Outcome,
 ) {
-    outcome.note("open");
+    outcome.add_word("open");
     for warning in &recovered.warnings {
         outcome.text(warning);
     }

@@ -22,13 +22,6 @@ fn peer_urls(id: u64) -> Vec<String> {
     vec![format!("http://127.0.0.1:{}", 20_000 + id)]
 }
 
-/// The name and URLs that a member publishes.
-pub(super) fn publication(id: u64) -> Command {
-    let client_ur_ls = vec![format!("http://127.0.0.1:{}", 10_000 + id)];
-    let name = format!("m{id}");
-    Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })
-}
-
 #[derive(Debug)]
 pub(super) struct Admin {
     /// How many members there should be.

@@ -17,7 +17,7 @@ use urd_store::command::Command;
 
 use super::calls::{Call, CallId, Reply};
 use super::settings::{SECOND, Time};
-use crate::checkers::history::{Answer, Operation, Request, Response};
+use crate::checkers::history::{Answer, ClientRequest, Operation, Response};
 
 /// The client number of the operator, who makes room when the quota is used up.
 pub(super) const OPERATOR: u32 = u32::MAX;
@@ -48,7 +48,7 @@ pub(super) struct UnderWay {
 
 #[derive(Debug)]
 enum What {
-    Operation(Request),
+    Operation(ClientRequest),
     KeepAlive(i64),
 }
 
@@ -119,14 +119,14 @@ impl Clients {
     pub(super) fn delete_all(&mut self, now: Time) -> (CallId, Call) {
         let (key, range_end) = (ALL.0.into(), ALL.1.into());
         let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-        self.operate(Request::DeleteRange(delete), now)
+        self.operate(ClientRequest::DeleteRange(delete), now)
     }
 
     /// The operator compacts all revisions that clients know.
     pub(super) fn compact_all(&mut self, now: Time) -> (CallId, Call) {
         let revision = self.newest;
         self.compacted = self.compacted.max(revision);
-        self.operate(Request::Compaction(CompactionRequest { revision, physical: true }), now)
+        self.operate(ClientRequest::Compaction(CompactionRequest { revision, physical: true }), now)
     }
 
     /// The operator tries a put.
@@ -136,10 +136,10 @@ impl Clients {
             value: self.value(),
             ..PutRequest::default()
         };
-        self.operate(Request::Put(put), now)
+        self.operate(ClientRequest::Put(put), now)
     }
 
-    fn operate(&mut self, request: Request, now: Time) -> (CallId, Call) {
+    fn operate(&mut self, request: ClientRequest, now: Time) -> (CallId, Call) {
         let (id, call) = (self.next, call_of(&request));
         self.next += 1;
         let what = What::Operation(request);
@@ -166,7 +166,7 @@ impl Clients {
             }
             What::Operation(request) => {
                 let answer = answer_of(reply)?;
-                if let (Answer::Done(_), Request::LeaseGrant(grant)) = (&answer, &request) {
+                if let (Answer::Done(_), ClientRequest::LeaseGrant(grant)) = (&answer, &request) {
                     self.record_renewal(grant.id, begun)?;
                 }
                 self.refused_for_space += u64::from(answer.is_refused_for_space());
@@ -214,35 +214,35 @@ impl Clients {
         (!ids.is_empty()).then(|| ids[rng.usize(..ids.len())])
     }
 
-    fn request(&mut self, rng: &mut Rng) -> Request {
+    fn request(&mut self, rng: &mut Rng) -> ClientRequest {
         match rng.u32(0..100) {
-            0..30 => Request::Put(self.put(rng)),
-            30..38 => Request::DeleteRange(self.delete(rng)),
-            38..58 => Request::Txn(self.txn(rng)),
-            58..88 => Request::Range(self.range(rng)),
+            0..30 => ClientRequest::Put(self.put(rng)),
+            30..38 => ClientRequest::DeleteRange(self.delete(rng)),
+            38..58 => ClientRequest::Txn(self.txn(rng)),
+            58..88 => ClientRequest::Range(self.range(rng)),
             88..92 => {
                 let revision = (self.newest - rng.i64(0..30)).max(1);
                 self.compacted = self.compacted.max(revision);
-                Request::Compaction(CompactionRequest { revision, physical: rng.bool() })
+                ClientRequest::Compaction(CompactionRequest { revision, physical: rng.bool() })
             }
             92..97 => self.grant(rng),
             _ => match self.any_lease(rng) {
                 Some(id) => {
                     self.leases.entry(id).or_default().is_revoked = true;
-                    Request::LeaseRevoke(LeaseRevokeRequest { id })
+                    ClientRequest::LeaseRevoke(LeaseRevokeRequest { id })
                 }
                 None => self.grant(rng),
             },
         }
     }
 
-    fn grant(&mut self, rng: &mut Rng) -> Request {
+    fn grant(&mut self, rng: &mut Rng) -> ClientRequest {
         // Some TTLs are longer than the interval of checkpoints.
         let (id, ttl) = (self.next_lease, rng.i64(1..12));
         self.next_lease += 1;
         let held = Held { ttl: ttl.unsigned_abs() * SECOND, ..Held::default() };
         self.leases.insert(id, held);
-        Request::LeaseGrant(LeaseGrantRequest { id, ttl })
+        ClientRequest::LeaseGrant(LeaseGrantRequest { id, ttl })
     }
 
     fn put(&mut self, rng: &mut Rng) -> PutRequest {
@@ -381,15 +381,15 @@ fn op(request: Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn call_of(request: &Request) -> Call {
+fn call_of(request: &ClientRequest) -> Call {
     match request.clone() {
-        Request::Range(range) => Call::Read(range),
-        Request::Put(put) => Call::Write(Command::Put(put)),
-        Request::DeleteRange(delete) => Call::Write(Command::DeleteRange(delete)),
-        Request::Txn(txn) => Call::Write(Command::Txn(txn)),
-        Request::Compaction(compaction) => Call::Write(Command::Compaction(compaction)),
-        Request::LeaseGrant(grant) => Call::Write(Command::LeaseGrant(grant)),
-        Request::LeaseRevoke(revoke) => Call::Write(Command::LeaseRevoke(revoke)),
+        ClientRequest::Range(range) => Call::Read(range),
+        ClientRequest::Put(put) => Call::Write(Command::Put(put)),
+        ClientRequest::DeleteRange(delete) => Call::Write(Command::DeleteRange(delete)),
+        ClientRequest::Txn(txn) => Call::Write(Command::Txn(txn)),
+        ClientRequest::Compaction(compaction) => Call::Write(Command::Compaction(compaction)),
+        ClientRequest::LeaseGrant(grant) => Call::Write(Command::LeaseGrant(grant)),
+        ClientRequest::LeaseRevoke(revoke) => Call::Write(Command::LeaseRevoke(revoke)),
     }
 }
 

@@ -4,6 +4,7 @@ mod ending;
 mod injection;
 mod repairs;
 mod room;
+mod room_progress;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,7 +21,7 @@ use urd_proto::etcdserverpb::Member as Record;
 use urd_store::View;
 use urd_store::lease::LeaseChange;
 
-use self::room::Room;
+use self::room_progress::Room;
 use super::access::{self, Judge};
 use super::admin::{self, Admin};
 use super::calls::{Call, CallId, Reply};
@@ -313,11 +314,11 @@ impl Cluster {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let clock = member.clock(origin, now);
         let Some(process) = &mut member.process else { return Ok(()) };
-        self.watchers.follow(id, life, process, now, &mut self.rng)?;
+        self.watchers.open_and_read(id, life, process, now, &mut self.rng)?;
         let entries = process.take_entries();
         let (effects, results) = process.take_effects();
         self.judge_access(id, entries, &effects, &results)?;
-        self.follow(id, effects)?;
+        self.carry_out(id, effects)?;
         self.hear_results(results);
         match passed {
             Ok(next) => {
@@ -364,7 +365,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn follow(&mut self, id: u64, effects: Effects) -> Result<(), String> {
+    fn carry_out(&mut self, id: u64, effects: Effects) -> Result<(), String> {
         let Effects { messages, snapshots, calls, replies, jobs, verdicts, leases, views } =
             effects;
         for view in views {

@@ -21,15 +21,13 @@ use urd_wal::{Log, Recovered, Waiting};
 use super::damage::Damage;
 use super::job::Job;
 use super::process::{MemberDriver, Process};
-use super::settings::{Canary, Settings, Time};
+use super::settings::{BLOCK, Canary, SEGMENT_BYTES_MIN, Settings, Time};
 use super::sites::{Site, Sites};
 use super::versions::choose;
 use super::world::AppliedEntries;
 
-const BLOCK: u32 = 4096;
 /// Key of the record that begins with the index of the last applied entry.
 const META_KEY: &[u8] = &[3];
-pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
 /// Bytes of the entries in one message. They fit the smallest segment with their headers, which may be twenty times as long. The
 /// product's own limits guarantee that for its segments.
 const MESSAGE_BYTES: u64 = SEGMENT_BYTES_MIN as u64 / 32;

@@ -2,9 +2,11 @@
 
 use fastrand::Rng;
 
-use super::member::SEGMENT_BYTES_MIN;
 use super::sites;
 use super::v2::HISTORY;
+
+pub(super) const BLOCK: u32 = 4096;
+pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
 
 /// Microseconds since the run began.
 pub type Time = u64;

@@ -15,7 +15,7 @@ use urd_member::batches::Batches;
 use urd_member::lease_request::LeaseRequest;
 use urd_member::published::Published;
 use urd_member::{Event, Request, Response};
-use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::{self as store, Outcome, v2};
 use urd_wal::disk::memory::MemoryDisk;
@@ -166,7 +166,7 @@ impl Shards {
     pub(super) fn publish_name(&mut self, published: &Published) {
         if !self.has_name && published.leader.is_some() && !published.view.members().is_empty() {
             self.has_name = true;
-            self.enqueue(Owner::Name, &super::admin::publication(self.member));
+            self.enqueue(Owner::Name, &publication(self.member));
         }
     }
 
@@ -351,4 +351,11 @@ fn arrivals(rng: &mut Rng, messages: usize) -> usize {
 /// The response if the quota is used up.
 fn no_space() -> Reply {
     Reply::Refused(Status::from(Unavailable::NoSpace).message.into_owned())
+}
+
+/// The name and URLs that a member publishes.
+pub(super) fn publication(id: u64) -> Command {
+    let client_ur_ls = vec![format!("http://127.0.0.1:{}", 10_000 + id)];
+    let name = format!("m{id}");
+    Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })
 }

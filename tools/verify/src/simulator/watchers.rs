@@ -64,7 +64,7 @@ impl Watchers {
     }
 
     /// Watchers without a stream may open one at `process`, and those with one there read it.
-    pub(super) fn follow(
+    pub(super) fn open_and_read(
         &mut self,
         member: u64,
         life: u64,

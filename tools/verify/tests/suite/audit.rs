@@ -32,7 +32,7 @@ fn await_line(path: &Path, fields: &Value) -> Value {
 }
 
 fn send(endpoint: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
-    let request = http::Request { method, path, headers, body: body.as_bytes() };
+    let request = http::RawRequest { method, path, headers, body: body.as_bytes() };
     http::exchange(endpoint, READY_TIMEOUT, &request).expect("an answer").status
 }
 

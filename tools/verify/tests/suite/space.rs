@@ -149,7 +149,8 @@ async fn the_quota_includes_v2() {
     let headers = [("Content-Type", "application/x-www-form-urlencoded")];
     let set = |number: usize| {
         let path = format!("/v2/keys/{}", key(number));
-        let request = http::Request { method: "PUT", path: &path, headers: &headers, body: &body };
+        let request =
+            http::RawRequest { method: "PUT", path: &path, headers: &headers, body: &body };
         http::exchange(&server.endpoint(), ANSWER_TIMEOUT, &request).expect("an answer")
     };
     let (taken, refused) = (0..FILL_MAX)
@@ -182,23 +183,23 @@ async fn by_hand(program: Program) -> Vec<String> {
         let answer = client.alarm(pb::AlarmRequest { action, member_id, alarm }).await;
         received.push(format!("{:?}", answer.expect("alarm").alarms));
     }
-    let mut note = |what: &str, outcome: Option<tonic::Status>| {
+    let mut record = |what: &str, outcome: Option<tonic::Status>| {
         let outcome = outcome.map(|status| format!("{:?} {}", status.code(), status.message()));
         received.push(format!("{what}: {outcome:?}"));
     };
-    note("put", client.put(put_request("k", b"2")).await.err());
+    record("put", client.put(put_request("k", b"2")).await.err());
     let delete = pb::DeleteRangeRequest { key: b"k".to_vec().into(), ..Default::default() };
-    note("delete", client.delete_range(delete).await.err());
+    record("delete", client.delete_range(delete).await.err());
     let put = txn(vec![Request::RequestPut(put_request("k", b"2"))]);
-    note("txn", client.txn(put).await.err());
+    record("txn", client.txn(put).await.err());
     let compaction = pb::CompactionRequest { revision: 1, physical: false };
-    note("compact", client.compact(compaction).await.err());
-    note("grant", client.lease_grant(pb::LeaseGrantRequest { ttl: 9, id: 9 }).await.err());
-    note("revoke", client.lease_revoke(pb::LeaseRevokeRequest { id: 9 }).await.err());
-    note("range", client.range(get_request("k")).await.err());
+    record("compact", client.compact(compaction).await.err());
+    record("grant", client.lease_grant(pb::LeaseGrantRequest { ttl: 9, id: 9 }).await.err());
+    record("revoke", client.lease_revoke(pb::LeaseRevokeRequest { id: 9 }).await.err());
+    record("range", client.range(get_request("k")).await.err());
     let disarm = pb::AlarmRequest { action: 2, member_id: 7, alarm: 2 };
     client.alarm(disarm).await.expect("disarm");
-    note("put", client.put(put_request("k", b"3")).await.err());
+    record("put", client.put(put_request("k", b"3")).await.err());
     received
 }
 

@@ -7,9 +7,9 @@
 //! The cache checks that revisions ascend, that each event follows the known version of its object (so that a missing
 //! event is found at the next one), and that the cache equals a list in the end.
 
-use super::{Kubernetes, Listing};
+use super::plan::{Kubernetes, Listing};
 use crate::failover;
-use crate::scenarios::messages::prefix_end;
+use crate::scenarios::range::Read;
 use crate::scenarios::site::{Method, Site, within};
 use crate::scenarios::watching::{self, CREATE, LOOK};
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use urd_proto::mvccpb::{Event, KeyValue, event::EventType};
 use urd_tools::grpc::channel::{Channel, Message, Stream};
 use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::unary::framed;
+use urd_tools::keys::prefix_end;
 use urd_tools::runtime::Timer;
 
 /// A cached object, without its value.
@@ -159,8 +160,8 @@ impl Cache {
         Ok(())
     }
 
-    /// Follows all changes. Returns the first error.
-    pub(super) async fn follow(&self) -> String {
+    /// Applies all changes to the cache. Returns the first error.
+    pub(super) async fn keep_updated(&self) -> String {
         loop {
             let gone_on = match self.watch().await {
                 Ended::Compacted => {
@@ -292,6 +293,20 @@ impl Cache {
 
 fn send(stream: &Stream, request: RequestUnion) {
     stream.send(&framed(&WatchRequest { request_union: Some(request) }));
+}
+
+impl Kubernetes {
+    pub(super) async fn list_all(
+        &self,
+        site: &Site,
+        channel: &Channel,
+        listing: Listing,
+    ) -> Result<(Entries, Read), String> {
+        let take = |entries: &mut Entries, pair: KeyValue| {
+            entries.insert(pair.key.clone(), Entry::new(&pair));
+        };
+        self.list_with(site, channel, listing, take).await
+    }
 }
 
 #[cfg(test)]

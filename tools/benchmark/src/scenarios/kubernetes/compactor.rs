@@ -3,7 +3,7 @@
 //! API servers agree by a transaction on one key. Its version counts compactions. The server that increases it
 //! compacts, up to the revision of one interval ago, so clients have an interval to finish their reads.
 
-use super::Kubernetes;
+use super::plan::Kubernetes;
 use crate::scenarios::messages::{get, pair_read, put, put_op, range_op, written_times};
 use crate::scenarios::site::{Client, Method, Site};
 use bytes::Bytes;

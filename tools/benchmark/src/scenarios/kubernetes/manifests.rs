@@ -3,10 +3,11 @@
 //! Names, ids, images, environment, times and addresses are drawn; the rest is what all objects of a kind have in common. So
 //! they can be compressed about as well as the objects of a real cluster.
 
-use crate::workload::{below, mixed};
 use prost::encoding::encode_varint;
 use serde_json::{Map, Value, json};
 use std::fmt::Write;
+
+use crate::generate::{below, mixed};
 
 /// API servers write these bytes before protobuf.
 const PROTOBUF_PREFIX: &[u8] = b"k8s\0";

@@ -1,6 +1,6 @@
 //! The objects of one thread. An operation takes an object out and returns it with its new revision.
 
-use super::Operation;
+use super::plan::Operation;
 
 /// An object and its mod revision, 0 if it does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

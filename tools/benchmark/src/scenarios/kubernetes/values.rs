@@ -4,7 +4,7 @@
 //! text in one place.
 
 use super::manifests;
-use crate::workload::mixed;
+use crate::generate::mixed;
 use bytes::Bytes;
 
 /// Most objects in a real cluster have sizes in this range. Small ones are more frequent.

@@ -11,9 +11,9 @@ use urd_proto::etcdserverpb::AuthenticateResponse;
 use urd_runtime::Executor;
 
 use super::*;
-use crate::grpc::endpoint::Address;
 use crate::grpc::login::Login;
 use crate::grpc::request_head::RequestHead;
+use crate::grpc::transport::Address;
 use crate::grpc::unary::framed;
 use crate::login::Credentials;
 

@@ -3,9 +3,9 @@
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::KeyValue;
 
-use super::super::endpoint::{EndpointHash, EndpointStatus, Health};
+use super::endpoints::{EndpointHash, EndpointStatus, Health};
+use super::format::{Header, Printer};
 use super::simple::event_type;
-use super::{Header, Printer};
 use crate::go;
 
 fn line(name: &str, value: impl std::fmt::Display) -> String {

@@ -13,8 +13,8 @@ use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::Event;
 
-use super::super::endpoint::{EndpointHash, EndpointStatus, Health};
-use super::{Header, Named};
+use super::endpoints::{EndpointHash, EndpointStatus, Health};
+use super::format::{Header, Named};
 use crate::go::json_string as string;
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {

@@ -3,85 +3,25 @@
 //! [`simple`] and [`fields`] have code for each kind of response. [`json`] and protobuf print any message. [`table`]
 //! supports four responses. An unsupported format is refused with etcdctl's exit code.
 
+pub(crate) mod endpoints;
 mod fields;
+mod format;
 mod json;
 mod simple;
-pub(crate) use simple::event_type;
 pub(crate) mod table;
+
+pub(crate) use format::{Format, Named, Printer};
+pub(crate) use simple::event_type;
 
 use std::io::{self, Write};
 
 use prost::Message;
-use urd_proto::{etcdserverpb as pb, urdpb};
+use urd_proto::etcdserverpb as pb;
 
-use super::endpoint::{EndpointHash, EndpointStatus, Health};
+use self::endpoints::{EndpointHash, EndpointStatus, Health};
+use self::format::Header;
 use crate::failure::Failure;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
-    Simple,
-    Fields,
-    Json,
-    Protobuf,
-    Table,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Printer {
-    pub format: Format,
-    pub hex: bool,
-    /// Print only values, in simple output.
-    pub value_only: bool,
-}
-
-/// A response and its name in the descriptors.
-pub(crate) trait Named: Message {
-    const NAME: &'static str;
-
-    fn header(&self) -> Header {
-        None
-    }
-}
-
-macro_rules! named {
-    ($($message:ident)*) => {
-        $(impl Named for pb::$message {
-            const NAME: &'static str = concat!("etcdserverpb.", stringify!($message));
-
-            fn header(&self) -> Header {
-                self.header
-            }
-        })*
-    };
-}
-
-named! {
-    RangeResponse PutResponse DeleteRangeResponse TxnResponse LeaseRevokeResponse MemberAddResponse
-    MemberRemoveResponse MemberUpdateResponse MemberPromoteResponse MemberListResponse AlarmResponse
-    MoveLeaderResponse DowngradeResponse AuthStatusResponse AuthUserAddResponse AuthUserGetResponse
-    AuthUserListResponse AuthUserDeleteResponse AuthUserChangePasswordResponse
-    AuthUserGrantRoleResponse AuthUserRevokeRoleResponse AuthRoleAddResponse AuthRoleGetResponse
-    AuthRoleListResponse AuthRoleDeleteResponse AuthRoleGrantPermissionResponse
-    AuthRoleRevokePermissionResponse
-}
-
-impl Named for urdpb::StatusResponse {
-    const NAME: &'static str = "urdpb.StatusResponse";
-}
-
-impl Named for urdpb::FinishResponse {
-    const NAME: &'static str = "urdpb.FinishResponse";
-}
-
-impl Named for urdpb::AbortResponse {
-    const NAME: &'static str = "urdpb.AbortResponse";
-}
-
-impl Named for urdpb::ReleaseResponse {
-    const NAME: &'static str = "urdpb.ReleaseResponse";
-}
-
-type Header = Option<pb::ResponseHeader>;
 /// The text of a response in one format. `None` if that format does not support it.
 type Shown = Option<String>;
 

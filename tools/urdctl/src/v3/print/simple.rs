@@ -3,10 +3,10 @@
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::{Event, KeyValue, event::EventType};
+use urd_tools::keys::prefix_end;
 
-use super::super::client::prefix_end;
-use super::super::endpoint::Health;
-use super::Printer;
+use super::endpoints::Health;
+use super::format::Printer;
 
 pub(super) fn get(printer: Printer, answer: &pb::RangeResponse) -> Vec<u8> {
     let mut out = Vec::new();

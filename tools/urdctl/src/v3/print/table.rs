@@ -2,7 +2,7 @@
 
 use urd_proto::etcdserverpb as pb;
 
-use super::super::endpoint::{EndpointHash, EndpointStatus, Health};
+use super::endpoints::{EndpointHash, EndpointStatus, Health};
 use crate::go;
 
 /// Columns and rows.

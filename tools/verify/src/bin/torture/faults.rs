@@ -8,7 +8,7 @@ use fastrand::Rng;
 use urd_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DefragmentResponse};
 use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::unary::call;
-use urd_verify::checkers::history::Request;
+use urd_verify::checkers::history::ClientRequest;
 
 use crate::cluster::{Cluster, SETTLE_TIMEOUT, name};
 use crate::line::Line;
@@ -219,7 +219,7 @@ impl<'a> Breaker<'a> {
         let revision = self.record.last_revision() - self.rng.i64(REVISIONS_KEPT);
         if revision > 1 {
             let physical = self.rng.bool();
-            let request = Request::Compaction(CompactionRequest { revision, physical });
+            let request = ClientRequest::Compaction(CompactionRequest { revision, physical });
             self.line.ask(&self.record, CLIENT, request).await;
         }
     }

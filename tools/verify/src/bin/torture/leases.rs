@@ -16,11 +16,10 @@ use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::channel::Stream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::{Answer, Request, Response};
+use urd_verify::checkers::history::{Answer, ClientRequest, Response};
 use urd_verify::checkers::leases::LeaseRecord;
 
-use crate::line::{KEEP_ALIVE, Line};
-use crate::load::Task;
+use crate::line::{KEEP_ALIVE, Line, Task};
 use crate::record::Record;
 
 const HOLDERS: u32 = 4;
@@ -63,7 +62,7 @@ impl Holder {
         }
     }
 
-    async fn ask(&mut self, request: Request) -> Option<Answer> {
+    async fn ask(&mut self, request: ClientRequest) -> Option<Answer> {
         self.line.ask(&self.record, self.client, request).await
     }
 
@@ -76,7 +75,7 @@ impl Holder {
         let mut lease = LeaseRecord { id: self.rng.i64(1..), ..LeaseRecord::default() };
         let grant = LeaseGrantRequest { ttl: self.rng.i64(TTL), id: lease.id };
         let asked = self.record.now();
-        match self.ask(Request::LeaseGrant(grant)).await {
+        match self.ask(ClientRequest::LeaseGrant(grant)).await {
             Some(Answer::Done(Response::LeaseGrant(granted))) => {
                 lease.renewals.push((asked, granted.ttl));
             }
@@ -99,7 +98,7 @@ impl Holder {
         }
         if self.rng.bool() {
             lease.revoked = true;
-            self.ask(Request::LeaseRevoke(LeaseRevokeRequest { id: lease.id })).await;
+            self.ask(ClientRequest::LeaseRevoke(LeaseRevokeRequest { id: lease.id })).await;
         }
         lease
     }
@@ -108,7 +107,8 @@ impl Holder {
         self.keys += 1;
         let text = format!("{PREFIX}{}/{}", self.client, self.keys);
         let (key, value) = (Bytes::from(text), Bytes::from(format!("of {lease:x}")));
-        self.ask(Request::Put(PutRequest { key, value, lease, ..PutRequest::default() })).await;
+        self.ask(ClientRequest::Put(PutRequest { key, value, lease, ..PutRequest::default() }))
+            .await;
     }
 
     /// Returns the time of the request and the remaining TTL. 0: the lease has expired.

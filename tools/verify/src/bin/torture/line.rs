@@ -5,15 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
+use urd_runtime as runtime;
 use urd_runtime::Timer;
 use urd_tools::grpc::channel::{Channel, Stream};
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::status::{CallError, leaves_outcome_open};
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::{Answer, Operation, Request, Response};
+use urd_verify::checkers::history::{Answer, ClientRequest, Operation, Response};
 
-use crate::bulk;
+use crate::large_values;
 use crate::record::Record;
 
 /// All calls of the clients.
@@ -81,7 +82,7 @@ impl Line {
         &mut self,
         record: &Record,
         client: u32,
-        request: Request,
+        request: ClientRequest,
     ) -> Option<Answer> {
         if !self.connect().await {
             return None;
@@ -101,15 +102,17 @@ impl Line {
         Some(answer)
     }
 
-    async fn answer(&self, request: &Request) -> Answer {
+    async fn answer(&self, request: &ClientRequest) -> Answer {
         match request {
-            Request::Range(range) => self.call(0, range, Response::Range).await,
-            Request::Put(put) => self.call(1, put, Response::Put).await,
-            Request::DeleteRange(delete) => self.call(2, delete, Response::DeleteRange).await,
-            Request::Txn(txn) => self.call(3, txn, Response::Txn).await,
-            Request::Compaction(compaction) => self.call(4, compaction, Response::Compaction).await,
-            Request::LeaseGrant(grant) => self.call(5, grant, Response::LeaseGrant).await,
-            Request::LeaseRevoke(revoke) => self.call(6, revoke, Response::LeaseRevoke).await,
+            ClientRequest::Range(range) => self.call(0, range, Response::Range).await,
+            ClientRequest::Put(put) => self.call(1, put, Response::Put).await,
+            ClientRequest::DeleteRange(delete) => self.call(2, delete, Response::DeleteRange).await,
+            ClientRequest::Txn(txn) => self.call(3, txn, Response::Txn).await,
+            ClientRequest::Compaction(compaction) => {
+                self.call(4, compaction, Response::Compaction).await
+            }
+            ClientRequest::LeaseGrant(grant) => self.call(5, grant, Response::LeaseGrant).await,
+            ClientRequest::LeaseRevoke(revoke) => self.call(6, revoke, Response::LeaseRevoke).await,
         }
     }
 
@@ -124,8 +127,8 @@ impl Line {
             Ok(response) => match R::decode(Bytes::from(response.message)) {
                 Ok(decoded) => {
                     let mut wrapped = wrap(decoded);
-                    if response.message_bytes > bulk::SHARED_BYTES_MIN as u64 {
-                        wrapped.for_each_key_value(&mut bulk::share);
+                    if response.message_bytes > large_values::SHARED_BYTES_MIN as u64 {
+                        wrapped.for_each_key_value(&mut large_values::share);
                     }
                     Answer::Done(wrapped)
                 }
@@ -143,3 +146,5 @@ impl Line {
 fn place(path: &str) -> usize {
     PATHS.iter().position(|known| *known == path).expect("all paths are known")
 }
+
+pub(crate) type Task = runtime::Task<()>;

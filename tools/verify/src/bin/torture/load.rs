@@ -17,10 +17,11 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::KeyValue;
 use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_verify::checkers::history::{Answer, Request, Response};
+use urd_verify::checkers::history::{Answer, ClientRequest, Response};
 
 use crate::line::Line;
 use crate::record::Record;
+use crate::watchers::{PREFIX, PREFIX_END};
 use crate::{bulk, leases, watchers};
 
 /// Number of these clients.
@@ -28,11 +29,6 @@ const CLIENTS: u32 = 10;
 /// Pause between two requests of a client.
 const PAUSE_MILLIS: std::ops::Range<u64> = 5..45;
 const KEYS: u32 = 24;
-/// Prefix of the keys.
-pub(crate) const PREFIX: &str = "k/";
-/// End of the range of these keys.
-pub(crate) const PREFIX_END: &str = "k0";
-
 /// Starts the thread of all clients. It ends when the record ends the watches.
 pub(crate) fn start(
     endpoints: &[Endpoint],
@@ -125,12 +121,12 @@ impl Client {
         }
     }
 
-    fn request(&mut self) -> Request {
+    fn request(&mut self) -> ClientRequest {
         match self.rng.u32(..20) {
-            0..=6 => Request::Put(self.put()),
-            7..=12 => Request::Range(self.read()),
-            13..=14 => Request::DeleteRange(self.delete()),
-            _ => Request::Txn(self.txn()),
+            0..=6 => ClientRequest::Put(self.put()),
+            7..=12 => ClientRequest::Range(self.read()),
+            13..=14 => ClientRequest::DeleteRange(self.delete()),
+            _ => ClientRequest::Txn(self.txn()),
         }
     }
 
@@ -235,5 +231,3 @@ impl Client {
         }
     }
 }
-
-pub(crate) type Task = runtime::Task<()>;

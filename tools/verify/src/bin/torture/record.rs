@@ -180,18 +180,18 @@ impl Collected {
     /// The time at which each revision was first known to a client.
     pub(crate) fn seen(&self) -> BTreeMap<i64, u64> {
         let mut seen: BTreeMap<i64, u64> = BTreeMap::new();
-        let mut note = |revision: i64, at: u64| {
+        let mut add = |revision: i64, at: u64| {
             let first = seen.entry(revision).or_insert(at);
             *first = at.min(*first);
         };
         for watch in &self.watches {
             for (at, response) in &watch.responses {
-                response.events.iter().for_each(|event| note(revision_of(event), *at));
+                response.events.iter().for_each(|event| add(revision_of(event), *at));
             }
         }
         for operation in &self.operations {
             if let (Some(revision), Some(ended)) = (operation.revision(), operation.ended) {
-                note(revision, ended);
+                add(revision, ended);
             }
         }
         seen

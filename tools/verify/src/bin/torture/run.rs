@@ -10,7 +10,7 @@ use urd_runtime::{Executor, Timer};
 use urd_tools::server::built;
 use urd_verify::lab::network::Network;
 
-use crate::Cli;
+use crate::cli::Cli;
 use crate::cluster::{Cluster, SETTLE_TIMEOUT};
 use crate::faults::Breaker;
 use crate::load;

@@ -16,7 +16,7 @@ use urd_tools::process::Stat;
 use urd_verify::lab::disk::Disk;
 use urd_verify::lab::network::Namespaces;
 
-use crate::Cli;
+use crate::cli::Cli;
 
 /// Prefix of the network namespaces' names.
 const KIND: &str = "urd-torture-";

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
 use urd_runtime::Timer;
-use urd_verify::checkers::history::{Answer, Operation, Request, Response, Timeline};
+use urd_verify::checkers::history::{Answer, ClientRequest, Operation, Response, Timeline};
 use urd_verify::checkers::watching::Truth;
 use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};
 
@@ -48,7 +48,7 @@ async fn wait_for_leases(line: &mut Line, record: &Record) -> Result<(), String>
     let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let answer = line.ask(record, CLIENT, Request::Range(range.clone())).await;
+        let answer = line.ask(record, CLIENT, ClientRequest::Range(range.clone())).await;
         if let Some(Answer::Done(Response::Range(response))) = &answer
             && response.count == 0
         {
@@ -67,7 +67,7 @@ async fn read_everything(line: &mut Line, record: &Record) -> Result<i64, String
     let range = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        match line.ask(record, CLIENT, Request::Range(range.clone())).await {
+        match line.ask(record, CLIENT, ClientRequest::Range(range.clone())).await {
             Some(Answer::Done(response)) => return Ok(response.revision()),
             answer if Instant::now() >= deadline => {
                 return Err(format!("no last read: {answer:?}"));
@@ -133,7 +133,7 @@ fn check(collected: &Collected) -> Result<String, Violation> {
     let timeline = Timeline::of_events(collected.events.iter().cloned())?;
     let summary = linearizability::check(&collected.operations, &timeline)?;
     let compactions = collected.operations.iter().filter_map(|operation| match operation.request {
-        Request::Compaction(compaction) => Some(compaction.revision),
+        ClientRequest::Compaction(compaction) => Some(compaction.revision),
         _ => None,
     });
     let truth = Truth::new(&timeline, compactions.max().unwrap_or(0));
@@ -183,7 +183,7 @@ fn write_out(file: &str, collected: &mut Collected, violation: &Violation) -> io
 
 /// Shortens large values.
 fn shorten(operation: &mut Operation) {
-    if let Request::Put(put) = &mut operation.request {
+    if let ClientRequest::Put(put) = &mut operation.request {
         put.value.truncate(SHOWN_BYTES);
     }
     if let Answer::Done(response) = &mut operation.answer {

@@ -21,10 +21,14 @@ use urd_tools::grpc::unary::framed;
 use urd_verify::checkers::history::revision_of;
 use urd_verify::checkers::watching::WatchRecord;
 
-use crate::bulk;
-use crate::line::{Line, WATCH};
-use crate::load::{self, Task};
+use crate::line::{Line, Task, WATCH};
 use crate::record::Record;
+use crate::{bulk, large_values};
+
+/// Prefix of the keys that clients write and watch.
+pub(crate) const PREFIX: &str = "k/";
+/// End of the range of these keys.
+pub(crate) const PREFIX_END: &str = "k0";
 
 /// Interval of requests for progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
@@ -41,11 +45,8 @@ pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) 
         prev_kv: true,
         ..WatchRecord::default()
     };
-    let all_keys = WatchRecord {
-        key: load::PREFIX.into(),
-        range_end: load::PREFIX_END.into(),
-        ..WatchRecord::default()
-    };
+    let all_keys =
+        WatchRecord { key: PREFIX.into(), range_end: PREFIX_END.into(), ..WatchRecord::default() };
     let plans = [
         everything,
         WatchRecord { prev_kv: true, progress_notify: true, ..all_keys.clone() },
@@ -95,14 +96,14 @@ impl Watcher {
             if let Some(last) = self.last {
                 (stream.start_revision, stream.resumed_from) = (last + 1, Some(last));
             }
-            self.follow(&mut stream).await;
+            self.record_stream(&mut stream).await;
             self.record.watch(stream);
             self.line.leave();
         }
     }
 
     /// Uses one stream until it ends.
-    async fn follow(&mut self, watch: &mut WatchRecord) {
+    async fn record_stream(&mut self, watch: &mut WatchRecord) {
         let Some(stream) = self.line.open(WATCH) else { return };
         send(&stream, RequestUnion::CreateRequest(create_request(watch)));
         let until = Instant::now() + Duration::from_secs(self.rng.u64(STREAM_SECONDS));
@@ -117,12 +118,12 @@ impl Watcher {
                 Some(Ok(Some(message))) => {
                     last_message = Instant::now();
                     let at = self.record.at(message.at);
-                    let is_large = message.bytes.len() > bulk::SHARED_BYTES_MIN;
+                    let is_large = message.bytes.len() > large_values::SHARED_BYTES_MIN;
                     let Ok(mut response) = WatchResponse::decode(Bytes::from(message.bytes)) else {
                         return;
                     };
                     for event in response.events.iter_mut().filter(|_| is_large) {
-                        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(bulk::share);
+                        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(large_values::share);
                     }
                     if !self.handle(watch, at, response) {
                         return;

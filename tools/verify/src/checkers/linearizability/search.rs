@@ -17,10 +17,12 @@ use urd_proto::etcdserverpb::{ResponseHeader, TxnRequest};
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::accuse;
+use super::violations::accuse;
 use crate::checkers::Violation;
 use crate::checkers::execute::{Point, State, execute};
-use crate::checkers::history::{Answer, FIRST_REVISION, Operation, Request, Response, in_range};
+use crate::checkers::history::{
+    Answer, ClientRequest, FIRST_REVISION, Operation, Response, in_range,
+};
 
 /// The end of a range of one key.
 static NO_END: Bytes = Bytes::new();
@@ -42,13 +44,15 @@ pub fn search(operations: &[Operation]) -> Result<(), Violation> {
 }
 
 /// The ranges of keys that a request reads or writes.
-fn footprint(request: &Request) -> Vec<(&Bytes, &Bytes)> {
+fn footprint(request: &ClientRequest) -> Vec<(&Bytes, &Bytes)> {
     match request {
-        Request::Range(range) => vec![(&range.key, &range.range_end)],
-        Request::Put(put) => vec![(&put.key, &NO_END)],
-        Request::DeleteRange(delete) => vec![(&delete.key, &delete.range_end)],
-        Request::Txn(txn) => txn_footprint(txn),
-        Request::Compaction(_) | Request::LeaseGrant(_) | Request::LeaseRevoke(_) => Vec::new(),
+        ClientRequest::Range(range) => vec![(&range.key, &range.range_end)],
+        ClientRequest::Put(put) => vec![(&put.key, &NO_END)],
+        ClientRequest::DeleteRange(delete) => vec![(&delete.key, &delete.range_end)],
+        ClientRequest::Txn(txn) => txn_footprint(txn),
+        ClientRequest::Compaction(_)
+        | ClientRequest::LeaseGrant(_)
+        | ClientRequest::LeaseRevoke(_) => Vec::new(),
     }
 }
 
@@ -70,7 +74,8 @@ fn txn_footprint(txn: &TxnRequest) -> Vec<(&Bytes, &Bytes)> {
 /// Splits the operations into groups without common keys. Each group is in the order of starts.
 fn groups(operations: &[Operation]) -> Vec<Vec<usize>> {
     let judged = |operation: &Operation| {
-        let of_the_past = matches!(&operation.request, Request::Range(range) if range.revision > 0);
+        let of_the_past =
+            matches!(&operation.request, ClientRequest::Range(range) if range.revision > 0);
         let refused = matches!(operation.answer, Answer::Refused(_));
         let idle = operation.answer == Answer::Unknown && !operation.request.may_write();
         !refused && !idle && !of_the_past && !operation.request.is_serializable()

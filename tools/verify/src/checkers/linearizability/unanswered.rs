@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use urd_proto::mvccpb::Event;
 
-use super::{accuse, same_events};
+use super::violations::{accuse, cut};
 use crate::checkers::Violation;
-use crate::checkers::history::{Answer, Operation, Request, key_of};
+use crate::checkers::history::{Answer, ClientRequest, Operation, key_of};
 use crate::checkers::model::Model;
 
 pub(super) struct Unanswered<'a> {
@@ -93,7 +93,7 @@ impl<'a> Unanswered<'a> {
         });
         let what = format!(
             "revision {revision} was made by nobody: {}{}",
-            super::cut(&format!("{events:?}")),
+            cut(&format!("{events:?}")),
             why.unwrap_or_default()
         );
         accuse(self.operations, &alike, &what)
@@ -109,11 +109,23 @@ impl<'a> Unanswered<'a> {
 fn makes(operation: &Operation, revision: i64, events: &[Event], model: &Model) -> bool {
     let request = &operation.request;
     // Most requests are puts of another key and need no test.
-    if let Request::Put(put) = request
+    if let ClientRequest::Put(put) = request
         && (events.len() != 1 || events.iter().any(|event| key_of(event) != put.key))
     {
         return false;
     }
     let executed = request.may_write().then(|| model.execute_at(revision - 1, request).ok());
     executed.flatten().is_some_and(|executed| same_events(&executed.events, events))
+}
+
+/// Whether events are equal. Previous values are compared only if both have them, as a watch may omit them.
+pub(super) fn same_events(
+    expected: &[urd_proto::mvccpb::Event],
+    given: &[urd_proto::mvccpb::Event],
+) -> bool {
+    expected.len() == given.len()
+        && expected.iter().zip(given).all(|(expected, given)| {
+            let before = given.prev_kv.is_none() || given.prev_kv == expected.prev_kv;
+            expected.r#type == given.r#type && expected.kv == given.kv && before
+        })
 }

@@ -9,7 +9,7 @@ use urd_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::checkers::history::{Answer, Operation, Request, Timeline};
+use crate::checkers::history::{Answer, ClientRequest, Operation, Timeline};
 use crate::checkers::model::Model;
 
 /// Parameters of a history.
@@ -44,7 +44,7 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
         let ended = point + rng.u64(1..50);
         free[client] = ended;
         // The request is chosen when it runs, so that it fits the state.
-        let request = Request::Range(RangeRequest::default());
+        let request = ClientRequest::Range(RangeRequest::default());
         let answer = Answer::Unknown;
         let client = client as u32;
         operations.push(Operation { client, begun, ended: Some(ended), request, answer });
@@ -108,21 +108,21 @@ impl Maker {
         (self.key(rng), end)
     }
 
-    fn request(&mut self, rng: &mut Rng) -> Request {
+    fn request(&mut self, rng: &mut Rng) -> ClientRequest {
         let kinds = if self.taste.all_kinds { 16 } else { 13 };
         match rng.u32(..kinds) {
-            0..=3 => Request::Put(self.put(rng)),
-            4..=7 => Request::Range(self.read(rng)),
-            8..=9 => Request::DeleteRange(self.delete(rng)),
-            10..=12 => Request::Txn(self.txn(rng)),
+            0..=3 => ClientRequest::Put(self.put(rng)),
+            4..=7 => ClientRequest::Range(self.read(rng)),
+            8..=9 => ClientRequest::DeleteRange(self.delete(rng)),
+            10..=12 => ClientRequest::Txn(self.txn(rng)),
             13 => {
                 self.leases += 1;
-                Request::LeaseGrant(LeaseGrantRequest { ttl: 60, id: self.leases })
+                ClientRequest::LeaseGrant(LeaseGrantRequest { ttl: 60, id: self.leases })
             }
-            14 => Request::LeaseRevoke(LeaseRevokeRequest { id: rng.i64(0..=self.leases) }),
+            14 => ClientRequest::LeaseRevoke(LeaseRevokeRequest { id: rng.i64(0..=self.leases) }),
             _ => {
                 let revision = self.model.revision() - rng.i64(-1..30);
-                Request::Compaction(CompactionRequest { revision, physical: false })
+                ClientRequest::Compaction(CompactionRequest { revision, physical: false })
             }
         }
     }

@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Resp
 
 use super::generator::{LARGE, SMALL, history, key};
 use crate::checkers::history::{
-    Answer, FIRST_REVISION, Operation, Request, Response, Timeline, key_of,
+    Answer, ClientRequest, FIRST_REVISION, Operation, Response, Timeline, key_of,
 };
 use crate::checkers::linearizability::{check, refusals_by_quota, search};
 use crate::checkers::model::Model;
@@ -32,7 +32,7 @@ impl Case {
         case
     }
 
-    fn add(&mut self, request: Request, answer: Answer) {
+    fn add(&mut self, request: ClientRequest, answer: Answer) {
         // Operations without a response count too, as later ones see their changes.
         let last = self.operations.iter().map(|one| one.begun.max(one.ended.unwrap_or(0))).max();
         let begun = last.unwrap_or(0) + 100;
@@ -41,7 +41,7 @@ impl Case {
     }
 
     fn add_read(&mut self, key: Bytes) {
-        let request = Request::Range(RangeRequest { key, ..RangeRequest::default() });
+        let request = ClientRequest::Range(RangeRequest { key, ..RangeRequest::default() });
         let executed = self.model.execute(&request).unwrap();
         self.add(request, Answer::Done(executed.response));
     }
@@ -60,7 +60,8 @@ impl Case {
     /// An acknowledged put that the last read of its key returns, with its key and revision.
     fn pick_last_put(&mut self) -> Option<(usize, Bytes, i64)> {
         let picked = self.pick(|case, _, operation| {
-            let (Request::Put(put), Some(revision)) = (&operation.request, operation.revision())
+            let (ClientRequest::Put(put), Some(revision)) =
+                (&operation.request, operation.revision())
             else {
                 return None;
             };
@@ -125,11 +126,12 @@ fn both_object(text: &str, spoil: impl Fn(&mut Case) -> bool) {
 fn stale_reads_are_found() {
     both_object("stale", |case| {
         let picked = case.pick(|case, _, read| {
-            let Request::Range(range) = &read.request else { return None };
+            let ClientRequest::Range(range) = &read.request else { return None };
             read.response()?;
             // An earlier acknowledged put of that key, and the state before it.
             case.operations.iter().find_map(|write| {
-                let (Request::Put(put), Some(revision)) = (&write.request, write.revision()) else {
+                let (ClientRequest::Put(put), Some(revision)) = (&write.request, write.revision())
+                else {
                     return None;
                 };
                 let before = put.key == range.key && write.ended? < read.begun;
@@ -149,7 +151,7 @@ fn lost_writes_are_found() {
     both_object("a write is lost", |case| {
         let Some((nth, key, _)) = case.pick_last_put() else { return false };
         let mut request = case.operations[nth].request.clone();
-        if let Request::Put(put) = &mut request {
+        if let ClientRequest::Put(put) = &mut request {
             put.value = "lost".into();
         }
         let answer = case.model.execute(&request).unwrap().response;
@@ -190,8 +192,8 @@ fn wrong_refusals_by_a_quota_are_found() {
         answer: Answer::Refused("etcdserver: mvcc: database space exceeded".into()),
     };
     let check = |request| refusals_by_quota(&[refused(request)]);
-    assert!(check(Request::Put(PutRequest::default())).is_ok());
-    let violation = check(Request::DeleteRange(DeleteRangeRequest::default())).unwrap_err();
+    assert!(check(ClientRequest::Put(PutRequest::default())).is_ok());
+    let violation = check(ClientRequest::DeleteRange(DeleteRangeRequest::default())).unwrap_err();
     assert!(violation.text.contains("what takes no room"), "{violation}");
 }
 
@@ -224,7 +226,7 @@ fn wrong_revisions_are_found() {
 fn real_time_inversions_are_found() {
     both_object("", |case| {
         let put_key = |operation: &Operation| match &operation.request {
-            Request::Put(put) if operation.revision().is_some() => Some(put.key.clone()),
+            ClientRequest::Put(put) if operation.revision().is_some() => Some(put.key.clone()),
             _ => None,
         };
         let picked = case.pick(|case, _, one| {
@@ -331,7 +333,7 @@ fn serializable_reads_may_be_old_but_not_wrong() {
         for operation in &mut operations {
             let Some(revision) = operation.revision() else { continue };
             let at = rng.i64(FIRST_REVISION..=revision);
-            if !matches!(&operation.request, Request::Range(range) if range.serializable) {
+            if !matches!(&operation.request, ClientRequest::Range(range) if range.serializable) {
                 continue;
             }
             let Ok(executed) = model.execute_at(at, &operation.request) else { continue };
@@ -343,7 +345,7 @@ fn serializable_reads_may_be_old_but_not_wrong() {
     assert!(old > 100, "only {old}");
     check_objects("the answer is wrong", |case| {
         let picked = case.pick(|_, _, read| match (&read.request, read.response()?) {
-            (Request::Range(range), Response::Range(response)) if range.serializable => {
+            (ClientRequest::Range(range), Response::Range(response)) if range.serializable => {
                 (!response.kvs.is_empty()).then_some(())
             }
             _ => None,
@@ -360,7 +362,7 @@ fn serializable_reads_may_be_old_but_not_wrong() {
 fn revisions_without_a_write_are_found() {
     check_objects("was made by nobody", |case| {
         let picked = case.pick(|_, _, operation| {
-            let plain = matches!(&operation.request, Request::Put(put) if put.lease == 0);
+            let plain = matches!(&operation.request, ClientRequest::Put(put) if put.lease == 0);
             (plain && operation.revision().is_some()).then_some(())
         });
         let Some((nth, ())) = picked else { return false };
@@ -373,7 +375,7 @@ fn revisions_without_a_write_are_found() {
 fn reads_of_compacted_revisions_are_found() {
     check_objects("compacted before", |case| {
         let compacted = case.operations.iter().filter_map(|operation| match &operation.request {
-            Request::Compaction(compaction) if operation.revision().is_some() => {
+            ClientRequest::Compaction(compaction) if operation.revision().is_some() => {
                 Some(compaction.revision)
             }
             _ => None,
@@ -383,7 +385,7 @@ fn reads_of_compacted_revisions_are_found() {
         };
         let key = key(0);
         let range = RangeRequest { key, revision: compacted - 1, ..RangeRequest::default() };
-        let request = Request::Range(range);
+        let request = ClientRequest::Range(range);
         let executed = case.model.execute(&request).unwrap();
         case.add(request, Answer::Done(executed.response));
         true

@@ -2,7 +2,7 @@
 
 use urd_proto::etcdserverpb::PutRequest;
 
-use crate::checkers::history::{Request, Timeline};
+use crate::checkers::history::{ClientRequest, Timeline};
 use crate::checkers::leases::{LeaseRecord, check};
 use crate::checkers::model::Model;
 
@@ -12,7 +12,7 @@ const SECOND: u64 = 1_000_000_000;
 fn early_ends_are_found() {
     let mut model = Model::new();
     let put = PutRequest { key: "a".into(), lease: 7, ..PutRequest::default() };
-    let put = model.run(&Request::Put(put)).unwrap().events;
+    let put = model.run(&ClientRequest::Put(put)).unwrap().events;
     let end = model.expire(7);
     let timeline = Timeline::new([(2, put), (3, end)]).unwrap();
     let record =

@@ -8,7 +8,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use crate::checkers::execute::{Executed, Refusal, State};
-use crate::checkers::history::{Request, Response, Timeline};
+use crate::checkers::history::{ClientRequest, Response, Timeline};
 use crate::checkers::model::Model;
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -21,7 +21,7 @@ fn all() -> RangeRequest {
 }
 
 fn range(model: &Model, request: RangeRequest) -> RangeResponse {
-    match model.execute(&Request::Range(request)).unwrap().response {
+    match model.execute(&ClientRequest::Range(request)).unwrap().response {
         Response::Range(response) => response,
         other => panic!("{other:?}"),
     }
@@ -31,7 +31,7 @@ fn keys(response: &RangeResponse) -> Vec<&[u8]> {
     response.kvs.iter().map(|kv| &kv.key[..]).collect()
 }
 
-fn run(model: &mut Model, request: Request) -> Executed {
+fn run(model: &mut Model, request: ClientRequest) -> Executed {
     model.run(&request).unwrap()
 }
 
@@ -39,7 +39,7 @@ fn run(model: &mut Model, request: Request) -> Executed {
 fn three() -> Model {
     let mut model = Model::with_leases();
     for (key, value) in [("a", "3"), ("b", "9"), ("c", "1"), ("b", "2")] {
-        run(&mut model, Request::Put(put(key, value)));
+        run(&mut model, ClientRequest::Put(put(key, value)));
     }
     model
 }
@@ -51,10 +51,10 @@ fn versions_begin_anew_after_a_deletion() {
         range(&model, RangeRequest { key: "b".into(), ..RangeRequest::default() }).kvs.remove(0);
     assert_eq!((kv.version, kv.create_revision, kv.mod_revision), (2, 3, 5));
     let delete = DeleteRangeRequest { key: "b".into(), prev_kv: true, ..Default::default() };
-    let executed = run(&mut model, Request::DeleteRange(delete.clone()));
+    let executed = run(&mut model, ClientRequest::DeleteRange(delete.clone()));
     assert_eq!(executed.events[0].prev_kv, Some(kv));
-    assert!(run(&mut model, Request::DeleteRange(delete)).events.is_empty());
-    let executed = run(&mut model, Request::Put(put("b", "new")));
+    assert!(run(&mut model, ClientRequest::DeleteRange(delete)).events.is_empty());
+    let executed = run(&mut model, ClientRequest::Put(put("b", "new")));
     let kv = executed.events[0].kv.clone().unwrap();
     assert_eq!((kv.version, kv.create_revision, kv.mod_revision), (1, 7, 7));
     assert_eq!(model.find(b"b", 5).unwrap().value, "2");
@@ -96,7 +96,7 @@ fn operations_of_a_transaction_share_a_revision_and_see_each_other() {
         ],
         ..TxnRequest::default()
     };
-    let executed = run(&mut model, Request::Txn(txn));
+    let executed = run(&mut model, ClientRequest::Txn(txn));
     assert_eq!((executed.events.len(), model.revision()), (2, 6));
     let Response::Txn(response) = executed.response else { panic!("a txn's response") };
     let mut kvs = Vec::new();
@@ -107,18 +107,18 @@ fn operations_of_a_transaction_share_a_revision_and_see_each_other() {
 #[test]
 fn leases_delete_their_keys() {
     let mut model = three();
-    let with = |key: &str, lease| Request::Put(PutRequest { lease, ..put(key, "leased") });
+    let with = |key: &str, lease| ClientRequest::Put(PutRequest { lease, ..put(key, "leased") });
     assert_eq!(model.run(&with("a", 7)), Err(Refusal::LeaseNotFound));
-    let grant = Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 });
+    let grant = ClientRequest::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 });
     run(&mut model, grant.clone());
     assert_eq!(model.run(&grant), Err(Refusal::LeaseExists));
     run(&mut model, with("b", 7));
     run(&mut model, with("a", 7));
     run(&mut model, with("x", 7));
-    run(&mut model, Request::Put(put("x", "free")));
+    run(&mut model, ClientRequest::Put(put("x", "free")));
     let kept = PutRequest { ignore_lease: true, ..put("a", "kept") };
-    run(&mut model, Request::Put(kept));
-    let executed = run(&mut model, Request::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    run(&mut model, ClientRequest::Put(kept));
+    let executed = run(&mut model, ClientRequest::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
     let deleted: Vec<_> =
         executed.events.iter().map(|event| event.kv.clone().unwrap().key).collect();
     assert_eq!(deleted, ["a", "b"]);
@@ -129,22 +129,23 @@ fn leases_delete_their_keys() {
 #[test]
 fn errors_are_those_of_etcd() {
     let mut model = three();
-    let compact = |revision| Request::Compaction(CompactionRequest { revision, physical: false });
+    let compact =
+        |revision| ClientRequest::Compaction(CompactionRequest { revision, physical: false });
     assert_eq!(model.run(&compact(6)), Err(Refusal::FutureRevision));
     run(&mut model, compact(4));
     assert_eq!(model.run(&compact(4)), Err(Refusal::Compacted));
-    let at = |revision| Request::Range(RangeRequest { revision, ..all() });
+    let at = |revision| ClientRequest::Range(RangeRequest { revision, ..all() });
     assert_eq!(model.execute(&at(3)), Err(Refusal::Compacted));
     assert_eq!(model.execute(&at(6)), Err(Refusal::FutureRevision));
     assert!(model.execute(&at(4)).is_ok());
-    let ignore = Request::Put(PutRequest { ignore_value: true, ..put("none", "") });
+    let ignore = ClientRequest::Put(PutRequest { ignore_value: true, ..put("none", "") });
     assert_eq!(model.run(&ignore), Err(Refusal::KeyNotFound));
 }
 
 #[test]
 fn timelines_have_no_gaps() {
     let mut model = three();
-    let event = |model: &mut Model| run(model, Request::Put(put("a", "x"))).events;
+    let event = |model: &mut Model| run(model, ClientRequest::Put(put("a", "x"))).events;
     let (sixth, seventh) = (event(&mut model), event(&mut model));
     assert!(Timeline::new([(6, sixth.clone())]).is_err(), "it does not begin at 2");
     assert!(Timeline::new([(2, sixth.clone())]).is_err(), "the event is another revision's");

@@ -12,7 +12,7 @@ use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::disk::memory::MemoryDisk;
 use urd_wal::{Log, Waiting};
 
-use super::{Piece, local};
+use super::piece::{Piece, local};
 use crate::fuzz::{Outcome, samples};
 
 const BLOCK: u32 = 4096;
@@ -195,7 +195,7 @@ impl Member {
                 self.driver.log().prepared(prepared).expect("a disk that works");
             }
             match self.driver.advance(Waiting::Task) {
-                Ok(Some(output)) => self.follow(output),
+                Ok(Some(output)) => self.carry_out(output),
                 Ok(None) if self.finish_write(!self.holds_writes) => {}
                 Ok(None) => {
                     self.driver.publish();
@@ -214,7 +214,7 @@ impl Member {
         true
     }
 
-    fn follow(&mut self, output: Output<u64, u64>) {
+    fn carry_out(&mut self, output: Output<u64, u64>) {
         self.sent.extend(output.messages);
         for (message, _) in output.snapshots {
             // There is no receiver.
@@ -235,7 +235,7 @@ impl Member {
             Some(_) => "follows",
             None => "alone",
         };
-        outcome.note(role);
+        outcome.add_word(role);
         outcome.count("applied", self.driver.applied().0 as usize);
         outcome.count("last", self.driver.last_index().0 as usize);
         outcome.count("reads", self.reads);
@@ -245,7 +245,7 @@ impl Member {
 
 fn end(result: Result<(), Fatal>, outcome: &mut Outcome) -> Result<(), Ended> {
     result.map_err(|fatal| {
-        outcome.note("FATAL");
+        outcome.add_word("FATAL");
         outcome.text(&fatal);
         Ended
     })

@@ -6,9 +6,11 @@
 //!
 //! A client parses the responses. They must be valid HTTP, and valid JSON if their content type is JSON.
 
+mod dictionary;
 mod request;
 mod responses;
 mod seeds;
+mod step;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -23,37 +25,18 @@ use urd::api::{Body, Call, Scope, Service};
 use urd::net::http1_probe::{self, Client};
 use urd_store::command::Command;
 
-use self::request::Request;
+use self::request::RequestParts;
 use self::responses::{Head, Reader, Received};
+use self::step::{STEPS_MAX, Step, encode, state, steps, who};
 use super::node::Member;
-use super::{Outcome, Target, mutate};
+use super::target::Target;
+use super::{Outcome, mutate};
 
 /// Maximum size of a body, low enough for inputs to reach it.
 const BODY_BYTES_MAX: usize = 8192;
-const STEP_HEAD_BYTES: usize = 3;
-/// Further steps are ignored.
-const STEPS_MAX: usize = 24;
 const CONNECTIONS: usize = 4;
 /// Words of an error that are part of the outcome. Later ones can be names from the request.
 const WORDS: usize = 2;
-
-/// Bits of the first byte of an input.
-mod state {
-    /// Authentication is enabled.
-    pub(super) const AUTH: u8 = 1;
-    pub(super) const NO_SPACE: u8 = 2;
-    pub(super) const CORRUPT: u8 = 4;
-    /// The number of states.
-    pub(super) const ALL: u8 = 8;
-}
-
-/// Bits of the first byte of a step. The lowest ones are the number of the connection.
-mod who {
-    /// The step advances the time by a number of seconds.
-    pub(super) const TIME: u8 = 0x80;
-    /// The client closes its side of the connection after these bytes.
-    pub(super) const LEAVES: u8 = 0x40;
-}
 
 pub struct V2 {
     /// Commands that were applied before, by [`state`].
@@ -132,45 +115,9 @@ impl Target for V2 {
     }
 }
 
-/// A decoded step.
-#[derive(Clone, Debug)]
-struct Step {
-    who: u8,
-    bytes: Vec<u8>,
-}
-
-impl Step {
-    /// The seconds of a step that advances the time.
-    fn seconds(&self) -> u16 {
-        self.bytes.first_chunk().map_or(1, |seconds| u16::from_le_bytes(*seconds))
-    }
-}
-
-fn steps(mut bytes: &[u8]) -> Vec<Step> {
-    let mut steps = Vec::new();
-    while let Some((&[who, low, high], rest)) = bytes.split_first_chunk::<STEP_HEAD_BYTES>() {
-        let length = usize::from(u16::from_le_bytes([low, high])).min(rest.len());
-        let (sent, rest) = rest.split_at(length);
-        steps.push(Step { who, bytes: sent.to_vec() });
-        bytes = rest;
-    }
-    steps
-}
-
-fn encode(state: u8, steps: &[Step]) -> Vec<u8> {
-    let mut bytes = vec![state];
-    for Step { who, bytes: sent } in steps {
-        let length = u16::try_from(sent.len()).unwrap_or(u16::MAX);
-        bytes.push(*who);
-        bytes.extend_from_slice(&length.to_le_bytes());
-        bytes.extend_from_slice(&sent[..usize::from(length)]);
-    }
-    bytes
-}
-
 fn change(step: &mut Step, others: &[Step], random: &mut Rng) {
     let other = others.get(random.usize(..others.len().max(1))).map_or(&[][..], |it| &it.bytes);
-    match (random.u8(..12), Request::parse(&step.bytes)) {
+    match (random.u8(..12), RequestParts::parse(&step.bytes)) {
         (0, _) => {
             let connection = random.u8(..4);
             step.who = connection | [0, 0, 0, who::LEAVES, who::TIME][random.usize(..5)];
@@ -185,7 +132,7 @@ fn change(step: &mut Step, others: &[Step], random: &mut Rng) {
             step.bytes.extend(request);
         }
         (_, Some(mut request)) => {
-            request.change(&Request::parse(other).unwrap_or_default(), random);
+            request.change(&RequestParts::parse(other).unwrap_or_default(), random);
             step.bytes = request.encode();
         }
     }
@@ -273,15 +220,15 @@ struct Response {
 impl Response {
     fn new(head: Head) -> Self {
         let mut part = Outcome::default();
-        part.note(head.method.as_ref().map_or("?", |method| method.as_str()));
-        part.note(&head.status.to_string());
+        part.add_word(head.method.as_ref().map_or("?", |method| method.as_str()));
+        part.add_word(&head.status.to_string());
         Self { head, index: 0, part }
     }
 
     fn read(&mut self, piece: &[u8]) {
         if self.head.content_type.as_deref() != Some("application/json") {
             let text = String::from_utf8_lossy(piece);
-            return self.part.note(&words(&text));
+            return self.part.add_word(&words(&text));
         }
         for value in responses::json(piece) {
             self.describe(&value);
@@ -295,12 +242,14 @@ impl Response {
     }
 
     fn describe(&mut self, value: &Value) {
-        let Value::Object(fields) = value else { return self.part.note("no object") };
+        let Value::Object(fields) = value else { return self.part.add_word("no object") };
         for (name, value) in fields {
             match value {
                 Value::String(text) if name == "action" => self.part.once(text),
                 Value::String(text) => self.part.once(&format!("{name}:{}", words(text))),
-                Value::Number(number) if name == "errorCode" => self.part.note(&number.to_string()),
+                Value::Number(number) if name == "errorCode" => {
+                    self.part.add_word(&number.to_string())
+                }
                 Value::Object(below) => {
                     let below: Vec<&str> = below.keys().map(String::as_str).collect();
                     self.part.once(&format!("{name}:{}", below.join(",")));

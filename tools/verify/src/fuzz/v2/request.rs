@@ -4,14 +4,14 @@ use fastrand::Rng;
 use serde_json::{Map, Value};
 
 use super::super::mutate;
-use super::seeds::{AUTHORIZATIONS, HEADERS, JSON_VALUES, METHODS, NAMES, PATHS, VALUES};
+use super::dictionary::{AUTHORIZATIONS, HEADERS, JSON_VALUES, METHODS, NAMES, PATHS, VALUES};
 
 const HEAD_END: &[u8] = b"\r\n\r\n";
 const CONTENT_LENGTH: &str = "content-length";
 
 /// A parsed request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Request {
+pub(super) struct RequestParts {
     pub(super) method: Vec<u8>,
     pub(super) path: Vec<u8>,
     pub(super) query: Vec<u8>,
@@ -21,7 +21,7 @@ pub(super) struct Request {
     pub(super) body: Vec<u8>,
 }
 
-impl Request {
+impl RequestParts {
     /// Parses the first request in `bytes`. All bytes after its head are the body.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let end = bytes.windows(HEAD_END.len()).position(|window| window == HEAD_END)?;
@@ -216,11 +216,11 @@ mod tests {
     fn requests_are_parsed_and_encoded() {
         let text =
             b"PUT /v2/keys/a?ttl=1 HTTP/1.1\r\nHost: x\r\ncontent-length: 9\r\n\r\nvalue=bar";
-        let request = Request::parse(text).unwrap();
+        let request = RequestParts::parse(text).unwrap();
         assert_eq!((&request.path[..], &request.query[..]), (&b"/v2/keys/a"[..], &b"ttl=1"[..]));
         assert_eq!((request.headers.len(), &request.body[..]), (1, &b"value=bar"[..]));
         assert_eq!(request.encode(), text);
-        assert_eq!(Request::parse(b"GET /\r\n"), None);
+        assert_eq!(RequestParts::parse(b"GET /\r\n"), None);
     }
 
     #[test]
@@ -228,10 +228,10 @@ mod tests {
         let mut random = Rng::with_seed(1);
         let mut paths = std::collections::BTreeSet::new();
         for _ in 0..2000 {
-            let [mut request, other] =
-                [0, 1].map(|_| Request::parse(&super::super::seeds::request(&mut random)).unwrap());
+            let [mut request, other] = [0, 1]
+                .map(|_| RequestParts::parse(&super::super::seeds::request(&mut random)).unwrap());
             request.change(&other, &mut random);
-            assert!(Request::parse(&request.encode()).is_some(), "{request:?}");
+            assert!(RequestParts::parse(&request.encode()).is_some(), "{request:?}");
             paths.insert(request.path);
         }
         assert!(paths.len() > PATHS.len());

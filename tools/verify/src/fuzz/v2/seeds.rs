@@ -1,144 +1,13 @@
-//! Initial inputs: the requests of etcd's v2 client, states of a member, and values for changes.
+//! Initial inputs: the requests of etcd's v2 client, and states of a member.
 
 use fastrand::Rng;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_store::command::Command;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Request as Change};
 
-use super::request::Request;
-use super::{Step, encode, state, who};
-
-pub(super) const METHODS: &[&str] =
-    &["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE", "X"];
-
-pub(super) const PATHS: &[&str] = &[
-    "/v2",
-    "/v2/keys",
-    "/v2/keys/",
-    "/v2/keys/a",
-    "/v2/keys/dir",
-    "/v2/keys/dir/b",
-    "/v2/keys/dir/b/",
-    "/v2/keys/dir/sub/c",
-    "/v2/keys/_hidden/x",
-    "/v2/keys/open/x",
-    "/v2/keys/dir/../a",
-    "/v2/keys//a/./b",
-    "/v2/keys/%61%2Fb",
-    "/v2/keys/%ff%00",
-    "/v2/keys/%",
-    "/v2/members",
-    "/v2/members/",
-    "/v2/members/2",
-    "/v2/members/leader",
-    "/v2/machines",
-    "/v2/stats/self",
-    "/v2/stats/store",
-    "/v2/stats/leader",
-    "/v2/auth/enable",
-    "/v2/auth/users",
-    "/v2/auth/users/",
-    "/v2/auth/users/root",
-    "/v2/auth/users/alice",
-    "/v2/auth/users/%2e",
-    "/v2/auth/users/new/",
-    "/v2/auth/roles",
-    "/v2/auth/roles/r",
-    "/v2/auth/roles/guest",
-    "/v2/auth/roles/root",
-    "/version",
-    "/health",
-    "/readyz/linearizable_read",
-    "*",
-    "http://host:1/v2/keys/a",
-];
-
-pub(super) const NAMES: &[&str] = &[
-    "value",
-    "prevValue",
-    "prevIndex",
-    "waitIndex",
-    "recursive",
-    "sorted",
-    "wait",
-    "dir",
-    "quorum",
-    "stream",
-    "noValueOnSuccess",
-    "ttl",
-    "prevExist",
-    "refresh",
-];
-
-pub(super) const VALUES: &[&str] = &[
-    "true",
-    "false",
-    "true",
-    "",
-    "0",
-    "1",
-    "v",
-    "w",
-    "b",
-    "..",
-    "_h",
-    "60",
-    "18446744073709551615",
-    "9223372036",
-    "-1",
-    "%zz",
-    "%00%ff",
-    "+",
-    "x;y",
-    "%E2%80%A8<&>",
-];
-
-pub(super) const AUTHORIZATIONS: &[&str] = &[
-    "Basic cm9vdDpwdw==",
-    "Basic YWxpY2U6c2VjcmV0",
-    "Basic cm9vdDp3cm9uZw==",
-    "Basic bm9ib2R5Ong=",
-    "Basic cm9vdA==",
-    "Basic !",
-    "Bearer x",
-    "",
-];
-
-pub(super) const HEADERS: &[(&str, &str)] = &[
-    ("Content-Type", "application/x-www-form-urlencoded"),
-    ("Content-Type", "application/x-www-form-urlencoded; charset=\"utf-8\"; x"),
-    ("Content-Type", "application/json"),
-    ("Content-Type", "text/plain;;"),
-    ("Expect", "100-continue"),
-    ("Connection", "close"),
-    ("Connection", "keep-alive"),
-    ("Transfer-Encoding", "chunked"),
-    ("Origin", "http://elsewhere"),
-];
-
-pub(super) const JSON_VALUES: &[&str] = &[
-    "null",
-    "1",
-    "{}",
-    "[]",
-    "\"\"",
-    "\"root\"",
-    "\"alice\"",
-    "\"new\"",
-    "\"r\"",
-    "\"pw\"",
-    "\"a\\u0000b\"",
-    "[\"r\"]",
-    "[\"root\",\"r\"]",
-    "[\"/*\"]",
-    "[\"/open/*\",\"/a\"]",
-    "[null,\"\"]",
-    "[\"http://127.0.0.1:9\"]",
-    "[\"http://127.0.0.1:2381\"]",
-    "[\"unix://x\",\"http://[::1]:1/x\",\"\"]",
-    "{\"kv\":{\"read\":[\"/open/*\"],\"write\":null}}",
-    "{\"read\":[\"/*\"],\"write\":[\"/a*\"]}",
-];
+use super::dictionary::AUTHORIZATIONS;
+use super::request::RequestParts;
+use super::step::{Step, encode, state, who};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
@@ -250,7 +119,7 @@ fn sent((method, target, authorization, kind, body): &Sent) -> Vec<u8> {
     headers.extend(more.into_iter().filter(|(_, value)| !value.is_empty()));
     headers.push(("Accept-Encoding", "gzip"));
     let headers = headers.into_iter().map(|(name, value)| (name.into(), value.into()));
-    let request = Request {
+    let request = RequestParts {
         method: (*method).into(),
         path: path.into(),
         query: query.into(),

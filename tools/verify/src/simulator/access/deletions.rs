@@ -13,7 +13,7 @@ use urd_proto::mvccpb::event::EventType;
 use urd_store::auth::Caller;
 use urd_store::command::Command;
 
-use super::{Model, is_in};
+use super::model::{Model, is_in};
 
 /// Why an entry may have deleted keys.
 enum Cause {
@@ -72,7 +72,7 @@ impl Deletions {
     }
 
     /// The entry `index` has a request. With `is_allowed` its caller has permissions for all keys that it names.
-    pub(super) fn follow(
+    pub(super) fn record_request(
         &mut self,
         index: u64,
         command: &Command,
@@ -165,7 +165,7 @@ mod tests {
         let caller = caller.map(|user| Caller { user: user.into(), revision: 1 });
         let is_allowed = model.allows(caller.as_ref(), command);
         deletions.published(4, 9);
-        deletions.follow(5, command, caller.as_ref(), (&model, is_allowed));
+        deletions.record_request(5, command, caller.as_ref(), (&model, is_allowed));
         deletions.published(5, 10);
         let kv = |lease| KeyValue { key: key.into(), lease, ..KeyValue::default() };
         let (r#type, prev_kv) = (EventType::Delete.into(), Some(kv(7)));

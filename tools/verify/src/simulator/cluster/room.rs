@@ -5,60 +5,11 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Cluster;
+use super::room_progress::Step;
 use crate::simulator::calls::{Call, CallId};
 
 /// After so many looks without room, the operator starts again.
 const LOOKS_MAX: u32 = 100;
-
-/// Progress of the operator.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Step {
-    #[default]
-    Idle,
-    Deleting,
-    Deleted,
-    Compacting,
-    Compacted,
-    /// Number of looks since the defragmentation.
-    Waiting(u32),
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Room {
-    step: Step,
-    /// The last trial put, and whether it succeeded.
-    put: Option<(CallId, bool)>,
-    /// Alarms that members have raised themselves.
-    pub(super) alarms: u64,
-    /// How often all alarms were disarmed.
-    pub(super) made: u64,
-}
-
-impl Room {
-    /// The operator has received a response, or has stopped waiting for it.
-    pub(super) fn heard(&mut self, call: CallId, is_done: bool) {
-        if let Some((put, was_done)) = &mut self.put
-            && *put == call
-        {
-            *was_done = is_done;
-            return;
-        }
-        self.step = match (self.step, is_done) {
-            (Step::Deleting, true) => Step::Deleted,
-            // It fails if a client has compacted the same revision.
-            (Step::Compacting, _) => Step::Compacted,
-            (_, _) => Step::Idle,
-        };
-    }
-
-    pub(super) fn begin_put(&mut self, call: CallId) {
-        self.put = Some((call, false));
-    }
-
-    pub(super) fn was_put(&self) -> bool {
-        self.put.is_some_and(|(_, was_done)| was_done)
-    }
-}
 
 impl Cluster {
     /// Looks for alarms, and takes the next step.

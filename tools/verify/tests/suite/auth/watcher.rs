@@ -52,9 +52,10 @@ impl Watcher {
             }
         };
         let first = responses.message().await;
-        note(&seen, first);
+        record(&seen, first);
         let noted = Arc::clone(&seen);
-        let reader = tokio::spawn(async move { while note(&noted, responses.message().await) {} });
+        let reader =
+            tokio::spawn(async move { while record(&noted, responses.message().await) {} });
         Watcher { seen, reader }
     }
 
@@ -64,7 +65,7 @@ impl Watcher {
 }
 
 /// Records a message. Returns false after the end of the stream.
-fn note(seen: &Mutex<Seen>, message: Result<Option<pb::WatchResponse>, tonic::Status>) -> bool {
+fn record(seen: &Mutex<Seen>, message: Result<Option<pb::WatchResponse>, tonic::Status>) -> bool {
     let mut seen = seen.lock().expect("no reader panics");
     match message {
         Ok(Some(mut response)) => {

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use crate::harness::http::{self, Answer, Request};
+use crate::harness::http::{self, Answer, RawRequest};
 use crate::harness::{Launch, Program, Server, only_urd, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ fn call(endpoint: &str, method: &str, token: &str, request: &Value) -> Value {
     let path = format!("/v3/{method}");
     let body = request.to_string();
     let headers = &[("Authorization", token)][usize::from(token.is_empty())..];
-    let request = Request { method: "POST", path: &path, headers, body: body.as_bytes() };
+    let request = RawRequest { method: "POST", path: &path, headers, body: body.as_bytes() };
     let answer = http::exchange(endpoint, TIMEOUT, &request).expect("call the gateway");
     assert_eq!(answer.status, 200, "{method}: {}", answer.body);
     serde_json::from_str(&answer.body).expect("the gateway writes JSON")
@@ -82,7 +82,7 @@ fn attach(endpoint: &str, id: i64, keys: &[String]) {
 
 fn get(endpoint: &str, path: &str, token: &str) -> Answer {
     let headers = &[("Authorization", token)][usize::from(token.is_empty())..];
-    let request = Request { method: "GET", path, headers, body: b"" };
+    let request = RawRequest { method: "GET", path, headers, body: b"" };
     http::exchange(endpoint, TIMEOUT, &request).expect("read a route of the console")
 }
 

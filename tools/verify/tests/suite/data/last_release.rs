@@ -106,7 +106,7 @@ async fn transcript(server: &mut Server, lines: &mut String) -> fmt::Result {
     let credentials = format!("Basic {}", BASE64_STANDARD.encode("root:secret"));
     let path = "/v2/keys/?recursive=true&sorted=true";
     let headers = &[("Authorization", credentials.as_str())];
-    let request = http::Request { method: "GET", path, headers, body: b"" };
+    let request = http::RawRequest { method: "GET", path, headers, body: b"" };
     let v2 = http::exchange(&server.endpoint(), STOP_TIMEOUT, &request).expect("a response");
     writeln!(lines, "v2: {} {}", v2.status, super::brief(v2.body.as_bytes()))?;
 

@@ -228,7 +228,7 @@ fn v2(endpoint: &str, lines: &mut String) -> std::fmt::Result {
         let headers: &[_] =
             if user.is_empty() { &[] } else { &[("Authorization", credentials.as_str())] };
         let path = format!("/v2/{path}");
-        let request = http::Request { method, path: &path, headers, body: b"" };
+        let request = http::RawRequest { method, path: &path, headers, body: b"" };
         let answer = http::exchange(endpoint, STOP_TIMEOUT, &request).expect("an answer");
         let mut body: Value = serde_json::from_str(&answer.body).expect("JSON");
         forget_time_left(&mut body);

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::http::{self, Answer, Request};
+use crate::harness::http::{self, Answer, RawRequest};
 
 /// Time for a response on a cold, busy machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends JSON to a path of the gateway.
 fn post(endpoint: &str, path: &str, json: &str) -> Answer {
-    let request = Request { method: "POST", path, headers: &[], body: json.as_bytes() };
+    let request = RawRequest { method: "POST", path, headers: &[], body: json.as_bytes() };
     http::exchange(endpoint, ANSWER_TIMEOUT, &request)
         .unwrap_or_else(|error| panic!("{path} {json} to {endpoint}: {error}"))
 }

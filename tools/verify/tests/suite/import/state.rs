@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::harness::etcdctl_path;
-use crate::harness::http::{self, Request};
+use crate::harness::http::{self, RawRequest};
 
 /// Runs etcdctl, which must succeed. Returns its output.
 pub(super) fn etcdctl(endpoint: &str, arguments: &[&str]) -> String {
@@ -40,7 +40,7 @@ pub(super) fn v2(endpoint: &str, method: &str, path: &str, body: &str) -> String
         false => &[("Content-Type", "application/x-www-form-urlencoded")],
     };
     let path = format!("/v2{path}");
-    let request = Request { method, path: &path, headers, body: body.as_bytes() };
+    let request = RawRequest { method, path: &path, headers, body: body.as_bytes() };
     let answer = http::exchange(endpoint, Duration::from_secs(30), &request);
     answer.unwrap_or_else(|error| panic!("{method} {path}: {error}")).body
 }
@@ -90,7 +90,7 @@ impl State {
             answers.push(("v2's users", nodes("/auth/users")));
             answers.push(("v2's roles", nodes("/auth/roles")));
             let body = b"";
-            let request = Request { method: "GET", path: "/v2/keys", headers: &[], body };
+            let request = RawRequest { method: "GET", path: "/v2/keys", headers: &[], body };
             let root = http::exchange(endpoint, Duration::from_secs(30), &request);
             let root = root.expect("an answer of v2's API");
             answers.push((V2_INDEX, root.header("x-etcd-index").into()));

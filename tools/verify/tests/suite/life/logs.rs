@@ -71,7 +71,7 @@ async fn a_log_file_may_be_moved_and_another_output_may_be_full() {
         .start();
     let set_level = |level: &str| {
         let body = format!("{{\"Level\":\"{level}\"}}");
-        let request = http::Request {
+        let request = http::RawRequest {
             method: "PUT",
             path: "/config/local/log",
             headers: &[],
@@ -118,7 +118,7 @@ async fn profiles_are_served_if_enabled() {
     let path = "/debug/pprof/profile?seconds=1";
     // A build for tests has many symbols, which take a while on a busy machine.
     let get_profile = move || {
-        let request = http::Request { method: "GET", path, headers: &[], body: b"" };
+        let request = http::RawRequest { method: "GET", path, headers: &[], body: b"" };
         http::exchange(&endpoint, Duration::from_secs(30), &request).expect("an answer")
     };
     let profile = std::thread::spawn(get_profile);

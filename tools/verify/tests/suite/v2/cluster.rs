@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::pair::{ANSWER_TIMEOUT, Asked, index, index_at, set};
-use crate::harness::http::{self, Answer, Request};
+use crate::harness::http::{self, Answer, RawRequest};
 use crate::harness::{
     Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, assert_logged, try_wait_for, wait_for,
 };
@@ -54,7 +54,7 @@ fn acknowledged_writes_survive_kills() {
 /// A write that may fail while there is no leader.
 fn try_set(endpoint: &str, key: &str, value: &str) -> Option<Answer> {
     let body = format!("value={value}");
-    let request = Request {
+    let request = RawRequest {
         method: "PUT",
         path: &format!("/v2/keys{key}"),
         headers: &[super::pair::FORM],

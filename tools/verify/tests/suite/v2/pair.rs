@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::http::{self, Answer, Poll, Request};
+use crate::harness::http::{self, Answer, Poll, RawRequest};
 use crate::harness::{Cluster, Launch, Program, Server, wait_for};
 
 /// Time for a response on a cold, busy machine.
@@ -49,7 +49,7 @@ impl Asked {
 
     pub(super) fn send(&self, endpoint: &str) -> Answer {
         let Asked { method, path, headers, body } = self;
-        let request = Request { method, path, headers, body };
+        let request = RawRequest { method, path, headers, body };
         http::exchange(endpoint, ANSWER_TIMEOUT, &request)
             .unwrap_or_else(|error| panic!("{self} to {endpoint}: {error}"))
     }

@@ -1,0 +1,134 @@
+//! Reads PEM files as Go does, and the system's trusted CAs from the places where Go finds them on Linux.
+//!
+//! Text around the blocks and damaged blocks are skipped.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::{env, fs};
+
+use base64::Engine;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+/// The label of a block with a certificate.
+pub const CERTIFICATE: &str = "CERTIFICATE";
+
+/// The bundles of Linux distributions. The first one that can be read counts. `SSL_CERT_FILE` replaces the list.
+const BUNDLES: [&str; 6] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/pki/tls/cacert.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+/// All files in these directories count, too. `SSL_CERT_DIR` replaces the list.
+const DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
+
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// The intact blocks of a file.
+pub struct File<'a> {
+    pub bytes: &'a [u8],
+    pub blocks: Vec<Block>,
+    /// Why a block was skipped. It does not quote the file, which may have a key.
+    pub damage: Option<&'static str>,
+}
+
+pub struct Block {
+    pub label: String,
+    /// Lines such as `DEK-Info: ...`, which old files have.
+    pub headers: Vec<String>,
+    /// The decoded bytes. The parser collects base64 here until the block has ended.
+    pub contents: Vec<u8>,
+}
+
+impl<'a> File<'a> {
+    pub fn parse(bytes: &'a [u8]) -> Self {
+        const NO_END: &str = "a PEM block has no end";
+        let mut file = Self { bytes, blocks: Vec::new(), damage: None };
+        let mut open: Option<Block> = None;
+        for line in String::from_utf8_lossy(bytes).split(['\n', '\r']) {
+            let line = line.trim_end_matches([' ', '\t']);
+            let label = |start: &str| line.strip_prefix(start)?.strip_suffix("-----");
+            if let Some(label) = label("-----BEGIN ") {
+                let new =
+                    Block { label: label.to_owned(), headers: Vec::new(), contents: Vec::new() };
+                file.damage = open.replace(new).map(|_| NO_END).or(file.damage);
+            } else if let Some(block) = open.take_if(|_| line.starts_with("-----END ")) {
+                match BASE64.decode(&block.contents) {
+                    _ if label("-----END ") != Some(&block.label) => file.damage = Some(NO_END),
+                    Ok(contents) => file.blocks.push(Block { contents, ..block }),
+                    Err(_) => file.damage = Some("a PEM block is not base64"),
+                }
+            } else if let Some(block) = &mut open {
+                if block.contents.is_empty() && line.contains(':') {
+                    block.headers.push(line.to_owned());
+                } else {
+                    block.contents.extend(line.bytes().filter(|byte| !b" \t".contains(byte)));
+                }
+            }
+        }
+        file.damage = open.map(|_| NO_END).or(file.damage);
+        file
+    }
+
+    /// The contents of all blocks with this label.
+    pub fn contents(&self, label: &str) -> Vec<Vec<u8>> {
+        let blocks = self.blocks.iter().filter(|block| block.label == label);
+        blocks.map(|block| block.contents.clone()).collect()
+    }
+}
+
+/// The contents of the first block that is not empty, whatever its label is. Its lines may be indented.
+pub fn first_block(bytes: &[u8]) -> Option<Vec<u8>> {
+    let text = String::from_utf8_lossy(bytes).lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let blocks = File::parse(text.as_bytes()).blocks.into_iter();
+    blocks.map(|block| block.contents).find(|contents| !contents.is_empty())
+}
+
+/// The certificates in one of the system's files, DER. Go ignores blocks with headers there.
+fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let blocks = File::parse(bytes).blocks.into_iter();
+    let plain = blocks.filter(|block| block.label == CERTIFICATE && block.headers.is_empty());
+    plain.map(|block| block.contents).collect()
+}
+
+/// The system's CAs in DER, not parsed. Files that cannot be read are skipped, so there may be none. Blocks.
+pub fn system_authorities() -> BTreeSet<Vec<u8>> {
+    let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+    let bundle = match variable("SSL_CERT_FILE") {
+        Some(path) => fs::read(path).ok(),
+        None => BUNDLES.iter().find_map(|path| fs::read(path).ok()),
+    };
+    let directories: Vec<PathBuf> = match variable("SSL_CERT_DIR") {
+        Some(list) => env::split_paths(&list).collect(),
+        None => DIRECTORIES.iter().map(PathBuf::from).collect(),
+    };
+    let entries = directories.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
+    // Most files have further names, which are links.
+    let paths: BTreeSet<PathBuf> = entries.filter_map(|it| it.path().canonicalize().ok()).collect();
+    let files = paths.iter().filter(|path| path.is_file()).filter_map(|path| fs::read(path).ok());
+    let texts = bundle.into_iter().chain(files);
+    texts.flat_map(|text| plain_certificates(&text)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignores_text_around_a_block() {
+        let text = b"a key\r\n-----BEGIN X Y-----\r\nAQ\r\nID\r\n-----END X Y-----\r\nmore";
+        assert_eq!(first_block(text), Some(vec![1, 2, 3]));
+        assert_eq!(first_block(b"-----BEGIN X-----\n!!\n-----END X-----\n"), None);
+        assert_eq!(first_block(b"-----BEGIN X-----\nAQID\n"), None);
+        assert_eq!(first_block(b" -----BEGIN X-----\n AQ==\n -----END X-----"), Some(vec![1]));
+        assert_eq!(first_block(b"AQID"), None);
+        assert_eq!(first_block(b""), None);
+    }
+}

@@ -1,0 +1,87 @@
+//! What nodes, events and requests share: paths, times, and the error of a malformed store.
+
+use std::fmt;
+
+use urd_base::rfc3339::Time;
+use urd_store::v2::{Node, Path};
+
+/// The directory with members and the cluster version.
+pub const CLUSTER: &str = "/0";
+/// The directory with clients' nodes.
+pub(super) const CLIENTS: &str = "/1";
+/// The directory with users and roles.
+pub(super) const AUTH: &str = "/2";
+
+/// `ExpireTime` of a node that never expires: Go's zero time.
+pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// An invalid store.
+#[derive(Debug, thiserror::Error)]
+#[error("v2's keys are not readable: {0}")]
+pub struct Malformed(String);
+
+impl Malformed {
+    pub(crate) fn new(what: impl fmt::Display) -> Self {
+        Self(what.to_string())
+    }
+}
+
+/// Whether an event only extended a node's life.
+pub type IsRefresh = bool;
+
+/// The kind of a node in etcd's store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Space {
+    /// A client's node or one of auth, with its path in Urd's store.
+    Store(Path),
+    /// One of etcd's own nodes, with its path below [`CLUSTER`].
+    Cluster(String),
+}
+
+impl Space {
+    /// `None` outside of the three directories.
+    pub fn of(path: &str) -> Option<Self> {
+        let below = |directory: &str| {
+            let rest = path.strip_prefix(directory)?;
+            (rest.is_empty() || rest.starts_with('/')).then_some(rest)
+        };
+        below(CLIENTS)
+            .map(|path| Self::Store(Path::new(path)))
+            .or_else(|| below(AUTH).map(|path| Self::Store(Path::auth(path))))
+            .or_else(|| below(CLUSTER).map(|path| Self::Cluster(path.to_owned())))
+    }
+}
+
+/// The path that a node of Urd's store has in etcd's.
+pub(super) fn etcd_path(path: &str) -> String {
+    // Paths of auth's nodes have the number of their directory before their first slash.
+    if path.starts_with('/') { format!("{CLIENTS}{path}") } else { format!("/{path}") }
+}
+
+/// Parses a time in JSON.
+pub(super) fn expiration(text: &str) -> Result<Option<i64>, Malformed> {
+    if text == NEVER {
+        return Ok(None);
+    }
+    let time = Time::parse(text).ok_or_else(|| Malformed::new(format!("{text:?} is no time")))?;
+    Ok(Some(time.0))
+}
+
+/// A node without its contents.
+pub(super) fn node(
+    key: String,
+    value: Option<String>,
+    expiration: Option<i64>,
+    indexes: [u64; 2],
+) -> Node {
+    let [created_index, modified_index] = indexes;
+    Node {
+        key,
+        dir: value.is_none(),
+        value: value.map(Into::into),
+        expiration,
+        modified_index,
+        created_index,
+        ..Node::default()
+    }
+}

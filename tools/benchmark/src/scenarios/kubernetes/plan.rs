@@ -1,0 +1,226 @@
+//! What all threads share: the flags, the operation of each request, and how objects are listed.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use clap::Args;
+use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::mvccpb::KeyValue;
+use urd_tools::flags::duration;
+use urd_tools::grpc::channel::Channel;
+use urd_tools::keys::prefix_end;
+
+use super::values::Values;
+use crate::args::{Amount, Common};
+use crate::generate::{below, mixed};
+use crate::scenarios::messages::get;
+use crate::scenarios::range::{INTERRUPTED, NO_RANGE_STREAM, Read, pages, stream};
+use crate::scenarios::site::Site;
+use crate::scenarios::watching::{Measure, WatchingArgs, Writes};
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct KubernetesArgs {
+    #[command(flatten)]
+    pub(crate) amount: Amount,
+    /// Weight of creations in the mix
+    #[arg(long, default_value_t = 10)]
+    create_weight: u32,
+    /// Weight of updates in the mix
+    #[arg(long, default_value_t = 60)]
+    update_weight: u32,
+    /// Weight of deletions in the mix
+    #[arg(long, default_value_t = 10)]
+    delete_weight: u32,
+    /// Weight of reads of one object in the mix
+    #[arg(long, default_value_t = 9)]
+    get_weight: u32,
+    /// Weight of lists of all objects in the mix
+    #[arg(long, default_value_t = 1)]
+    list_weight: u32,
+    /// Weight of creations of Event objects, which have leases, in the mix; 0 grants no lease
+    #[arg(long, default_value_t = 10)]
+    event_weight: u32,
+    /// Percentage of updates that have an outdated revision first
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=100))]
+    pub(super) conflict_percent: u64,
+    /// Number of objects before the load
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) objects: u64,
+    /// Bytes of an object. By default 1 to 20 KB, mostly small
+    #[arg(long)]
+    val_size: Option<u32>,
+    /// Prefix of the objects. API servers do not read the default one
+    #[arg(long, default_value = "/registry/benchmark/pods/")]
+    pub(super) prefix: String,
+    /// Prefix of the Event objects
+    #[arg(long, default_value = "/registry/benchmark/events/")]
+    pub(super) event_prefix: String,
+    /// Number of caches that list and watch the prefix, each over its own connection
+    #[arg(long, default_value_t = 3)]
+    pub(super) watchers: u64,
+    /// How often a cache requests the progress of its watch; 0 for never. etcd before 3.4.25 and 3.5.8 may report
+    /// progress before events that it covers, which is an error here
+    #[arg(long, default_value = "100ms", value_parser = duration)]
+    pub(super) progress_interval: Duration,
+    /// Interval of compactions, each up to the revision of the previous time; 0 for none
+    #[arg(long, default_value = "5m", value_parser = duration)]
+    pub(super) compaction_interval: Duration,
+    /// Maximum number of objects in a page of a list
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(i64).range(1..))]
+    page: i64,
+    /// List only over RangeStream, which etcd has since 3.7. By default clients list in pages, and every second cache
+    /// over RangeStream if the server has it
+    #[arg(long)]
+    list_stream: bool,
+    #[command(flatten)]
+    pub(super) watching: WatchingArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Create,
+    Update,
+    Delete,
+    Get,
+    List,
+    Record,
+}
+
+impl Operation {
+    pub(super) fn kind(self) -> &'static str {
+        match self {
+            Operation::Create => "create",
+            Operation::Update => "update",
+            Operation::Delete => "delete",
+            Operation::Get => "get",
+            Operation::List => "list",
+            Operation::Record => "record",
+        }
+    }
+}
+
+/// How all objects are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Listing {
+    Pages,
+    Stream,
+}
+
+pub(crate) struct Kubernetes {
+    pub(super) args: KubernetesArgs,
+    pub(super) clients: usize,
+    pub(super) seed: u64,
+    pub(super) values: Values,
+    /// Distinguishes the Event objects of this run from others.
+    pub(super) run: u128,
+    pub(super) writes: Arc<Writes>,
+    /// The revision after the objects were created.
+    pub(super) revision: AtomicI64,
+    /// The last revision that changed an object.
+    pub(super) newest: AtomicI64,
+}
+
+impl Kubernetes {
+    pub(crate) fn new(args: &KubernetesArgs, common: &Common) -> Result<Kubernetes, String> {
+        if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
+            return Err("--prefix must not be empty, nor begin --event-prefix".into());
+        }
+        let run = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let kubernetes = Kubernetes {
+            args: args.clone(),
+            clients: common.clients as usize,
+            seed: common.seed,
+            values: Values::new(common.seed, args.val_size),
+            run,
+            writes: Arc::new(Writes::new(1, Measure::FromAcknowledgement)),
+            revision: AtomicI64::new(0),
+            newest: AtomicI64::new(0),
+        };
+        match kubernetes.weights().iter().all(|(weight, _)| *weight == 0) {
+            true => Err("all weights of the mix are 0".into()),
+            false => Ok(kubernetes),
+        }
+    }
+
+    fn weights(&self) -> [(u32, Operation); 6] {
+        let args = &self.args;
+        [
+            (args.create_weight, Operation::Create),
+            (args.update_weight, Operation::Update),
+            (args.delete_weight, Operation::Delete),
+            (args.get_weight, Operation::Get),
+            (args.list_weight, Operation::List),
+            (args.event_weight, Operation::Record),
+        ]
+    }
+
+    /// The operation of request `number`, which depends on nothing else.
+    pub(super) fn operation(&self, number: u64) -> Operation {
+        let weights = self.weights();
+        let all = weights.iter().map(|(weight, _)| u64::from(*weight)).sum();
+        let mut drawn = below(mixed(self.seed, number), all);
+        for (weight, operation) in weights {
+            match drawn.checked_sub(weight.into()) {
+                Some(rest) => drawn = rest,
+                None => return operation,
+            }
+        }
+        unreachable!("invariant: what is drawn is below the sum of the weights")
+    }
+
+    pub(super) fn key(&self, number: u64) -> Bytes {
+        format!("{}object-{number:09}", self.args.prefix).into()
+    }
+
+    /// How clients list.
+    pub(super) fn listing(&self) -> Listing {
+        if self.args.list_stream { Listing::Stream } else { Listing::Pages }
+    }
+
+    /// A request for all objects of the prefix.
+    pub(super) fn list(&self, listing: Listing) -> RangeRequest {
+        let range_end = prefix_end(self.args.prefix.as_bytes());
+        let limit = if listing == Listing::Stream { 0 } else { self.args.page };
+        RangeRequest { range_end, limit, ..get(self.args.prefix.clone().into()) }
+    }
+
+    /// Whether a request failed because its revision has been compacted.
+    pub(super) fn is_compacted(error: &str) -> bool {
+        error.contains("required revision has been compacted")
+    }
+
+    /// Lists all objects over `channel`. Passes each to `take`.
+    pub(super) async fn list_with<T: Default>(
+        &self,
+        site: &Site,
+        channel: &Channel,
+        mut listing: Listing,
+        take: impl Fn(&mut T, KeyValue),
+    ) -> Result<(T, Read), String> {
+        let mut request = self.list(listing);
+        loop {
+            let mut taken = T::default();
+            let mut take = |pair| take(&mut taken, pair);
+            let read = match listing {
+                Listing::Stream => stream(site, channel, &request, &mut take).await,
+                Listing::Pages => pages(site, channel, &request, &mut take).await,
+            };
+            match read {
+                Ok(read) => return Ok((taken, read)),
+                Err(error) if error == INTERRUPTED => {}
+                // A compaction may overtake a list. Kubernetes' clients then read all objects in one response.
+                Err(error) if Self::is_compacted(&error) => {
+                    (listing, request) = (Listing::Pages, self.list(Listing::Stream));
+                }
+                Err(error) if !self.args.list_stream && error.starts_with(NO_RANGE_STREAM) => {
+                    (listing, request) = (Listing::Pages, self.list(Listing::Pages));
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+            site.count("lists-begun-anew", 1);
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The start of the threads: each creates an executor, connects, and waits for the others.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Barrier, OnceLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
+use urd_tools::grpc::dial::Dial;
+use urd_tools::grpc::transport::TransportError;
+use urd_tools::runtime::{self, Executor};
+
+use crate::arrivals::Arrivals;
+use crate::load::LinePlan;
+
+/// Connections that a thread makes at the same time. A listener's backlog is limited.
+const CONNECTING_MAX: usize = 64;
+
+/// Starts all threads at the same time.
+pub(crate) struct Gate {
+    barrier: Barrier,
+    /// A thread could not connect, so none starts.
+    failed: AtomicBool,
+    pub(crate) begin: OnceLock<Begin>,
+}
+
+/// Clocks at the start.
+#[derive(Clone, Copy)]
+pub(crate) struct Begin {
+    pub(crate) cpu: Duration,
+    pub(crate) unix_seconds: u64,
+}
+
+impl Gate {
+    pub(crate) fn new(threads: usize) -> Gate {
+        Gate {
+            barrier: Barrier::new(threads),
+            failed: AtomicBool::new(false),
+            begin: OnceLock::new(),
+        }
+    }
+
+    /// Reports that this thread cannot start.
+    pub(crate) fn fail(&self) {
+        self.failed.store(true, Ordering::SeqCst);
+        self.barrier.wait();
+    }
+
+    /// Waits for the other threads. Returns false if one failed.
+    pub(crate) fn pass(&self, arrivals: &Arrivals) -> bool {
+        self.barrier.wait();
+        if self.failed.load(Ordering::SeqCst) {
+            return false;
+        }
+        self.begin.get_or_init(|| {
+            let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            Begin { cpu: process_cpu(), unix_seconds: unix.as_secs() }
+        });
+        arrivals.start();
+        true
+    }
+}
+
+/// An executor. An error has its remedy.
+pub(crate) fn executor() -> Result<Executor, String> {
+    Executor::new().map_err(|error| error.to_string())
+}
+
+/// Makes all connections, many at the same time.
+pub(crate) async fn connect_all<T: 'static, F: Future<Output = Result<T, TransportError>>>(
+    plans: &[LinePlan],
+    connect: impl Fn(Dial) -> F + Clone + 'static,
+) -> Result<Vec<T>, String> {
+    let mut connected = Vec::with_capacity(plans.len());
+    for chunk in plans.chunks(CONNECTING_MAX) {
+        let begin = |plan: &LinePlan| {
+            let (connect, dial) = (connect.clone(), plan.dial.clone());
+            runtime::spawn_local(async move { connect(dial).await })
+        };
+        let connecting: Vec<_> = chunk.iter().map(begin).collect();
+        for connection in connecting {
+            connected.push(connection.await.map_err(|error| error.to_string())?);
+        }
+    }
+    Ok(connected)
+}
+
+/// User and system time of all threads, with those of the kernel's ring workers.
+pub(crate) fn process_cpu() -> Duration {
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
+}

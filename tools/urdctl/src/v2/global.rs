@@ -1,0 +1,143 @@
+//! The flags that all v2 commands share, and the forms of their errors.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use urd_tools::login::{Credentials, Secret};
+use urd_tools::tls::{ClientTls, HTTP_1, TlsFlags};
+
+use crate::discovery::Discovery;
+use crate::failure::Failure;
+use crate::{go, prompt};
+
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Global {
+    /// URLs of members, separated by commas; also as ETCDCTL_ENDPOINTS (by default `http://127.0.0.1:2379,http://127.0.0.1:4001`)
+    #[arg(long, global = true, default_value = "", hide_default_value = true)]
+    pub(super) endpoints: String,
+    /// An older name of --endpoints; also as ETCDCTL_ENDPOINT
+    #[arg(long, global = true, default_value = "", hide_default_value = true)]
+    endpoint: String,
+    /// The oldest name of --endpoints; also as ETCDCTL_PEERS
+    #[arg(short = 'C', long, global = true, default_value = "", hide_default_value = true)]
+    peers: String,
+    /// Print requests on standard error
+    #[arg(long, global = true)]
+    pub(super) debug: bool,
+    /// Use only the given endpoints, not all that the members advertise
+    #[arg(long, global = true)]
+    pub(super) no_sync: bool,
+    /// Output format: simple, extended or json
+    #[arg(short, long, global = true, default_value = "simple", value_name = "FORMAT")]
+    pub(super) output: String,
+    /// `NAME[:PASSWORD]` to authenticate with; also as ETCDCTL_USERNAME
+    #[arg(
+        short,
+        long,
+        global = true,
+        default_value = "",
+        hide_default_value = true,
+        value_name = "NAME"
+    )]
+    username: Secret,
+    /// Timeout for connecting to a member, and for its response
+    #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
+    pub(super) timeout: Duration,
+    /// Timeout of a command, except watches
+    #[arg(long, global = true, default_value = "5s", value_parser = go::duration, value_name = "TIME")]
+    pub(super) total_timeout: Duration,
+    /// Client certificate, PEM; also as ETCDCTL_CERT_FILE
+    #[arg(long, global = true, value_name = "FILE")]
+    cert_file: Option<PathBuf>,
+    /// Private key of --cert-file, PEM; also as ETCDCTL_KEY_FILE
+    #[arg(long, global = true, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Certificates of the CAs to trust, PEM; also as ETCDCTL_CA_FILE
+    #[arg(long, global = true, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Domain whose SRV records name the members, instead of --endpoints; also as ETCDCTL_DISCOVERY_SRV
+    #[arg(short = 'D', long, global = true, value_name = "DOMAIN")]
+    discovery_srv: Option<String>,
+    /// Accept members without TLS, and certificates that do not name the domain
+    #[arg(long, global = true)]
+    insecure_discovery: bool,
+    /// Print the version of urdctl
+    #[arg(short, long)]
+    version: bool,
+    /// API version: 3 (gRPC) or 2 (HTTP); also as ETCDCTL_API
+    #[arg(long = "api", global = true, default_value = "2", value_name = "VERSION")]
+    _api: String,
+}
+
+impl Global {
+    fn discovery(&self) -> Option<Discovery> {
+        let variable = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
+        let domain = self.discovery_srv.clone().or_else(variable)?;
+        let (name, is_insecure) = (String::new(), self.insecure_discovery);
+        (!domain.is_empty()).then_some(Discovery { domain, name, is_insecure })
+    }
+
+    /// Endpoints from DNS, or else from the flags.
+    pub(super) fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        match self.discovery() {
+            Some(discovery) => {
+                discovery.endpoints().map_err(|reason| Failure::with_code(1, reason))
+            }
+            None => Ok(self.given_endpoints()),
+        }
+    }
+
+    /// From the flags, the newest name first, each before its variable.
+    fn given_endpoints(&self) -> Vec<String> {
+        let variable = |name: &str| std::env::var(name).unwrap_or_default();
+        let given = [
+            self.endpoints.clone(),
+            variable("ETCDCTL_ENDPOINTS"),
+            self.endpoint.clone(),
+            variable("ETCDCTL_ENDPOINT"),
+            self.peers.clone(),
+            variable("ETCDCTL_PEERS"),
+        ];
+        let given = given.into_iter().find(|endpoints| !endpoints.is_empty());
+        let given =
+            given.unwrap_or_else(|| "http://127.0.0.1:2379,http://127.0.0.1:4001".to_owned());
+        given.split(',').map(|endpoint| endpoint.trim().to_owned()).collect()
+    }
+
+    /// TLS from the flags or their variables.
+    pub(super) fn tls(&self) -> Result<ClientTls, Failure> {
+        let file = |flag: &Option<PathBuf>, variable: &str| {
+            let variable = std::env::var_os(variable).map(PathBuf::from);
+            flag.clone().or(variable).filter(|path| !path.as_os_str().is_empty())
+        };
+        let flags = TlsFlags {
+            ca_file: file(&self.ca_file, "ETCDCTL_CA_FILE"),
+            cert_file: file(&self.cert_file, "ETCDCTL_CERT_FILE"),
+            key_file: file(&self.key_file, "ETCDCTL_KEY_FILE"),
+            domain: self.discovery().and_then(|discovery| discovery.required_name()),
+            ..TlsFlags::default()
+        };
+        flags.load(HTTP_1).map_err(|error| Failure::with_code(1, error))
+    }
+
+    pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
+        let variable = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
+        let user = if self.username.is_empty() { variable() } else { self.username.clone() };
+        let ask = || prompt::password("Password: ").map_err(|failure| failure.code(1));
+        Credentials::of_user(&user, &Secret::default(), ask)
+    }
+}
+
+/// An error that etcdctl 3.4 prints without `Error:`, with exit code 1.
+pub(super) fn plain_error(text: impl std::fmt::Display) -> Failure {
+    eprintln!("{text}");
+    Failure::silent(1)
+}
+
+/// Wrong arguments.
+pub(super) fn wrong(text: &str) -> Failure {
+    // etcdctl prints two spaces after the colon.
+    Failure::with_code(1, format!(" {text}"))
+}
