@@ -51,6 +51,9 @@ pub trait Surroundings {
 
     /// The other members.
     fn peers(&self) -> Vec<MemberId>;
+    /// Whether the others may still be electing a leader, for instance in place of this member. The repair waits for it meanwhile:
+    /// only a leader keeps the entries after its snapshot, and without them a second snapshot follows.
+    fn expects_leader(&self) -> bool;
     /// `None` if the peer does not have it, or does not respond.
     fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
     /// Receives the snapshot that `peer` has offered. An error says why none has arrived.
@@ -121,7 +124,11 @@ impl<D: Disk> Repair<D> {
     /// Asks each other member once for what is missing. After a success the member can start.
     pub async fn attempt(&mut self, around: &impl Surroundings<Disk = D>) -> Result<(), Setback> {
         self.fill_log(around).await;
-        if self.needs_snapshot() && !self.fetch_snapshot(around).await? {
+        let expects_leader = around.expects_leader();
+        if self.needs_snapshot()
+            && !self.fetch_snapshot(around, expects_leader).await?
+            && !expects_leader
+        {
             self.rebuild(around).await?;
             self.fill_log(around).await;
         }
@@ -166,8 +173,12 @@ impl<D: Disk> Repair<D> {
     async fn fetch_snapshot(
         &mut self,
         around: &impl Surroundings<Disk = D>,
+        expects_leader: bool,
     ) -> Result<bool, Setback> {
-        let rounds = self.findings.log.snapshots();
+        let mut rounds = self.findings.log.snapshots();
+        rounds.retain(|it| {
+            !(expects_leader && matches!(it, Wanted::Snapshot { of_leader: false, .. }))
+        });
         for (wanted, peer) in
             rounds.into_iter().flat_map(|it| std::iter::repeat(it).zip(around.peers()))
         {

@@ -50,6 +50,8 @@ const RETRY: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Attempts that fail for so long are not logged: the other members may be electing a leader.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
+/// Election timeouts for which a repair waits for a leader, before it turns to other members.
+const LEADER_WAIT: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether a former process has left a marker.
@@ -170,7 +172,9 @@ impl Session {
         let transport = Transport::start(self.options.clone(), Rc::clone(&service) as _);
         let accepting = peer_port::accept_all(listeners, &transport, None);
         let (own, state_dir) = (self.options.member, self.config.state_dir());
-        let around = Around { own, transport, service, disk, state_dir, peers: RefCell::default() };
+        let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
+        let peers = RefCell::default();
+        let around = Around { own, transport, service, disk, state_dir, peers, leader_due };
         around.set_members(&self.members);
         let mut warn_at = begun + WARNING_DELAY;
         let ended = loop {
@@ -281,6 +285,8 @@ struct Around {
     disk: runtime::Disk,
     state_dir: PathBuf,
     peers: RefCell<Vec<MemberId>>,
+    /// When the other members have elected a leader, if they can.
+    leader_due: Instant,
 }
 
 impl Around {
@@ -308,6 +314,11 @@ impl Surroundings for Around {
 
     fn peers(&self) -> Vec<MemberId> {
         self.peers.borrow().clone()
+    }
+
+    fn expects_leader(&self) -> bool {
+        // A single other member is no majority.
+        self.peers.borrow().len() > 1 && Instant::now() < self.leader_due
     }
 
     async fn request(&self, peer: MemberId, wanted: Wanted) -> Option<Bytes> {

@@ -121,6 +121,11 @@ impl Surroundings for Mailbox {
         self.state.borrow().peers.clone()
     }
 
+    /// A snapshot of any member is the harder case.
+    fn expects_leader(&self) -> bool {
+        false
+    }
+
     async fn request(&self, peer: MemberId, mut wanted: Wanted) -> Option<Bytes> {
         if self.takes_any_snapshot && wanted == Wanted::FreshSnapshot {
             wanted = Wanted::Snapshot { floor: Index(0), of_leader: false };

@@ -157,6 +157,30 @@ async fn a_start_repairs_damaged_and_missing_files_under_load() {
     assert_whole(&mut cluster).await;
 }
 
+/// Only a leader keeps the entries after its snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_leader_waits_for_the_snapshot_of_the_next() {
+    if only_urd(REASON) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    fill(&cluster).await;
+    write_files(&cluster);
+    let hurt = cluster.wait_for_leader().await;
+    let others: Vec<_> = cluster.names().into_iter().filter(|name| *name != hurt).collect();
+    cluster.kill(&hurt);
+    // One other member responds, and cannot be elected.
+    cluster.kill(&others[0]);
+    std::fs::remove_dir_all(cluster.data(&hurt).join("member/urd/tree")).expect("remove");
+    cluster.launch_with(&hurt, &["--election-timeout=50000"]);
+    wait_for("the warning", SETTLE_TIMEOUT, || {
+        cluster.log(&hurt).contains("the repair waits").then_some(())
+    });
+    cluster.launch(&others[0]);
+    await_repairs(&cluster, &hurt, 1);
+    assert_whole(&mut cluster).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn different_damage_on_all_members_is_repaired() {
     if only_urd(REASON) {
