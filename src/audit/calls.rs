@@ -7,7 +7,7 @@ use urd_store::auth::Caller;
 
 use super::AuditLog;
 use super::changes;
-use super::queue::{Actor, AuditedRequest, Outcome, Record};
+use super::record::{Actor, AuditedRequest, Outcome, Record};
 use crate::api::observed::{End, Observed, Observer};
 use crate::api::{Call, Method};
 
@@ -130,6 +130,6 @@ impl Observer for Entry {
                 None => return,
             }
         };
-        log.0.push(Record::new(actor, request, outcome));
+        log.push(Record::new(actor, request, outcome));
     }
 }

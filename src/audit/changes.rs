@@ -155,7 +155,7 @@ fn add_administration(
             fields.text("role", &request.role);
             add_range(fields, &request.key, &request.range_end);
         }
-        // The others have no fields.
+        // The lines of all other methods have no fields.
         _ => {}
     }
     Ok(())

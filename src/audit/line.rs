@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, Utc};
 
 use super::changes;
-use super::queue::{AuditedRequest, Outcome, Record};
+use super::record::{AuditedRequest, Outcome, Record};
 
 /// The fields of a JSON object, without its braces.
 #[derive(Debug, Default)]

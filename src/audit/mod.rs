@@ -8,53 +8,36 @@
 //! Values and passwords are left out.
 //!
 //! [`calls`] follows the calls of gRPC and of the gateway, [`requests`] those of the v2 API. They record the request as it came;
-//! a thread decodes it (`changes`), formats the line (`line`), and writes it (`queue`). Nobody waits for that thread: if it does
+//! a thread decodes it (`changes`), formats the line (`line`), and writes it (`writer`). Nobody waits for that thread: if it does
 //! not keep up, or the file cannot be written, lines are lost, counted, and reported in the file.
 
 pub mod calls;
 mod changes;
 mod line;
-mod queue;
+mod record;
 pub mod requests;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use urd_base::ownership;
 
-use self::queue::Queue;
-use crate::logging::{FileSink, Rotation};
+use self::record::Record;
+pub use self::writer::Status;
+use self::writer::{QUEUED_BYTES_MAX, Writer};
+use crate::logging::{FileSink, Queue, Rotation};
 
 /// How long the end of the process waits until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Counters for the metrics.
-#[derive(Debug, Default)]
-pub struct Status {
-    written: AtomicU64,
-    lost: AtomicU64,
-}
-
-impl Status {
-    /// Lines written to the file.
-    pub fn written(&self) -> u64 {
-        self.written.load(Relaxed)
-    }
-
-    /// Lines that are missing in the file.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Relaxed)
-    }
-}
-
 /// The audit log of a member. All shards share it.
 #[derive(Debug)]
-pub struct AuditLog(Queue);
+pub struct AuditLog(Arc<Queue<Record>>);
 
 impl AuditLog {
     /// Opens the file for appending, and starts the thread that writes to it. `begin` is called first on the thread.
@@ -69,8 +52,17 @@ impl AuditLog {
     ) -> Result<Arc<Self>, OpenError> {
         let failed = |error| OpenError { path: path.to_owned(), error };
         let sink = FileSink::open(path, rotation).map_err(failed)?;
-        let queue = Queue::start(path.to_owned(), sink, status, begin).map_err(failed)?;
-        Ok(Arc::new(Self(queue)))
+        let writer = Writer::new(path.to_owned(), sink, status);
+        let queue = Queue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
+            begin();
+            writer.run(queue);
+        });
+        Ok(Arc::new(Self(queue.map_err(failed)?)))
+    }
+
+    /// Queues a record, or counts it as lost if the queue is full.
+    fn push(&self, record: Record) {
+        self.0.push(record.bytes(), |records| records.push(record));
     }
 
     /// Waits a moment until the last lines are written.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request as HttpRequest, Response};
 
 use super::AuditLog;
-use super::queue::{Actor, AuditedRequest, Outcome, Record};
+use super::record::{Actor, AuditedRequest, Outcome, Record};
 use crate::api::{Body, Client, v2};
 
 /// A request without an outcome. If it is dropped, the client has gone, and the change may have been made.
@@ -52,7 +52,7 @@ impl Entry {
     fn push(&mut self, outcome: Outcome) {
         if let Some((actor, request)) = self.request.take() {
             let actor = Actor { user: self.user.0.get().cloned(), ..actor };
-            self.log.0.push(Record::new(actor, request, outcome));
+            self.log.push(Record::new(actor, request, outcome));
         }
     }
 }

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request as Operation;
 
-use super::queue::{Actor, AuditedRequest, Outcome, QUEUED_BYTES_MAX, Record};
+use super::record::{Actor, AuditedRequest, Outcome, Record};
+use super::writer::QUEUED_BYTES_MAX;
 use super::{AuditLog, Status, line};
 use crate::api::Method;
 
@@ -124,7 +125,7 @@ fn start(path: &Path) -> (Arc<AuditLog>, Arc<Status>) {
 
 fn push(log: &AuditLog, bytes: usize) {
     let request = AuditedRequest::V2(http::Method::PUT, "x".repeat(bytes));
-    log.0.push(Record::new(Actor::default(), request, Outcome::DoneV2(1)));
+    log.push(Record::new(Actor::default(), request, Outcome::DoneV2(1)));
 }
 
 #[test]

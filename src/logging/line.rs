@@ -12,7 +12,8 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::Context;
 
 use super::options::Format;
-use super::queue::{LogQueue, Loss};
+use super::sink::Loss;
+use super::writer::LogQueue;
 
 /// Returns the line that reports `lost` missing lines.
 pub(super) fn of_lost_lines(format: Format, lost: u64, loss: &Loss) -> String {

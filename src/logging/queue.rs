@@ -1,186 +1,96 @@
-//! A bounded queue of log lines, and the thread that writes them to the outputs.
+//! A bounded queue with a thread that writes its items: the lines of the log, or the records of the audit log.
 //!
-//! Shards only append to a buffer, so a slow disk or a full pipe does not block them. If the buffer is full, lines are
-//! dropped, and a later line reports their number.
-//!
-//! If an output fails, for example because its disk is full, it misses lines that the other outputs get. Once it works
-//! again, it first gets a line with the number of missing lines. An output that blocks, such as a full pipe, delays the
-//! other outputs, because one thread writes to all of them.
+//! Shards only append to a buffer, so a slow disk or a full pipe does not block them. The thread takes all items at once.
 
-use std::io::{self, Write};
-use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{io, mem, thread};
 
-/// Size of the buffer: about five thousand lines.
-pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
-
-/// Why lines are missing.
+/// Items that wait for a writer thread, bounded in bytes. A full queue drops new items, and counts them.
 #[derive(Debug)]
-pub(super) enum Loss {
-    /// The buffer was full, because the outputs are slower than the logging threads.
-    TooSlow,
-    /// An output returned an error.
-    Refused(io::Error),
+pub struct Queue<T> {
+    bytes_max: usize,
+    state: Mutex<State<T>>,
+    /// Notified whenever `is_busy` changes.
+    changed: Condvar,
 }
 
-/// Sends lines to the writing thread. Clones share one buffer.
-#[derive(Clone)]
-pub(super) struct LogQueue {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    state: Mutex<State>,
-    /// Notified when lines are queued.
-    filled: Condvar,
-    /// Notified when lines were written.
-    drained: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    queued: Vec<u8>,
+#[derive(Debug)]
+struct State<T> {
+    items: Vec<T>,
+    /// Bytes that were pushed and not released yet.
+    bytes: usize,
+    /// Pushes that found the queue full since the last [`Queue::take`].
     lost: u64,
-    /// Whether the thread is writing lines that it took out of `queued`.
-    is_writing: bool,
+    /// Set by a push, and cleared when the thread has written everything.
+    is_busy: bool,
 }
 
-impl LogQueue {
-    /// Starts the thread that writes to the outputs. `lost_line` returns the line that reports missing lines.
-    pub(super) fn start(
-        outputs: Vec<Box<dyn Write + Send>>,
-        lost_line: impl Fn(u64, &Loss) -> String + Send + 'static,
-    ) -> io::Result<LogQueue> {
-        let queue = LogQueue {
-            shared: Arc::new(Shared {
-                state: Mutex::default(),
-                filled: Condvar::new(),
-                drained: Condvar::new(),
-            }),
-        };
-        let shared = Arc::clone(&queue.shared);
-        let outputs = outputs.into_iter().map(Sink::new).collect();
-        thread::Builder::new()
-            .name("log".to_owned())
-            .spawn(move || shared.write_forever(outputs, lost_line))?;
+impl<T: Send + 'static> Queue<T> {
+    /// Starts a thread with this name that runs `write`, which calls [`Queue::take`] in a loop.
+    pub fn start(
+        name: &str,
+        bytes_max: usize,
+        write: impl FnOnce(&Self) + Send + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let state = Mutex::new(State { items: Vec::new(), bytes: 0, lost: 0, is_busy: false });
+        let queue = Arc::new(Self { bytes_max, state, changed: Condvar::new() });
+        let shared = Arc::clone(&queue);
+        thread::Builder::new().name(name.to_owned()).spawn(move || write(&shared))?;
         Ok(queue)
     }
 
-    /// Queues a line that ends with a line break, or counts it as lost.
-    pub(super) fn push(&self, line: &str) {
-        let mut state = self.shared.lock();
-        if state.queued.len() + line.len() > QUEUED_BYTES_MAX {
+    /// Lets `append` add items that take `bytes`, or counts one loss if they do not fit.
+    pub fn push(&self, bytes: usize, append: impl FnOnce(&mut Vec<T>)) {
+        let mut state = self.lock();
+        if state.bytes + bytes > self.bytes_max {
             state.lost += 1;
         } else {
-            state.queued.extend_from_slice(line.as_bytes());
+            state.bytes += bytes;
+            append(&mut state.items);
         }
+        let was_busy = mem::replace(&mut state.is_busy, true);
         drop(state);
-        self.shared.filled.notify_one();
+        if !was_busy {
+            self.changed.notify_all();
+        }
     }
 
-    /// Waits until all queued lines are written. Returns false if that takes longer than `timeout`.
-    pub(super) fn flush(&self, timeout: Duration) -> bool {
-        let state = self.shared.lock();
-        let busy = |state: &mut State| !state.queued.is_empty() || state.is_writing;
-        let wait = self.shared.drained.wait_timeout_while(state, timeout, busy);
+    /// Waits until all items are written. Returns false if that takes longer than `timeout`.
+    pub fn flush(&self, timeout: Duration) -> bool {
+        let wait = self.changed.wait_timeout_while(self.lock(), timeout, |state| state.is_busy);
         let (_state, result) = wait.unwrap_or_else(PoisonError::into_inner);
         !result.timed_out()
     }
-}
 
-impl Shared {
+    /// Waits for a push, and swaps all items with the empty `batch`. Returns the number of lost pushes. The items of the call
+    /// before must be written. An idle thread first sleeps for `gather`, so that a busy shard seldom has to wake it.
+    pub fn take(&self, batch: &mut Vec<T>, gather: Duration) -> u64 {
+        let mut state = self.lock();
+        if state.items.is_empty() && state.lost == 0 {
+            state.is_busy = false;
+            self.changed.notify_all();
+            drop(self.changed.wait_while(state, |state| !state.is_busy));
+            thread::sleep(gather);
+            state = self.lock();
+        }
+        mem::swap(batch, &mut state.items);
+        mem::take(&mut state.lost)
+    }
+
+    /// Stops counting `bytes` of taken items against the bound.
+    pub fn release(&self, bytes: usize) {
+        self.lock().bytes -= bytes;
+    }
+
+    /// Bytes that count against the bound.
+    #[cfg(test)]
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
     /// Ignores a poisoned lock: the state is consistent after every statement.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn write_forever(&self, mut outputs: Vec<Sink>, lost_line: impl Fn(u64, &Loss) -> String) {
-        let mut batch = Vec::new();
-        loop {
-            let idle = |state: &mut State| state.queued.is_empty() && state.lost == 0;
-            let wait = self.filled.wait_while(self.lock(), idle);
-            let mut state = wait.unwrap_or_else(PoisonError::into_inner);
-            mem::swap(&mut batch, &mut state.queued);
-            let lost = mem::take(&mut state.lost);
-            state.is_writing = true;
-            drop(state);
-
-            if lost > 0 {
-                batch.extend_from_slice(lost_line(lost, &Loss::TooSlow).as_bytes());
-            }
-            for output in &mut outputs {
-                output.write(&batch, &lost_line);
-            }
-            batch.clear();
-
-            self.lock().is_writing = false;
-            self.drained.notify_all();
-        }
-    }
-}
-
-/// An output, and the lines that it misses.
-pub(super) struct Sink {
-    output: Box<dyn Write + Send>,
-    /// Lines that could not be written since the last successful write.
-    lost: u64,
-    reason: Loss,
-    /// Whether the last line was only written in part.
-    is_in_line: bool,
-}
-
-impl Sink {
-    pub(super) fn new(output: Box<dyn Write + Send>) -> Self {
-        Self { output, lost: 0, reason: Loss::TooSlow, is_in_line: false }
-    }
-
-    /// Writes `lines`. If lines are missing before them, it first writes a line that reports their number. Returns how many of
-    /// `lines` are lost.
-    pub(super) fn write(&mut self, lines: &[u8], lost_line: &impl Fn(u64, &Loss) -> String) -> u64 {
-        if self.lost > 0 {
-            let mut line = lost_line(self.lost, &self.reason);
-            if self.is_in_line {
-                line.insert(0, '\n');
-            }
-            if !self.write_part(line.as_bytes()).is_empty() {
-                let lost = count_lines(lines);
-                self.lost += lost;
-                return lost;
-            }
-            self.lost = 0;
-        }
-        self.lost = count_lines(self.write_part(lines));
-        self.lost
-    }
-
-    /// Writes bytes until the output returns an error. Returns the unwritten rest.
-    fn write_part<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
-        while !bytes.is_empty() {
-            let written = match self.output.write(bytes) {
-                Ok(0) => Err(io::ErrorKind::WriteZero.into()),
-                other => other,
-            };
-            match written {
-                Ok(length) => {
-                    let (written, rest) = bytes.split_at(length.min(bytes.len()));
-                    self.is_in_line = !written.ends_with(b"\n");
-                    bytes = rest;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.reason = Loss::Refused(error);
-                    return bytes;
-                }
-            }
-        }
-        // The standard library buffers standard output.
-        self.output.flush().ok();
-        bytes
-    }
-}
-
-fn count_lines(bytes: &[u8]) -> u64 {
-    bytes.iter().map(|byte| u64::from(*byte == b'\n')).sum()
 }

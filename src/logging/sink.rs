@@ -1,14 +1,21 @@
-//! A file for lines that are not part of the log, such as those of the audit log.
+//! Outputs that go on after an error. Once an output works again, it first gets a line with the number of missing lines.
 
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 
 use super::file::{LogFile, PRIVATE};
 use super::options::Rotation;
-use super::queue::{Loss, Sink};
 
-/// Appends to a file, which is rotated like log files. After an error it goes on, and reports in the file how many lines are
-/// missing.
+/// Why lines are missing.
+#[derive(Debug)]
+pub(super) enum Loss {
+    /// The buffer was full, because the outputs are slower than the logging threads.
+    TooSlow,
+    /// An output returned an error.
+    Refused(io::Error),
+}
+
+/// Appends lines that are not part of the log, such as those of the audit log, to a file that is rotated like log files.
 pub struct FileSink(Sink);
 
 impl FileSink {
@@ -24,4 +31,68 @@ impl FileSink {
             Loss::TooSlow => lost_line(lost, &io::ErrorKind::TimedOut.into()),
         })
     }
+}
+
+/// An output, and the lines that it misses.
+pub(super) struct Sink {
+    output: Box<dyn Write + Send>,
+    /// Lines that could not be written since the last successful write.
+    lost: u64,
+    reason: Loss,
+    /// Whether the last line was only written in part.
+    is_in_line: bool,
+}
+
+impl Sink {
+    pub(super) fn new(output: Box<dyn Write + Send>) -> Self {
+        Self { output, lost: 0, reason: Loss::TooSlow, is_in_line: false }
+    }
+
+    /// Writes `lines`. If lines are missing before them, it first writes a line that reports their number. Returns how many of
+    /// `lines` are lost.
+    pub(super) fn write(&mut self, lines: &[u8], lost_line: &impl Fn(u64, &Loss) -> String) -> u64 {
+        if self.lost > 0 {
+            let mut line = lost_line(self.lost, &self.reason);
+            if self.is_in_line {
+                line.insert(0, '\n');
+            }
+            if !self.write_part(line.as_bytes()).is_empty() {
+                let lost = count_lines(lines);
+                self.lost += lost;
+                return lost;
+            }
+            self.lost = 0;
+        }
+        self.lost = count_lines(self.write_part(lines));
+        self.lost
+    }
+
+    /// Writes bytes until the output returns an error. Returns the unwritten rest.
+    fn write_part<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
+        while !bytes.is_empty() {
+            let written = match self.output.write(bytes) {
+                Ok(0) => Err(io::ErrorKind::WriteZero.into()),
+                other => other,
+            };
+            match written {
+                Ok(length) => {
+                    let (written, rest) = bytes.split_at(length.min(bytes.len()));
+                    self.is_in_line = !written.ends_with(b"\n");
+                    bytes = rest;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    self.reason = Loss::Refused(error);
+                    return bytes;
+                }
+            }
+        }
+        // The standard library buffers standard output.
+        self.output.flush().ok();
+        bytes
+    }
+}
+
+fn count_lines(bytes: &[u8]) -> u64 {
+    bytes.iter().map(|byte| u64::from(*byte == b'\n')).sum()
 }

@@ -10,7 +10,7 @@ use tracing::{debug, error, info, warn};
 use tracing_subscriber::layer::SubscriberExt;
 
 use super::line::Lines;
-use super::queue::{LogQueue, QUEUED_BYTES_MAX};
+use super::writer::{LogQueue, QUEUED_BYTES_MAX};
 use super::{Format, Level, Output};
 
 /// Longer than any of these tests takes.

@@ -1,0 +1,103 @@
+//! The thread that formats the queued records, and writes them to the file.
+
+use std::mem;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use super::line;
+use super::record::Record;
+use crate::logging::{FileSink, Queue};
+
+/// Memory for records that are not written yet: tens of thousands.
+pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// How long the thread gathers records.
+const GATHER: Duration = Duration::from_millis(10);
+/// Bytes of lines that are written at once.
+const WRITE_BYTES: usize = 256 << 10;
+/// Pause between two warnings in the member's log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Counters for the metrics.
+#[derive(Debug, Default)]
+pub struct Status {
+    written: AtomicU64,
+    lost: AtomicU64,
+}
+
+impl Status {
+    /// Lines written to the file.
+    pub fn written(&self) -> u64 {
+        self.written.load(Relaxed)
+    }
+
+    /// Lines that are missing in the file.
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
+    }
+}
+
+/// The state of the thread that writes the audit log.
+pub(super) struct Writer {
+    path: PathBuf,
+    sink: FileSink,
+    status: Arc<Status>,
+    /// When the last warning was logged.
+    warned: Option<Instant>,
+    /// Lines to write.
+    text: String,
+}
+
+impl Writer {
+    pub(super) fn new(path: PathBuf, sink: FileSink, status: Arc<Status>) -> Self {
+        Self { path, sink, status, warned: None, text: String::new() }
+    }
+
+    pub(super) fn run(mut self, queue: &Queue<Record>) {
+        loop {
+            let (mut records, mut bytes) = (Vec::new(), 0);
+            let lost = queue.take(&mut records, GATHER);
+            for record in records {
+                bytes += record.bytes();
+                line::write(&mut self.text, &record);
+                if self.text.len() >= WRITE_BYTES {
+                    self.write();
+                    queue.release(mem::take(&mut bytes));
+                }
+            }
+            if lost > 0 {
+                line::write_lost(&mut self.text, lost, None);
+                self.record_lost(lost, "it is written too slowly");
+            }
+            self.write();
+            queue.release(bytes);
+        }
+    }
+
+    fn write(&mut self) {
+        if self.text.is_empty() {
+            return;
+        }
+        let lines = self.text.bytes().filter(|byte| *byte == b'\n').count() as u64;
+        let lost = self.sink.write(self.text.as_bytes(), |lost, error| {
+            let mut text = String::new();
+            line::write_lost(&mut text, lost, Some(error));
+            text
+        });
+        self.text.clear();
+        self.status.written.fetch_add(lines.saturating_sub(lost), Relaxed);
+        if lost > 0 {
+            self.record_lost(lost, "the file cannot be written");
+        }
+    }
+
+    fn record_lost(&mut self, lost: u64, reason: &str) {
+        self.status.lost.fetch_add(lost, Relaxed);
+        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+            self.warned = Some(Instant::now());
+            let path: &Path = &self.path;
+            tracing::warn!(path = %path.display(), lost, reason, "lines of the audit log are lost");
+        }
+    }
+}

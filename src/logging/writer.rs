@@ -1,0 +1,52 @@
+//! The thread that writes the lines of the log to its outputs.
+//!
+//! If the [`Queue`] is full, lines are dropped, and a later line reports their number. If an output fails, for example because
+//! its disk is full, it misses lines that the other outputs get. An output that blocks, such as a full pipe, delays the other
+//! outputs, because one thread writes to all of them.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::queue::Queue;
+use super::sink::{Loss, Sink};
+
+/// Most bytes that wait while the thread writes earlier ones: about five thousand lines.
+pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
+
+/// Sends lines to the writing thread. Clones share one buffer.
+#[derive(Clone)]
+pub(super) struct LogQueue(Arc<Queue<u8>>);
+
+impl LogQueue {
+    /// Starts the thread that writes to the outputs. `lost_line` returns the line that reports missing lines.
+    pub(super) fn start(
+        outputs: Vec<Box<dyn Write + Send>>,
+        lost_line: impl Fn(u64, &Loss) -> String + Send + 'static,
+    ) -> io::Result<Self> {
+        let mut outputs: Vec<_> = outputs.into_iter().map(Sink::new).collect();
+        let mut batch = Vec::new();
+        let write = move |queue: &Queue<u8>| loop {
+            let lost = queue.take(&mut batch, Duration::ZERO);
+            queue.release(batch.len());
+            if lost > 0 {
+                batch.extend_from_slice(lost_line(lost, &Loss::TooSlow).as_bytes());
+            }
+            for output in &mut outputs {
+                output.write(&batch, &lost_line);
+            }
+            batch.clear();
+        };
+        Queue::start("log", QUEUED_BYTES_MAX, write).map(Self)
+    }
+
+    /// Queues a line that ends with a line break, or counts it as lost.
+    pub(super) fn push(&self, line: &str) {
+        self.0.push(line.len(), |queued| queued.extend_from_slice(line.as_bytes()));
+    }
+
+    /// Waits until all queued lines are written. Returns false if that takes longer than `timeout`.
+    pub(super) fn flush(&self, timeout: Duration) -> bool {
+        self.0.flush(timeout)
+    }
+}
