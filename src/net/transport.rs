@@ -8,15 +8,14 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use nix::errno::Errno;
-use nix::sys::socket::{MsgFlags, recv};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
 
 use super::Stream;
 use super::connections::{Connections, Control};
@@ -138,19 +137,20 @@ impl Transport {
     /// Looks at the socket until bytes arrive, with the whole thread, for `time` at most. `take` gets the bytes. Returns whether
     /// there were any. Only without TLS.
     pub(super) fn wait(&self, time: Duration, take: impl FnOnce(&[u8])) -> bool {
-        let socket = self.inner.borrow().stream.inner().as_raw_fd();
         let begun = Instant::now();
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             loop {
-                match recv(socket, buffer, MsgFlags::MSG_DONTWAIT) {
-                    Ok(received) if received > 0 => {
+                let flags = RecvFlags::DONTWAIT;
+                let result = recv(self.inner.borrow().stream.inner(), &mut buffer[..], flags);
+                match result {
+                    Ok((received, _)) if received > 0 => {
                         self.control.on_received(self.connections.tick());
                         add(&self.connections.statistics().received_bytes, received as u64);
                         take(buffer.get(..received).unwrap_or_default());
                         return true;
                     }
                     // The client may need this CPU.
-                    Err(Errno::EAGAIN) if begun.elapsed() < time => std::thread::yield_now(),
+                    Err(Errno::AGAIN) if begun.elapsed() < time => std::thread::yield_now(),
                     // The next poll finds the end or the error again.
                     _ => return false,
                 }

@@ -7,10 +7,12 @@ use std::fs;
 use std::io;
 use std::sync::OnceLock;
 
-use io_uring::{IoUring, Probe, opcode};
 use rustix::io::Errno;
+use rustix::io_uring::IoringOp;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
+
+use super::rings::TrialRing;
 
 /// The least that glommio needs for an executor.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
@@ -147,20 +149,19 @@ pub fn choice() -> &'static Choice {
 
 /// Makes as many rings as the executors will: some kernels count them as locked memory, together for all processes of a user.
 fn check_rings(executors: usize) -> Result<(), NoRing> {
-    let ring = IoUring::new(RING_ENTRIES)?;
-    let mut probe = Probe::new();
+    let ring = TrialRing::new(RING_ENTRIES)?;
     // Each of these system calls may be forbidden separately.
-    ring.submitter().register_probe(&mut probe).map_err(|error| match error.kind() {
+    let newest = [IoringOp::Recv, IoringOp::Openat, IoringOp::Statx];
+    let is_supported = ring.supports(&newest).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => NoRing::TooOld,
         _ => error.into(),
     })?;
-    ring.submit()?;
-    let newest = [opcode::Recv::CODE, opcode::OpenAt::CODE, opcode::Statx::CODE];
-    if !newest.iter().all(|code| probe.is_supported(*code)) {
+    ring.enter()?;
+    if !is_supported {
         return Err(NoRing::TooOld);
     }
     check_locked_memory()?;
-    let others = (1..RINGS * executors).map(|_| IoUring::new(RING_ENTRIES));
+    let others = (1..RINGS * executors).map(|_| TrialRing::new(RING_ENTRIES));
     Ok(others.collect::<io::Result<Vec<_>>>().map(drop)?)
 }
 

@@ -1,6 +1,5 @@
 //! An executor on the calling thread.
 
-use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
@@ -12,7 +11,7 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::coop::unconstrained;
 
 use super::choice::{Io, NoRing, choice};
-use super::timer::Timers;
+use super::timer::{EPOLL, Entered, Timers};
 
 /// Registered buffers for writes to files: glommio's default for a shard, and its minimum for executors without files.
 const SHARD_BUFFER_BYTES: usize = 10 << 20;
@@ -22,21 +21,10 @@ const OTHER_BUFFER_BYTES: usize = 64 << 10;
 const RING_PATIENCE: Duration = Duration::from_secs(1);
 const RING_RETRY: Duration = Duration::from_millis(20);
 
-thread_local! {
-    /// The timers of the epoll executor that runs on this thread. `None` under glommio.
-    static EPOLL: RefCell<Option<Rc<Timers>>> = const { RefCell::new(None) };
-}
-
 /// The kind of the executor that runs the caller.
 #[inline]
 pub(super) fn current() -> Io {
     if EPOLL.with_borrow(Option::is_some) { Io::Epoll } else { Io::Uring }
-}
-
-/// The timers of the executor that runs the caller, if it is on epoll.
-#[inline]
-pub(super) fn timers() -> Option<Rc<Timers>> {
-    EPOLL.with_borrow(Clone::clone)
 }
 
 /// Runs tasks on the thread that made it.
@@ -130,19 +118,4 @@ fn on_epoll() -> io::Result<Kind> {
     };
     runtime.spawn_local(unconstrained(Rc::clone(&timers).drive()));
     Ok(Kind::Epoll(Some(Box::new(runtime)), timers))
-}
-
-/// Marks this thread as that of an epoll executor until it is dropped.
-struct Entered(Option<Rc<Timers>>);
-
-impl Entered {
-    fn new(timers: &Rc<Timers>) -> Self {
-        Self(EPOLL.replace(Some(Rc::clone(timers))))
-    }
-}
-
-impl Drop for Entered {
-    fn drop(&mut self) {
-        EPOLL.set(self.0.take());
-    }
 }

@@ -10,7 +10,7 @@
 //! | `socket`, `polled` | sockets of an executor |
 //! | [`tcp`], [`unix`] | make TCP sockets that behave as etcd's do; connect to unix sockets, and listen on them |
 //! | `disk`, `threads` | directories for the log and for checkpoints; threads for work that would block an executor |
-//! | `allocator` | lets mimalloc keep free memory for some seconds |
+//! | `allocator`, `usage` | let mimalloc keep free memory for some seconds; count page faults |
 //!
 //! # What it may know
 //!
@@ -47,6 +47,7 @@ mod tests;
 mod threads;
 mod timer;
 pub mod unix;
+mod usage;
 
 pub use self::allocator::keep_free_memory;
 pub use self::choice::{Choice, Io, NoRing, choice, choose};
@@ -56,3 +57,4 @@ pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
 pub use self::threads::{Pool, make_background, place, unpinned};
 pub use self::timer::{Timer, sleep};
+pub use self::usage::Usage;

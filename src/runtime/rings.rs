@@ -9,12 +9,48 @@
 //! An executor makes three rings: the main one, the one for polled storage, and the latency ring. The latency ring must
 //! go on interrupting, because glommio reads its memory, without a system call, to see whether a task has run too long.
 //!
-//! A kernel that does not know the flag gets the parameters as glommio set them.
+//! A kernel that does not know the flag gets the parameters as glommio set them. A [`TrialRing`] is made without glommio.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_long, c_uint};
+use std::io;
+use std::os::fd::OwnedFd;
 
-use rustix::io_uring::{IoringSetupFlags, io_uring_params};
+use rustix::io_uring::{
+    self, IoringEnterFlags, IoringOp, IoringOpFlags, IoringRegisterOp, IoringSetupFlags,
+    io_uring_params,
+};
+
+/// A ring without requests, which shows what the kernel allows and supports.
+pub(super) struct TrialRing(OwnedFd);
+
+#[allow(unsafe_code)]
+impl TrialRing {
+    pub(super) fn new(entries: u32) -> io::Result<Self> {
+        // SAFETY: the default parameters name no descriptor and no memory.
+        Ok(Self(unsafe { io_uring::io_uring_setup(entries, &mut io_uring_params::default()) }?))
+    }
+
+    /// Whether the kernel supports all `operations`.
+    pub(super) fn supports(&self, operations: &[IoringOp]) -> io::Result<bool> {
+        // An `io_uring_probe`: 16 bytes of header, then 8 bytes for each operation, with its flags in the second `u16`. rustix's
+        // type cannot hold the operations of a kernel that is newer than its enum.
+        let mut probe = [[0_u16; 4]; 2 + 256];
+        let place = probe.as_mut_ptr().cast_const().cast();
+        // SAFETY: the kernel writes the header and at most 256 operations, and keeps no pointer.
+        unsafe {
+            io_uring::io_uring_register(&self.0, IoringRegisterOp::RegisterProbe, place, 256)
+        }?;
+        let supported = IoringOpFlags::SUPPORTED.bits();
+        Ok(operations.iter().all(|operation| probe[2 + *operation as usize][1] & supported != 0))
+    }
+
+    /// Calls `io_uring_enter`, which returns at once.
+    pub(super) fn enter(&self) -> io::Result<u32> {
+        // SAFETY: no request is submitted.
+        Ok(unsafe { io_uring::io_uring_enter(&self.0, 0, 0, IoringEnterFlags::empty()) }?)
+    }
+}
 
 /// The ring that a thread's executor makes next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +90,7 @@ mod linked {
     /// Called in place of liburing's `__sys_io_uring_setup`.
     ///
     /// # Safety
-    /// As for [`io_uring_setup`].
+    /// `params` points to parameters that nobody else uses.
     // rustix marks the parameters as open to new fields. Their layout is the kernel's.
     #[allow(improper_ctypes_definitions)]
     #[unsafe(export_name = "__wrap___sys_io_uring_setup")]
@@ -99,6 +135,13 @@ mod tests {
             next = planned.1;
         }
         assert_eq!(cooperative, [true, true, false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_trial_ring_finds_the_operations_that_every_kernel_has() {
+        let ring = TrialRing::new(8).expect("io_uring is available");
+        assert!(ring.supports(&[IoringOp::Nop, IoringOp::Recv]).unwrap());
+        assert_eq!(ring.enter().unwrap(), 0);
     }
 
     /// Fails if an update of glommio or liburing makes rings in another way.

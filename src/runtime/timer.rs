@@ -18,11 +18,30 @@ use rustix::time::{
     timerfd_settime,
 };
 
-use super::executor;
 use super::polled::Polled;
 
 /// A timer that expires within this time does not use the timerfd, whose interrupt would take about as long.
 const SOON: Duration = Duration::from_micros(10);
+
+thread_local! {
+    /// The timers of the epoll executor that runs on this thread. `None` under glommio.
+    pub(super) static EPOLL: RefCell<Option<Rc<Timers>>> = const { RefCell::new(None) };
+}
+
+/// Marks this thread as that of an epoll executor until it is dropped.
+pub(super) struct Entered(Option<Rc<Timers>>);
+
+impl Entered {
+    pub(super) fn new(timers: &Rc<Timers>) -> Self {
+        Self(EPOLL.replace(Some(Rc::clone(timers))))
+    }
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        EPOLL.set(self.0.take());
+    }
+}
 
 /// Completes after `duration`, which begins at the first poll.
 pub async fn sleep(duration: Duration) {
@@ -41,7 +60,7 @@ impl Timer {
     /// Expires `duration` from now.
     #[inline]
     pub fn new(duration: Duration) -> Self {
-        Self(match executor::timers() {
+        Self(match EPOLL.with_borrow(Clone::clone) {
             None => Kind::Uring(glommio::timer::Timer::new(duration)),
             Some(timers) => Kind::Epoll(Entry { timers, at: Instant::now() + duration, id: None }),
         })

@@ -15,10 +15,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use nix::sys::resource::{Usage, UsageWho, getrusage};
 use urd_base::ids::Revision;
 use urd_base::limits;
-use urd_runtime::Pool;
+use urd_runtime::{Pool, Usage};
 
 /// How often to look at most.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,8 +34,6 @@ const QUIET: Duration = Duration::from_secs(2);
 const PREFETCH_THREADS: usize = 16;
 /// Threads that read for connections. They are separate, so that such a read does not wait for prefetched entries.
 const READ_THREADS: usize = 8;
-/// The kernel counts reads in blocks of 512 bytes.
-const BLOCKS_PER_PAGE: u64 = 8;
 
 /// Counters since the start of the process.
 #[derive(Clone, Copy, Debug)]
@@ -54,9 +51,8 @@ struct Look {
 impl Look {
     /// Call it on the log shard. `None` if the kernel does not report them.
     fn now(at: Instant, revision: Revision, prefetched: u64) -> Option<Self> {
-        let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
-        let (faults, reads) = (usage.major_page_faults().cast_unsigned(), pages_read(&usage));
-        let own = getrusage(UsageWho::RUSAGE_THREAD).ok()?.major_page_faults().cast_unsigned();
+        let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
+        let own = Usage::of_thread()?.major_faults;
         Some(Self {
             at,
             faults,
@@ -76,14 +72,6 @@ impl Look {
             revisions: self.revision.saturating_sub(earlier.revision),
         }
     }
-}
-
-fn pages_read(usage: &Usage) -> u64 {
-    // Some kernels do not count blocks.
-    usage
-        .major_page_faults()
-        .cast_unsigned()
-        .max(usage.block_reads().cast_unsigned() / BLOCKS_PER_PAGE)
 }
 
 struct Growth {
@@ -172,7 +160,7 @@ impl Prefetcher {
     ) -> impl Future<Output = T> + use<T, F> {
         let prefetched = Arc::clone(&self.prefetched);
         self.pages.run(move || {
-            let read = || getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| pages_read(&usage));
+            let read = || Usage::of_thread().map_or(0, |usage| usage.pages_read);
             let before = read();
             let result = work();
             prefetched.fetch_add(read().saturating_sub(before), Relaxed);

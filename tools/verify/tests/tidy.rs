@@ -86,8 +86,9 @@ const UNSAFE_FILES: &[&str] = &[
     "src/store/tree/map.rs",             // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
-    "src/runtime/rings.rs",              // rings made with a flag that glommio has no option for
-    "src/runtime/socket.rs",             // sockets handed to glommio as descriptors
+    "src/runtime/rings.rs", // rings made to probe the kernel, or with a flag that glommio has no option for
+    "src/runtime/socket.rs", // sockets handed to glommio as descriptors
+    "src/runtime/usage.rs", // getrusage, which rustix lacks
     "tools/verify/src/fuzz/counters.rs", // the compiler's counters of edges, in a build for coverage only
 ];
 

@@ -1,0 +1,43 @@
+//! Page faults and reads from disks, as `getrusage(2)` counts them.
+//!
+//! rustix lacks the call. `/proc` has the numbers in two files, which would have to be read before and after each prefetch.
+
+use std::ffi::c_int;
+use std::mem::MaybeUninit;
+
+/// The kernel counts reads in blocks of 512 bytes.
+const BLOCKS_PER_PAGE: u64 = 8;
+
+/// Counters since the start of a process or a thread.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    /// Page faults that had to wait for a disk.
+    pub major_faults: u64,
+    /// Pages that were read from a disk, with those that were requested ahead and caused no fault.
+    pub pages_read: u64,
+}
+
+impl Usage {
+    /// The counters of all threads together. `None` if the kernel refuses the call.
+    pub fn of_process() -> Option<Self> {
+        Self::of(libc::RUSAGE_SELF)
+    }
+
+    /// The counters of the calling thread. `None` if the kernel refuses the call.
+    pub fn of_thread() -> Option<Self> {
+        Self::of(libc::RUSAGE_THREAD)
+    }
+
+    #[allow(unsafe_code)]
+    fn of(who: c_int) -> Option<Self> {
+        let mut usage = MaybeUninit::<libc::rusage>::zeroed();
+        // SAFETY: the kernel writes only `usage`. That has only integers, so any bytes are valid.
+        let usage = unsafe {
+            (libc::getrusage(who, usage.as_mut_ptr()) == 0).then(|| usage.assume_init())
+        }?;
+        let major_faults = usage.ru_majflt.cast_unsigned();
+        // Some kernels do not count blocks.
+        let pages_read = major_faults.max(usage.ru_inblock.cast_unsigned() / BLOCKS_PER_PAGE);
+        Some(Self { major_faults, pages_read })
+    }
+}
