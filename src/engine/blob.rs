@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use memmap2::Advice;
 
 use crate::damage::Damage;
-use crate::direct::Read;
-use crate::map::Map;
+use crate::map::{Map, Read};
 use crate::numbers::Input;
 
 pub(crate) const PAGE_BYTES: usize = 4096;

@@ -5,13 +5,12 @@
 //! caller reads through the mapping.
 
 use std::cell::RefCell;
-use std::fs::File;
-use std::ops::Range;
 use std::os::fd::AsRawFd;
 
 use memmap2::MmapMut;
 
 use crate::blob::PAGE_BYTES;
+use crate::map::Read;
 
 /// Reads of one call, and the bytes of each, at most.
 const READS_MAX: usize = 128;
@@ -20,9 +19,6 @@ const READ_BYTES_MAX: usize = 2 * PAGE_BYTES;
 thread_local! {
     static QUEUE: RefCell<Option<Queue>> = RefCell::new(Queue::new());
 }
-
-/// A file that was opened with `O_DIRECT`, and whole pages of it.
-pub(crate) type Read<'a> = (&'a File, Range<usize>);
 
 /// Makes all `reads` at the same time. `take` gets the bytes of each, or `None` where there was no read or it has failed.
 pub(crate) fn read_all<T>(

@@ -1,6 +1,5 @@
 //! Opens the files of a directory, and writes new ones.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,9 +9,8 @@ use thiserror::Error;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Storage};
+use crate::blob::{Blob, Checked, PAGE_BYTES, Storage};
 use crate::damage::{Damage, REMEDY};
-use crate::engine::Engine;
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::Map;
 use crate::output::{Output, Role};
@@ -60,7 +58,7 @@ impl Failure {
 }
 
 /// The role and the number in the name of a run or a segment.
-fn parse(name: &str) -> Option<(Role, u64)> {
+pub(crate) fn parse(name: &str) -> Option<(Role, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
     Role::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
@@ -70,7 +68,7 @@ pub(crate) fn file_number(name: &str) -> Option<u64> {
     parse(name).map(|(_, number)| number)
 }
 
-/// Whether the checkpoint is a tree, as releases before the engine have written it. [`open`] does not read that.
+/// Whether the checkpoint is a tree, as releases before the engine have written it. [`open`](crate::open()) does not read that.
 pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     let io = Failure::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io)?;
@@ -91,43 +89,6 @@ pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     }
     let is_later = pages.first().and_then(|page| manifest::format(page)) >= Some(FORMAT);
     Ok(pages.iter().any(is_old) || !is_later && !has_files)
-}
-
-/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without one, the engine is empty, and
-/// so is the manifest's file.
-pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
-    let io = Failure::of(disk, "open", CHECKPOINT_FILE);
-    disk.open_cached(CHECKPOINT_FILE).await.map_err(&io)?.close().await.map_err(&io)?;
-    // A killed process may have left a manifest whose name is not durable. The one before needs other files.
-    disk.sync_directory().await.map_err(&io)?;
-    let mut engine = read(disk).await?;
-    if engine.plan.checkpoint == 0 {
-        // The files may be of a manifest that is lost. They stay until the owner has had the chance to notice that.
-        for file in disk.list().await.map_err(&io)? {
-            if let Some((role, number)) = parse(&file.name) {
-                engine
-                    .plan
-                    .obsolete
-                    .push((role, FileId { number, bytes: file.bytes, fingerprint: 0 }));
-                engine.plan.next_file = engine.plan.next_file.max(number + 1);
-            }
-        }
-        return Ok(engine);
-    }
-    let obsolete = engine.plan.obsolete.iter().map(|(_, file)| *file);
-    let files = engine.blobs().filter_map(Blob::file).chain(obsolete);
-    let listed: BTreeSet<u64> = files.map(|file| file.number).collect();
-    remove_if(disk, |name| {
-        file_number(name).is_some_and(|number| !listed.contains(&number))
-            || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
-    })
-    .await?;
-    Ok(engine)
-}
-
-/// Reads the newest checkpoint and changes nothing. No process may delete files meanwhile.
-pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, Failure> {
-    read_named(disk, CHECKPOINT_FILE).await
 }
 
 /// A manifest with its file, and each file that it lists.
@@ -163,19 +124,6 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     Ok(Some((own, manifest, blobs)))
 }
 
-pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, Failure> {
-    let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
-    let blobs = blobs.into_iter().collect::<Checked<_>>()?;
-    let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
-    let mut engine = Engine::of(manifest.assemble(&own, blobs)?, next_file);
-    engine.plan.checkpoint = manifest.number;
-    // A run without entries is not used, but must stay until no manifest lists it.
-    let used: BTreeSet<u64> = engine.blobs().filter_map(Blob::file).map(|it| it.number).collect();
-    let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
-    engine.plan.obsolete = unused.map(|file| (file.role, file.id)).collect();
-    Ok(engine)
-}
-
 fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
     let storage = match disk.file_path(name) {
         Some(path) => Map::open(&path).map(Storage::Mapped),
@@ -194,6 +142,10 @@ pub(crate) async fn remove_if<D: Disk>(
         remove(disk, &file.name).await?;
     }
     Ok(())
+}
+
+pub(crate) async fn create_if_missing<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
+    disk.open_cached(name).await?.close().await
 }
 
 /// Removes a file, if it exists.

@@ -115,11 +115,6 @@ impl Job {
     }
 }
 
-/// Lets a thread run that waits for this CPU. Otherwise a shard would wait for the scheduler's next tick, up to 10 ms.
-pub(crate) fn give_way() {
-    std::thread::yield_now();
-}
-
 impl Done {
     pub fn kind(&self) -> Kind {
         self.kind

@@ -9,6 +9,9 @@ use std::sync::{LazyLock, OnceLock, mpsc};
 
 use memmap2::{Advice, Mmap};
 
+/// A file that was opened with `O_DIRECT`, and whole pages of it.
+pub(crate) type Read<'a> = (&'a File, Range<usize>);
+
 /// Mappings from this length on are removed by another thread.
 const LARGE_BYTES: usize = 1 << 20;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Sealer};
+use crate::cpu::give_way;
 use crate::history::{Part, Rewrite, Segment};
-use crate::job::give_way;
 use crate::run::{Merge, Run};
 
 /// Bytes that a job reads between two calls of [`give_way`]. They take some 300 us.

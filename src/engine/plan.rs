@@ -1,62 +1,32 @@
-//! Chooses the next job, and takes over the results of finished ones.
+//! The state of the background work.
 //!
 //! Merges of different runs, one rewrite and one checkpoint may run at the same time. A sweep changes the marks of any segment,
 //! so it runs beside neither a rewrite nor a checkpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
-use urd_wal::disk::Disk;
-
-use crate::blob::{Blob, Checked, FileId};
-use crate::directory::{CHECKPOINT_FILE, Failure};
-use crate::engine::{ALL_FOLDED, Engine};
-use crate::history::{Part, Rewrite, Segment, Sweep, worth_rewriting};
-use crate::index::{Index, tier};
-use crate::job::{Done, Job, Kind, Work};
-use crate::manifest::Manifest;
+use crate::blob::{Blob, FileId};
+use crate::job::{Job, Kind, Work};
 use crate::output::{Output, Role, Source};
 use crate::reader::Reader;
-use crate::run::{Merge, Run};
+use crate::run::Run;
 
-/// Bytes in memory at which [`Engine::relieve`] writes them.
-const LOAD_BYTES: u64 = 96 << 20;
-
-/// The work that the owner allows now.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Wanted {
-    /// A checkpoint is due.
-    pub checkpoint: bool,
-    /// The revision up to which changes may be removed.
-    pub compacted: Option<u64>,
-    /// Whether merges and rewrites may begin. They need space on the disk.
-    pub merges: bool,
-}
-
-/// The effect of a job.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Finished {
-    /// The changes that a sweep has removed.
-    pub removed: u64,
-    /// Bytes of new files.
-    pub written: u64,
-}
-
-struct Running {
-    number: u64,
-    kind: Kind,
+/// A job that has begun and not finished.
+pub(crate) struct Running {
+    pub(crate) number: u64,
+    pub(crate) kind: Kind,
     /// The runs that a merge reads, and their role.
-    runs: Vec<Arc<Run>>,
-    role: Role,
-    is_canceled: Arc<AtomicBool>,
+    pub(crate) runs: Vec<Arc<Run>>,
+    pub(crate) role: Role,
+    pub(crate) is_canceled: Arc<AtomicBool>,
     /// The keys were cleared after it began, so its history and its keys are not used.
-    is_stale: bool,
+    pub(crate) is_stale: bool,
 }
 
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Defragmentation {
+pub(crate) enum Defragmentation {
     /// The checkpoint that begins after job `after` writes what is in memory.
     Flush { after: u64 },
     /// Files with lower numbers are merged and rewritten.
@@ -65,24 +35,25 @@ enum Defragmentation {
     Commit { after: u64 },
 }
 
+/// The jobs under way, and the files that the next checkpoints write or delete.
 #[derive(Default)]
 pub(crate) struct Plan {
-    running: Vec<Running>,
+    pub(crate) running: Vec<Running>,
     /// The number of the last job.
-    jobs: u64,
+    pub(crate) jobs: u64,
     pub(crate) next_file: u64,
     /// The number of the newest durable checkpoint.
     pub(crate) checkpoint: u64,
-    /// Set if the manifest has another name than [`CHECKPOINT_FILE`].
+    /// Set if the manifest has another name than [`CHECKPOINT_FILE`](crate::CHECKPOINT_FILE).
     pub(crate) manifest: Option<&'static str>,
     /// Files that are not used any more. The checkpoint under way deletes the first `deleting` of them.
     pub(crate) obsolete: Vec<(Role, FileId)>,
-    deleting: usize,
-    defragmentation: Option<Defragmentation>,
+    pub(crate) deleting: usize,
+    pub(crate) defragmentation: Option<Defragmentation>,
     /// No merge or rewrite was found, and no job has finished since.
-    is_settled: bool,
+    pub(crate) is_settled: bool,
     /// Checkpoints and sweeps take turns.
-    is_sweep_next: bool,
+    pub(crate) is_sweep_next: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) leaving_bytes: u64,
     pub(crate) files: u64,
@@ -98,11 +69,11 @@ impl Plan {
         self.obsolete.iter().map(|(_, file)| file.bytes).sum()
     }
 
-    fn runs(&self, kind: Kind) -> bool {
+    pub(crate) fn runs(&self, kind: Kind) -> bool {
         self.running.iter().any(|job| job.kind == kind)
     }
 
-    fn retire(&mut self, role: Role, blob: &Blob) {
+    pub(crate) fn retire(&mut self, role: Role, blob: &Blob) {
         self.obsolete.extend(blob.file().map(|file| (role, file)));
     }
 
@@ -113,7 +84,7 @@ impl Plan {
         self.running.iter_mut().for_each(|job| job.is_stale = true);
     }
 
-    fn begin(&mut self, kind: Kind, work: Work) -> Job {
+    pub(crate) fn begin(&mut self, kind: Kind, work: Work) -> Job {
         let (role, runs) = match &work {
             Work::Output(Output { role, source: Source::Merge(merge), .. }) => {
                 (*role, merge.inputs.clone())
@@ -148,342 +119,8 @@ impl Plan {
         job
     }
 
-    fn file_number(&mut self) -> u64 {
+    pub(crate) fn file_number(&mut self) -> u64 {
         self.next_file += 1;
         self.next_file - 1
-    }
-}
-
-impl Reader {
-    fn index(&self, role: Role) -> (&Index, u64) {
-        if role == Role::Keys {
-            (&self.keys, self.history.swept)
-        } else {
-            (&self.tables, ALL_FOLDED)
-        }
-    }
-
-    /// The files that take the place of what is in memory. `number` returns the number of the next one.
-    pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<Output> {
-        let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
-        let (mut outputs, mut rest) = (Vec::new(), &parts[..]);
-        while let Some(parts) = rest.split_off(..Rewrite::fitting(rest)).filter(|it| !it.is_empty())
-        {
-            outputs.push(Output::of_parts(number(), parts));
-        }
-        for role in [Role::Keys, Role::Tables] {
-            let (index, _) = self.index(role);
-            if index.files() < index.runs.len() {
-                outputs.push(self.merge(role, index.files()..index.runs.len(), number()));
-            }
-        }
-        outputs
-    }
-
-    fn merge(&self, role: Role, runs: std::ops::Range<usize>, number: u64) -> Output {
-        let (index, folded) = self.index(role);
-        let inputs = index.runs[runs.clone()].to_vec();
-        let (bytes, entries) = sizes(&inputs);
-        // At least the entries that are kept, without those that the other runs may have.
-        let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
-        let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
-        Output::new(
-            role,
-            number,
-            Source::Merge(Box::new(Merge::new(inputs, folded, runs.start > 0))),
-            estimate,
-        )
-    }
-
-    /// The entries that an index would have after a merge of all its runs.
-    fn kept(&self, role: Role) -> u64 {
-        if role == Role::Keys { self.history.kept } else { self.tables.live }
-    }
-
-    /// The oldest runs in files, if a merge of them frees a third of their size.
-    fn with_garbage(&self, role: Role) -> Option<std::ops::Range<usize>> {
-        let (index, folded) = self.index(role);
-        let files = &index.runs[..index.files()];
-        let old = &files[..files.partition_point(|run| run.footer.oldest < folded)];
-        let is_worth = if role == Role::Keys {
-            3 * sizes(&index.runs).1.saturating_sub(self.history.kept) >= sizes(old).1
-        } else {
-            // The sizes of records differ too much to count them.
-            2 * old.iter().map(|run| run.blob.len() as u64).sum::<u64>()
-                >= 3 * self.table_bytes + 4096
-        };
-        (is_worth && can_shrink(old, folded)).then_some(0..old.len())
-    }
-}
-
-/// Bytes and entries.
-fn sizes(runs: &[Arc<Run>]) -> (u64, u64) {
-    let sum = |size: fn(&Run) -> u64| runs.iter().map(|run| size(run)).sum();
-    (sum(|run| run.blob.len() as u64), sum(|run| run.footer.entries))
-}
-
-/// Whether a merge of these runs may give another result than they are.
-fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
-    match runs {
-        [run] => run.footer.folded < folded && run.footer.folded <= run.footer.newest,
-        _ => !runs.is_empty(),
-    }
-}
-
-impl Engine {
-    /// The next job that can begin now. A checkpoint includes all changes so far, so do not call it between two that belong
-    /// together.
-    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
-        let sweep = wanted.compacted.filter(|target| *target >= self.data.history.swept);
-        let plan = &self.plan;
-        if !plan.runs(Kind::Checkpoint) && !plan.runs(Kind::Sweep) {
-            let is_ordered = matches!(
-                plan.defragmentation,
-                Some(Defragmentation::Flush { .. } | Defragmentation::Commit { .. })
-            );
-            let checkpoint = wanted.checkpoint || is_ordered && sweep.is_none();
-            let can_sweep = !plan.runs(Kind::Rewrite) && (plan.is_sweep_next || !checkpoint);
-            if let Some(target) = sweep.filter(|_| can_sweep) {
-                self.seal();
-                self.plan.is_sweep_next = false;
-                let sweep = Sweep::new(&mut self.data.history, target);
-                return Some(self.plan.begin(Kind::Sweep, Work::Sweep(sweep)));
-            }
-            if checkpoint {
-                return Some(self.begin_checkpoint());
-            }
-        }
-        if !wanted.merges || self.plan.is_settled {
-            return None;
-        }
-        // Rewrites and merges that free space gain more after the whole compaction.
-        let is_swept = sweep.is_none() && !self.plan.runs(Kind::Sweep);
-        let job =
-            [Role::Keys, Role::Tables].into_iter().find_map(|role| self.next_merge(role, is_swept));
-        let job = job.or_else(|| if is_swept { self.next_rewrite() } else { None });
-        self.plan.is_settled = job.is_none() && is_swept;
-        if job.is_none()
-            && self.plan.running.is_empty()
-            && let Some(Defragmentation::Copy { .. }) = self.plan.defragmentation
-        {
-            self.plan.defragmentation = Some(Defragmentation::Commit { after: self.plan.jobs });
-            return Some(self.begin_checkpoint());
-        }
-        job
-    }
-
-    /// Begins a checkpoint of all changes so far.
-    ///
-    /// # Panics
-    /// If a checkpoint or a sweep is under way.
-    pub fn begin_checkpoint(&mut self) -> Job {
-        assert!(
-            !self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Sweep),
-            "invariant: a checkpoint begins after the last checkpoint or sweep has finished"
-        );
-        debug_assert_eq!(self.plan.leaving_bytes, 0, "invariant: the last checkpoint has ended");
-        self.seal();
-        self.check_files();
-        self.data.keys.check_count();
-        self.data.tables.check_count();
-        self.data.history.check_count();
-        self.data.history.freeze();
-        self.key_merges.freeze(&self.data.keys);
-        self.table_merges.freeze(&self.data.tables);
-        let plan = &mut self.plan;
-        let outputs = self.data.flush(|| plan.file_number());
-        plan.leaving_bytes = std::mem::take(&mut plan.unwritten_bytes);
-        (plan.deleting, plan.is_sweep_next) = (plan.obsolete.len(), true);
-        let (mut manifest, obsolete) = (Manifest::of(&self.data), plan.obsolete.clone());
-        manifest.number = plan.checkpoint + 1;
-        let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
-        plan.begin(Kind::Checkpoint, Work::Checkpoint { outputs, manifest, name, obsolete })
-    }
-
-    /// Whether a defragmentation has to copy this file.
-    fn is_defragmented(&self, blob: &Blob) -> bool {
-        let Some(Defragmentation::Copy { before }) = self.plan.defragmentation else {
-            return false;
-        };
-        blob.file().is_some_and(|file| file.number < before)
-    }
-
-    fn next_merge(&mut self, role: Role, is_swept: bool) -> Option<Job> {
-        let (index, folded) = self.data.index(role);
-        let files = &index.runs[..index.files()];
-        let jobs = self.plan.running.iter().filter(|job| job.role == role);
-        let busy = jobs.filter_map(|job| index.position(job.runs.last()?)).max();
-        let old = files.iter().rposition(|run| self.is_defragmented(&run.blob));
-        let all = old.map(|last| 0..last + 1).filter(|all| can_shrink(&files[all.clone()], folded));
-        let whole = all.or_else(|| self.data.with_garbage(role).filter(|_| is_swept));
-        let runs = match (whole, busy) {
-            (Some(whole), None) => whole,
-            (_, busy) => {
-                let free = &files[busy.map_or(0, |last| last + 1)..];
-                files.len() - tier(free.iter().map(|run| run.blob.size()))..files.len()
-            }
-        };
-        if runs.is_empty() {
-            return None;
-        }
-        let output = self.data.merge(role, runs, self.plan.file_number());
-        Some(self.plan.begin(Kind::Merge, Work::Output(output)))
-    }
-
-    fn next_rewrite(&mut self) -> Option<Job> {
-        if self.plan.runs(Kind::Rewrite) {
-            return None;
-        }
-        let files = &self.data.history.sealed[..self.data.history.files()];
-        let parts = worth_rewriting(files, |part| {
-            part.dead_bytes() >= part.live_bytes()
-                || part.dead_bytes() > 0 && self.is_defragmented(&part.segment.blob)
-        })?;
-        let output = Output::of_parts(self.plan.file_number(), &files[parts]);
-        Some(self.plan.begin(Kind::Rewrite, Work::Output(output)))
-    }
-
-    /// Takes over the result of a job. Readers see it after the next publication.
-    ///
-    /// # Errors
-    /// After [`Failure::Full`] and [`Failure::Canceled`] the engine goes on. After any other error it must not be used.
-    pub fn finish(&mut self, done: Done) -> Result<Finished, Failure> {
-        let Done { kind, number, files, swept, result } = done;
-        let position = self.plan.running.iter().position(|job| job.number == number);
-        let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
-        assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
-        let mut finished = Finished::default();
-        self.plan.is_settled = false;
-        for (output, blob) in files {
-            finished.written += blob.size();
-            if result.is_err() || job.is_stale && output.role != Role::Tables {
-                self.plan.retire(output.role, &blob);
-            } else {
-                self.install(&output, blob)?;
-            }
-        }
-        if let Some(swept) = swept.filter(|_| !job.is_stale) {
-            finished.removed = swept.changes;
-            // Merges may now remove deletions that the look-ups have not seen.
-            self.data.keys.found = None;
-            for part in swept.install(&mut self.data.history) {
-                self.plan.retire(Role::History, &part.segment.blob);
-            }
-        }
-        if kind == Kind::Checkpoint {
-            self.end_checkpoint(number, result.is_ok());
-        }
-        self.count_files();
-        self.check_files();
-        result.map(|()| finished)
-    }
-
-    /// Asserts, in debug builds, what the choice of jobs and the names of new files rely on.
-    fn check_files(&self) {
-        let Reader { keys, tables, history, .. } = &self.data;
-        debug_assert!(
-            history.parts().is_sorted_by_key(|part| part.segment.blob.file().is_none()),
-            "invariant: the segments in files come first"
-        );
-        debug_assert!(
-            [keys, tables]
-                .iter()
-                .all(|index| index.runs.is_sorted_by_key(|run| run.blob.file().is_none())),
-            "invariant: the runs in files come first"
-        );
-        debug_assert!(
-            self.data.blobs().filter_map(Blob::file).all(|file| file.number < self.plan.next_file),
-            "invariant: a new file overwrites none that is in use"
-        );
-    }
-
-    fn install(&mut self, output: &Output, blob: Blob) -> Checked<()> {
-        let (data, plan, role) = (&mut self.data, &mut self.plan, output.role);
-        if data.expects_scattered_reads() {
-            blob.expect_scattered_reads(true);
-        }
-        match &output.source {
-            Source::Rewrite(Rewrite { inputs, .. }) => {
-                data.history.replace(inputs, Segment::open(blob)?);
-                inputs.iter().for_each(|part| plan.retire(role, &part.segment.blob));
-            }
-            Source::Merge(merge) => {
-                let run = Run::open(blob)?;
-                if run.is_empty() {
-                    plan.retire(role, &run.blob);
-                }
-                let index = if role == Role::Keys { &mut data.keys } else { &mut data.tables };
-                index.replace(&merge.inputs, run);
-                merge.inputs.iter().for_each(|run| plan.retire(role, &run.blob));
-            }
-            Source::Copy(..) => unreachable!("invariant: only exports copy files"),
-        }
-        Ok(())
-    }
-
-    fn end_checkpoint(&mut self, number: u64, is_durable: bool) {
-        self.key_merges.thaw();
-        self.table_merges.thaw();
-        let plan = &mut self.plan;
-        let leaving = std::mem::take(&mut plan.leaving_bytes);
-        if !is_durable {
-            plan.unwritten_bytes += leaving;
-            return;
-        }
-        plan.checkpoint += 1;
-        plan.obsolete.drain(..plan.deleting);
-        plan.defragmentation = match plan.defragmentation {
-            Some(Defragmentation::Flush { after }) if number > after => {
-                Some(Defragmentation::Copy { before: plan.next_file })
-            }
-            Some(Defragmentation::Commit { after }) if number > after => None,
-            other => other,
-        };
-    }
-
-    /// Lets the next jobs free all space that dead changes and removed records take. With `false`, gives that up.
-    pub fn set_defragmenting(&mut self, is_so: bool) {
-        self.plan.defragmentation =
-            is_so.then_some(Defragmentation::Flush { after: self.plan.jobs });
-    }
-
-    pub fn is_defragmenting(&self) -> bool {
-        self.plan.defragmentation.is_some()
-    }
-
-    /// Whether a job of this kind is under way.
-    pub fn runs(&self, kind: Kind) -> bool {
-        self.plan.runs(kind)
-    }
-
-    pub fn has_jobs(&self) -> bool {
-        !self.plan.running.is_empty()
-    }
-
-    /// Lets the jobs under way that `is_canceled` names end soon, with [`Failure::Canceled`] unless they are nearly done.
-    pub fn cancel(&self, is_canceled: impl Fn(Kind) -> bool) {
-        let jobs = self.plan.running.iter().filter(|job| is_canceled(job.kind));
-        jobs.for_each(|job| job.is_canceled.store(true, Relaxed));
-    }
-
-    /// Whether [`Engine::relieve`] has work.
-    pub fn is_full(&self) -> bool {
-        self.plan.unwritten_bytes >= LOAD_BYTES
-    }
-
-    /// Writes what is in memory, if that is much. For loading data into a directory that no start will use before it is complete.
-    pub async fn relieve<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
-        let checkpoint = self.is_full();
-        self.settle(disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await
-    }
-
-    /// Runs jobs one after the other, until none is left. For tools.
-    pub async fn settle<D: Disk>(&mut self, disk: &D, mut wanted: Wanted) -> Result<(), Failure> {
-        while let Some(job) = self.next_job(wanted) {
-            wanted.checkpoint &= job.kind() != Kind::Checkpoint;
-            let done = job.run(disk).await;
-            self.finish(done)?;
-        }
-        Ok(())
     }
 }

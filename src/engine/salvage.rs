@@ -15,8 +15,8 @@ use crate::directory::{self, CHECKPOINT_FILE, Failure};
 use crate::engine::Engine;
 use crate::history::{Change, Part};
 use crate::output::Role;
-use crate::plan::Wanted;
 use crate::reader::Reader;
+use crate::schedule::Wanted;
 use crate::staging::{Incoming, Staging};
 
 /// Records of other directories, as [`Reader::record`] returns them.

@@ -8,8 +8,9 @@ use urd_wal::disk::Disk;
 
 use crate::directory::{self, CHECKPOINT_FILE, Failure, file_number};
 use crate::engine::Engine;
-use crate::plan::Wanted;
+use crate::open::{open, read_named};
 use crate::reader::Reader;
+use crate::schedule::Wanted;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
 /// The generation is in the bits of a file's number above these.
@@ -85,7 +86,7 @@ impl<D: Disk> Incoming<D> {
 
     /// Opens the data before they are installed, to check them.
     pub async fn look(&self) -> Result<Engine, Failure> {
-        directory::read_named(&self.0.disk, INCOMING_FILE).await
+        read_named(&self.0.disk, INCOMING_FILE).await
     }
 
     /// Replaces the checkpoint durably, and opens the new one. No job of the former engine may be under way. Its snapshots stay
@@ -95,7 +96,7 @@ impl<D: Disk> Incoming<D> {
     /// It is not known which of the two checkpoints a start would find, so the process must end.
     pub async fn install(self) -> Result<Engine, Failure> {
         directory::commit(&self.0.disk, INCOMING_FILE, CHECKPOINT_FILE).await?;
-        directory::open(&self.0.disk).await
+        open(&self.0.disk).await
     }
 
     /// Removes the files.

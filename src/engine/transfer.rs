@@ -12,6 +12,7 @@ use crate::damage::Damage;
 use crate::directory::{self, Failure};
 use crate::manifest::{FORMAT, Manifest};
 use crate::numbers::Input;
+use crate::open::read_named;
 use crate::output::{Output, Role, Shared, Source};
 use crate::reader::Snapshot;
 use crate::staging::{INCOMING_FILE, Incoming, Staging};
@@ -228,7 +229,7 @@ impl<D: Disk> Import<D> {
         manifest.files.iter_mut().for_each(|file| file.id.number += self.staging.first);
         let disk = &self.staging.disk;
         directory::write_draft(disk, INCOMING_FILE, manifest).await?;
-        let snapshot = directory::read_named(disk, INCOMING_FILE).await?.snapshot();
+        let snapshot = read_named(disk, INCOMING_FILE).await?.snapshot();
         Ok(disk.compute(move || snapshot.check()).await?)
     }
 

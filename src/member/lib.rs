@@ -248,7 +248,7 @@ impl<W: World> Member<W> {
             self.proposals.push(now, Owner::Quota, batch);
         }
         membership.promote_learners(now, world, settings, driver);
-        self.transfer_by_priority(now);
+        membership.priorities.transfer(now, world, settings, driver);
         Ok(())
     }
 

@@ -204,7 +204,7 @@ impl Membership {
         };
         let Err(unavailable) = outcome else { return };
         if driver.unregister_change(&context).is_none() {
-            // It has failed already.
+            // The change has failed already.
             return;
         }
         if unavailable != Unavailable::NoLeader {
@@ -212,7 +212,7 @@ impl Membership {
         }
         let until = world.now() + settings.election_timeout;
         change.refused = Some((driver.term(), until));
-        // It has waited longer than those that were not sent yet.
+        // The refused change has waited longer than those that were not sent yet.
         self.wanted.push_front(change);
     }
 

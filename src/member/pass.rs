@@ -139,7 +139,7 @@ impl<W: World> Member<W> {
         if !notices.is_empty() {
             self.world.send(notices);
         }
-        self.send_offered_snapshots();
+        self.snapshots.orders.send(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report();
         self.membership.transfers.respond(&self.world, self.driver.leader());
     }
@@ -208,8 +208,8 @@ impl<W: World> Member<W> {
                 self.membership.queue_for_peer(self.world.now(), ticket, context);
             }
             PeerEvent::Request { ticket, request: PeerRequest::Repair(from, wanted) } => {
-                let response = PeerResponse::Repair(self.serve_repair(from, wanted));
-                self.world.respond_to_peer(ticket, response);
+                let response = self.snapshots.orders.serve(&mut self.driver, from, wanted);
+                self.world.respond_to_peer(ticket, PeerResponse::Repair(response));
             }
             PeerEvent::Response { id: RequestId::Leases(number), response } => {
                 let responses = match response {

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use urd_base::ids::{Index, MemberId};
 use urd_store::members::is_started;
 
-use super::Member;
-use super::world::{World, priority_of};
+use crate::settings::Settings;
+use crate::waiters::MemberDriver;
+use crate::world::{World, priority_of};
 
 /// The first wait, in election timeouts.
 const WAIT: u32 = 5;
@@ -30,32 +31,39 @@ pub(super) struct Priorities {
     transfers: Option<(u32, Instant)>,
 }
 
-impl<W: World> Member<W> {
-    pub(super) fn transfer_by_priority(&mut self, now: Instant) {
-        let (own, timeout) = (self.settings.priority, self.settings.election_timeout);
-        let before = std::mem::take(&mut self.membership.priorities.healthy);
-        if !self.driver.leads() {
+impl Priorities {
+    /// Updates which voters are healthy, and begins a transfer if one is due. Called at each tick.
+    pub(super) fn transfer<W: World>(
+        &mut self,
+        now: Instant,
+        world: &W,
+        settings: &Settings,
+        driver: &mut MemberDriver<W::Disk>,
+    ) {
+        let (own, timeout) = (settings.priority, settings.election_timeout);
+        let before = std::mem::take(&mut self.healthy);
+        if !driver.leads() {
             return;
         }
-        let (reached, next) = &mut self.membership.priorities.marks;
+        let (reached, next) = &mut self.marks;
         if next.is_none_or(|(_, since)| now >= since + timeout) {
-            *reached = next.replace((self.driver.committed(), now)).map_or(*reached, |it| it.0);
+            *reached = next.replace((driver.committed(), now)).map_or(*reached, |it| it.0);
         }
         let (reached, mut best) = (*reached, None);
-        let recent = self.membership.priorities.transfers.filter(|(_, last)| now < *last + CALM);
+        let recent = self.transfers.filter(|(_, last)| now < *last + CALM);
         let count = recent.map_or(0, |(count, _)| count);
         let wait = timeout * (WAIT << count.min(DOUBLINGS_MAX));
-        for voter in self.driver.members().voters().filter(|voter| is_started(voter)) {
+        for voter in driver.members().voters().filter(|voter| is_started(voter)) {
             let id = MemberId(voter.id);
-            let Some(priority) = priority_of(&self.world, id).filter(|it| *it > own) else {
+            let Some(priority) = priority_of(world, id).filter(|it| *it > own) else {
                 continue;
             };
-            let follower = self.driver.follower(id).filter(|it| it.matched >= reached);
-            let Some(follower) = follower.filter(|_| self.driver.has_fast_disk(id)) else {
+            let follower = driver.follower(id).filter(|it| it.matched >= reached);
+            let Some(follower) = follower.filter(|_| driver.has_fast_disk(id)) else {
                 continue;
             };
             let since = before.get(&id).copied().unwrap_or(now);
-            self.membership.priorities.healthy.insert(id, since);
+            self.healthy.insert(id, since);
             // A transfer stops all writes until the voter has the whole log, so it must respond now.
             if follower.is_active && (own == 0 || now >= since + wait) {
                 best = best.max(Some((priority, follower.matched, id)));
@@ -63,13 +71,11 @@ impl<W: World> Member<W> {
         }
         // A transfer that fails takes an election timeout.
         let has_paused = recent.is_none_or(|(_, last)| now >= last + 3 * timeout);
-        if let Some((priority, _, to)) =
-            best.filter(|_| has_paused && !self.driver.is_transferring())
-        {
+        if let Some((priority, _, to)) = best.filter(|_| has_paused && !driver.is_transferring()) {
             tracing::info!(%to, priority, "transferring leadership to a member with a higher priority");
-            self.membership.priorities.transfers = Some((count + 1, now));
-            self.membership.priorities.healthy.clear();
-            self.driver.transfer_leader(to);
+            self.transfers = Some((count + 1, now));
+            self.healthy.clear();
+            driver.transfer_leader(to);
         }
     }
 }

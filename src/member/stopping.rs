@@ -23,9 +23,9 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// A signal has stopped it.
+    /// A signal has stopped the member.
     Stopped,
-    /// It was removed from the cluster, and no other member needs it any more.
+    /// The member was removed from the cluster, and no other member needs it any more.
     Removed,
 }
 

@@ -129,15 +129,15 @@ pub enum Prefetched {
 pub enum PeerEvent {
     /// A message of its raft.
     Message(Message),
-    /// Messages to it were lost.
+    /// Messages to the peer were lost.
     Unreachable(MemberId),
-    /// It sends a request. The response goes to [`World::respond_to_peer`].
+    /// A peer sends a request. The response goes to [`World::respond_to_peer`].
     Request { ticket: Ticket, request: PeerRequest },
-    /// It has responded to a request of this member, or has not in time.
+    /// A peer has responded to a request of this member, or has not in time.
     Response { id: RequestId, response: Option<PeerResponse> },
-    /// It has installed the snapshot that was sent to it, or not.
+    /// A peer has installed the snapshot that was sent to it, or not.
     SnapshotSent { to: MemberId, index: Index, is_installed: bool },
-    /// It reports that this member was removed from the cluster.
+    /// A peer reports that this member was removed from the cluster.
     Removed,
 }
 
@@ -158,7 +158,7 @@ pub struct Connection {
     pub age: Duration,
     /// The highest cluster version that the peer understands; `None` if it has not reported one.
     pub understands: Option<Version>,
-    /// Its `--leader-priority`.
+    /// The peer's `--leader-priority`.
     pub priority: u32,
 }
 

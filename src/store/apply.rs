@@ -15,10 +15,10 @@ use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::alarm::{self, Raised};
+use super::application::{Paused, Progress};
 use super::auth::{self, Caller};
 use super::command::{Batch, Command, LeaseExpiry};
 use super::compressed::Values;
-use super::draft::Drafting;
 use super::lease_requests::Leases;
 use super::meta::Meta;
 use super::mvcc::{Writer, check_put};
@@ -26,43 +26,6 @@ use super::outcome::{Outcome, Response};
 use super::prefetch::LookUp;
 use super::store::Store;
 use super::work::{self, at_once, spend};
-use super::{mirror, txn, v2};
-
-/// The state of applying, between two calls.
-#[derive(Debug, Default)]
-pub(super) struct Application {
-    paused: Option<Box<Paused>>,
-    /// Whether the current entry is [from etcd's log](super::command::FromEtcd).
-    is_from_etcd: bool,
-    /// Look-ups that other threads have made for the current entry, in the order of its commands.
-    look_ups: VecDeque<LookUp>,
-    /// The keys of the commands before this one are looked up.
-    looked_up: usize,
-}
-
-/// An entry that is applied in part.
-#[derive(Debug)]
-struct Paused {
-    index: Index,
-    /// One for each request that has ended.
-    outcomes: Vec<Outcome>,
-    progress: Progress,
-}
-
-/// Progress of one request.
-#[derive(Debug, Default)]
-struct Progress {
-    /// Whether alarms and permissions have let it begin.
-    is_admitted: bool,
-    /// Changes of keys in the revision that it is making.
-    changes: u32,
-    drafting: Drafting,
-    txn: txn::Progress,
-    /// Leases of an expiry that have ended.
-    leases: usize,
-    copied: mirror::Unwritten,
-    v2: v2::Progress,
-}
 
 impl Store {
     /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.

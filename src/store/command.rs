@@ -122,9 +122,9 @@ pub enum Command {
     Auth(AuthRequest),
     Mirror(mirror::Request),
     Downgrade(Downgrade),
-    /// The value is [marked](super::compressed).
+    /// A put with a [marked](super::compressed) value: the first byte says how the value is compressed.
     CompressedPut(PutRequest),
-    /// The values of its puts are marked.
+    /// A transaction whose puts have [marked](super::compressed) values: the first byte says how a value is compressed.
     CompressedTxn(TxnRequest),
 }
 

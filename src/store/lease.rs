@@ -172,6 +172,23 @@ impl View {
         });
         count
     }
+
+    /// Whether a lease came from etcd in a migration, and may not expire yet.
+    pub fn is_held(&self, id: LeaseId) -> bool {
+        self.hold()
+            .is_some_and(|hold| self.lease(id).is_some_and(|lease| hold.covers(lease.granted)))
+    }
+
+    /// The ids of the held leases, in ascending order. This reads all leases.
+    pub fn held_leases(&self) -> Vec<i64> {
+        let mut held = Vec::new();
+        if let Some(hold) = self.hold() {
+            self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
+                held.extend(hold.covers(lease.granted).then_some(id.0));
+            });
+        }
+        held
+    }
 }
 
 /// Cost of one attached key in a slice's budget, besides its bytes.

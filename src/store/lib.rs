@@ -4,7 +4,8 @@
 //! [`View`]: an immutable state that any shard can read.
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
-//! - `apply`: applies an entry, in slices of `work` if it is long. `estimate`: how long it may be. `outcome`: its results.
+//! - `apply`: applies an entry, in slices of `work` if it is long. `application`: how far it is. `estimate`: how long it may be.
+//!   `outcome`: its results.
 //! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them. `trees`: converts those of earlier releases.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
@@ -48,6 +49,7 @@ pub mod validate;
 pub mod watch;
 
 mod alarm;
+mod application;
 mod apply;
 mod change_id;
 mod changes;

@@ -1,13 +1,17 @@
-//! The outcomes of applied requests.
+//! The outcomes of applied requests, and how a [`Draft`] becomes a whole response.
 
 use urd_base::error::Rejected;
+use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
     AlarmResponse, CompactionResponse, DeleteRangeResponse, DowngradeResponse, LeaseGrantResponse,
     LeaseRevokeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, PutResponse, TxnResponse,
 };
 
-use super::draft::Draft;
+use super::draft::{Draft, Drafting};
+use super::scan::ScanEnd;
+use super::view::View;
+use super::work::{self, spend};
 use super::{auth, v2};
 
 /// The result of a request, equal on every member.
@@ -44,4 +48,75 @@ pub enum Response {
     /// Only the follower of another cluster waits for it.
     Mirror,
     Downgrade(DowngradeResponse),
+}
+
+impl Drafting {
+    /// The response of a request that was applied: a draft only if it lacks key-values.
+    pub(super) fn into_response(self, response: Operation) -> Response {
+        match self.reads.is_empty() {
+            true => whole(response),
+            false => Response::Draft(Box::new(self.finish(response))),
+        }
+    }
+}
+
+fn whole(response: Operation) -> Response {
+    match response {
+        Operation::ResponsePut(response) => Response::Put(response),
+        Operation::ResponseDeleteRange(response) => Response::DeleteRange(response),
+        Operation::ResponseTxn(response) => Response::Txn(response),
+        Operation::ResponseRange(_) => unreachable!("invariant: ranges are in transactions"),
+    }
+}
+
+impl Draft {
+    /// Reads the key-values from `view`. Returns the draft if that takes more than about `work` units.
+    #[expect(clippy::result_large_err, reason = "the draft is moved on, whatever the result")]
+    pub fn complete(mut self, view: &View, mut work: usize) -> Result<Response, Self> {
+        let mut found = Vec::new();
+        for read in &self.reads {
+            if work == 0 {
+                return Err(self);
+            }
+            let mut kvs = Vec::new();
+            let Some(end) = read.scan(view).step(view.snapshot(), &mut work, &mut kvs) else {
+                return Err(self);
+            };
+            spend(&mut work, work::OPERATION);
+            found.push((read.operation, kvs, end));
+        }
+        let (mut found, mut number) = (found.into_iter().peekable(), 0);
+        for_each_operation(&mut self.response, &mut |response| {
+            if let Some((_, mut kvs, end)) = found.next_if(|(of, ..)| *of == number) {
+                match response {
+                    Operation::ResponseRange(range) => {
+                        let ScanEnd { more, count } = end;
+                        (range.kvs, range.more, range.count) = (kvs, more, count);
+                    }
+                    Operation::ResponsePut(put) => put.prev_kv = kvs.pop(),
+                    Operation::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,
+                    Operation::ResponseTxn(_) => unreachable!("invariant: it has no key-values"),
+                }
+            }
+            number += 1;
+        });
+        debug_assert!(found.next().is_none(), "invariant: each read belongs to an operation");
+        Ok(whole(self.response))
+    }
+}
+
+/// Calls `visit` with the response of each range, put and deletion, in order.
+fn for_each_operation(response: &mut Operation, visit: &mut impl FnMut(&mut Operation)) {
+    let Operation::ResponseTxn(txn) = response else { return visit(response) };
+    for nested in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+        for_each_operation(nested, visit);
+    }
+}
+
+impl View {
+    /// Reads all key-values that a response lacks, at once. The view must be the one that has published the request.
+    pub fn complete(&self, response: Response) -> Response {
+        let Response::Draft(draft) = response else { return response };
+        draft.complete(self, usize::MAX).expect("invariant: work is left")
+    }
 }

@@ -41,7 +41,7 @@ pub(super) struct Length(pub(super) u64);
 #[derive(Debug, Default)]
 pub(super) struct Measure {
     pub(super) bytes: Length,
-    /// A copy of the measured scan that walks ahead of it.
+    /// A copy of the scan that adds up the lengths without reading values, so that the scan itself stays at its beginning.
     ahead: Option<Box<Scan>>,
 }
 

@@ -8,7 +8,7 @@ use urd_engine::{Disk, Done, Engine, Failure, Finished, Job, Kind, Reader, Stati
 use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 
 use super::alarm::Raised;
-use super::apply::Application;
+use super::application::Application;
 use super::auth;
 use super::check::check;
 use super::compressed;

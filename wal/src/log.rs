@@ -151,7 +151,7 @@ pub struct Log<D: Disk> {
     chain: u32,
     /// Whether the last write is nothing but a sync marker: damage to it loses nothing.
     ends_empty: bool,
-    /// The last index according to the last frame written. Differs from the index's while a restart is
+    /// The log's last index as the last written frame has it. It differs from the last index in memory while a restart is
     /// pending.
     last_written: u64,
     /// Whether the next write has to record a restart after the index's base.
@@ -315,6 +315,22 @@ impl<D: Disk> Log<D> {
             ..Batch::default()
         };
         room - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
+    }
+
+    /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`]. That includes a write
+    /// with [`Waiting::Thread`], which then is not complete at its first poll.
+    pub fn let_writes_wait_for_space(&mut self) {
+        self.space.is_awaited.set(true);
+    }
+
+    /// The last error of the writes that wait for space, if there are any. Meanwhile [`Log::has_room`] is false.
+    pub fn waits_for_space(&self) -> Option<String> {
+        self.space.error()
+    }
+
+    /// Lets the writes that wait for space try again.
+    pub fn repeat_writes(&mut self) {
+        self.space.wake_writes();
     }
 
     /// Whether there is space now for an append whose entries take `bytes` (see

@@ -340,7 +340,7 @@ fn scan_segment<D: ReadDisk>(
     Ok(scan::scan(map.as_ref(), header))
 }
 
-/// The verdict, with what its report needs.
+/// The row of the recovery table that applies to a segment, and the sync marker that an error names.
 pub(crate) struct Decision {
     pub(crate) row: &'static Row,
     marker: Option<SyncMarker>,

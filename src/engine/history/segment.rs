@@ -66,7 +66,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// It includes the id, so that a damaged directory does not lead to another valid record.
+/// The checksum of a record. It includes the id, so that a damaged directory does not lead to another valid record.
 #[inline]
 fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
     let id = (id.revision ^ u64::from(id.sub) << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -10,7 +10,7 @@ use super::segment::{SLOT_BYTES, cost};
 use super::{History, Marks, Part};
 use crate::blob::Checked;
 use crate::change::ChangeId;
-use crate::job::give_way;
+use crate::cpu::give_way;
 
 /// A sweep ends with the revision of this many changes, so that a checkpoint does not wait long for it.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };

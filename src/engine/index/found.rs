@@ -6,14 +6,13 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::Index;
 use crate::change::ChangeId;
 use crate::run::filter::Hash;
-use crate::run::{Entry, Medium, descend, newest_entries};
+use crate::run::{Entry, Medium, Run, descend, newest_entries};
 
 /// The newest entries that some keys had at one time. It never changes the result of a look-up.
 pub struct Found {
-    lineage: Arc<()>,
+    pub(super) lineage: Arc<()>,
     /// The runs had all changes before this revision.
     pub(super) since: u64,
     hashes: Vec<Hash>,
@@ -45,12 +44,15 @@ impl Found {
         let entry = |(id, is_live, was_live)| Entry { key: own, id, is_live, was_live, payload };
         (own == key).then(|| found.entry.map(entry))
     }
-}
 
-impl Index {
-    /// Looks up some dozens of keys in the runs.
-    pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
-        let descents = descend(&self.runs, keys, from);
+    /// Looks up some dozens of keys in the runs of the index that `lineage` identifies.
+    pub(super) fn new<'a>(
+        runs: &[Arc<Run>],
+        lineage: &Arc<()>,
+        keys: impl Iterator<Item = &'a [u8]>,
+        from: Medium,
+    ) -> Self {
+        let descents = descend(runs, keys, from);
         let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
         let mut keys = Vec::with_capacity(descents.len());
         newest_entries(&descents, from, |key, entry| {
@@ -61,19 +63,12 @@ impl Index {
             let entry = entry.map(|it| (it.id, it.is_live, it.was_live));
             keys.push(Key { key, end: bytes.len(), entry });
         });
-        Found {
-            lineage: Arc::clone(&self.lineage),
-            since: self.runs.last().map_or(0, |run| run.footer.newest),
+        Self {
+            lineage: Arc::clone(lineage),
+            since: runs.last().map_or(0, |run| run.footer.newest),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,
             bytes,
         }
-    }
-
-    /// Uses `found` from now on, if it is of this index, and if no merge can have removed a deletion that came after it. Merges
-    /// fold the changes before the revision `folded`.
-    pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
-        let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
-        self.found = is_valid.then_some(found);
     }
 }

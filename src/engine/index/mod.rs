@@ -15,7 +15,7 @@ pub use self::keys::{Cursor, Direction, Keys};
 pub(crate) use self::writer::{Merges, tier};
 use crate::change::ChangeId;
 use crate::run::filter::Hash;
-use crate::run::{Entry, Node, Run};
+use crate::run::{Entry, Medium, Node, Run};
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -31,6 +31,18 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    /// Looks up some dozens of keys in the runs.
+    pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
+        Found::new(&self.runs, &self.lineage, keys, from)
+    }
+
+    /// Uses `found` from now on, if it is of this index, and if no merge can have removed a deletion that came after it. Merges
+    /// fold the changes before the revision `folded`.
+    pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
+        let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
+        self.found = is_valid.then_some(found);
+    }
+
     /// `None` if the weights add up to no number of keys.
     pub(crate) fn of(runs: Vec<Arc<Run>>) -> Option<Self> {
         let live = runs.iter().map(|run| run.footer.weight).sum::<i64>().try_into().ok()?;

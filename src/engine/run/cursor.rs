@@ -100,3 +100,13 @@ impl<'a> RunCursor<'a> {
         self.seek(&[key, &[0]].concat(), ChangeId::MAX);
     }
 }
+
+impl Run {
+    /// The newest entry of `key` up to `until`.
+    #[inline]
+    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+        let mut cursor = RunCursor::new(self);
+        cursor.seek(key, until);
+        cursor.entry.filter(|entry| entry.key == key)
+    }
+}

@@ -168,14 +168,6 @@ impl Run {
             || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
     }
 
-    /// The newest entry of `key` up to `until`.
-    #[inline]
-    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
-        let mut cursor = RunCursor::new(self);
-        cursor.seek(key, until);
-        cursor.entry.filter(|entry| entry.key == key)
-    }
-
     /// The last entry before `key`, or the last one of all.
     pub(crate) fn last_before(&self, key: Option<&[u8]>) -> Option<Entry<'_>> {
         self.last_where(|node| key.map_or(node.len(), |key| node.before(key, ChangeId::MAX)))

@@ -12,8 +12,8 @@ use super::node::BRANCH_BYTES;
 use super::{Child, Entry, Node, Run};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
-use crate::direct::{self, Read};
-use crate::map::load_ahead;
+use crate::direct;
+use crate::map::{Read, load_ahead};
 
 /// The filters of smaller runs are in the cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;

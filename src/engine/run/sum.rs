@@ -60,7 +60,7 @@ impl Sum<'_> {
             let begin = index;
             let mut child = Child::of(&node, index);
             if child.offset < self.done || child.oldest > self.until.revision {
-                // It is in the sum, or has nothing to add.
+                // The child is in the sum already, or has nothing to add.
             } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
                 if is_all_visible {
                     index = last - usize::from(to.is_some());

@@ -149,7 +149,7 @@ impl<A> Lessor<A> {
             let left = seconds(lease.seconds_left());
             let stored = if lease.remaining == 0 { Stored::Whole } else { Stored::Part };
             let ttl = seconds(lease.ttl);
-            let is_held = view.hold().is_some_and(|hold| hold.covers(&lease));
+            let is_held = view.hold().is_some_and(|hold| hold.covers(lease.granted));
             self.leases
                 .insert(id, Timed { ttl, expires: now + left, stored, timer: None, is_held });
         });
@@ -184,7 +184,7 @@ impl<A> Lessor<A> {
                 }
                 self.respond_to_waiting(id, Ok(None));
             }
-            // Its owner has it lead again when this cluster decides about leases.
+            // The member promotes the lessor again once this cluster decides about leases.
             LeaseChange::Replaced => self.demote(now),
             LeaseChange::Released { id } => self.release(id, now),
             LeaseChange::HoldEnded => {
@@ -404,7 +404,7 @@ impl<A> Lessor<A> {
         let Some(UnderWay { cleared, expired }) = self.under_way.take() else { return };
         self.propose_from = Some(now + RETRY);
         self.expired.extend(expired);
-        // Their timers will order them again.
+        // The timers of these leases will request their checkpoints again.
         self.checkpoint.clear();
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)

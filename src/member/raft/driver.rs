@@ -20,9 +20,9 @@ use raft::eraftpb::{Entry, Message};
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, Completed, Entries, Log, Recovered, Waiting};
 
-pub use self::applying::Prepared;
 pub use self::checkpoints::LogSize;
 pub use self::elections::Follower;
+pub use self::state::Prepared;
 
 use urd_base::ids::{Index, Term};
 use urd_base::limits::WINDOW_BYTES_MAX;

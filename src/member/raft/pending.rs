@@ -79,7 +79,7 @@ struct Waiting<P> {
 /// Proposals of former terms that have no outcome.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FormerTerms<P> {
-    /// They were not applied, and never will be.
+    /// Proposals that were not applied, and never will be.
     pub(super) not_applied: Vec<P>,
     pub(super) unknown: Vec<UnknownOutcome<P>>,
 }

@@ -71,7 +71,8 @@ pub fn hard_state<D: ReadDisk>(
     let committed = hard_state.commit;
     hard_state.commit = committed.max(applied);
     let last = if follows(entries, store)? { last.max(applied) } else { applied };
-    // A log of another history cannot contain the commit index: committed entries are the same on all members.
+    // The commit index must be in the log or the store. If the log conflicts with the store, its conflicting entries must not be
+    // committed: committed entries are the same on all members.
     if hard_state.commit > last || (last < entries.last() && committed >= applied) {
         return Err(gap("the commit index", committed));
     }

@@ -1,43 +1,56 @@
 //! A running member's responses to one under repair.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use urd_base::ids::MemberId;
+use urd_wal::disk::Disk;
 
 use super::pieces::{Offer, Wanted, entry_before};
-use crate::Member;
+use crate::waiters::MemberDriver;
 use crate::world::World;
 
 /// Snapshots that were offered and are not sent yet: one for each member at most.
-pub(crate) type Orders = std::collections::BTreeMap<MemberId, Offer>;
+pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
 
-impl<W: World> Member<W> {
-    pub(crate) fn serve_repair(&mut self, to: MemberId, wanted: Wanted) -> Option<Bytes> {
-        let (view, term) = (self.driver.published(), self.driver.term());
+impl Orders {
+    pub(crate) fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// The response to the member `to`. `None` if this member does not have what is wanted.
+    pub(crate) fn serve<D: Disk>(
+        &mut self,
+        driver: &mut MemberDriver<D>,
+        to: MemberId,
+        wanted: Wanted,
+    ) -> Option<Bytes> {
+        let (view, term) = (driver.published(), driver.term());
         view.members().get(to)?;
         let index = match wanted {
             Wanted::Change(id) => return view.snapshot().record(id).map(Bytes::copy_from_slice),
             Wanted::EntryBefore { index, term } => {
-                return entry_before(|at| self.driver.read_entry(at), index, term);
+                return entry_before(|at| driver.read_entry(at), index, term);
             }
             Wanted::Snapshot { floor, of_leader } => {
-                let is_wanted = self.driver.leads() || !of_leader;
+                let is_wanted = driver.leads() || !of_leader;
                 Some(view.applied()).filter(|applied| is_wanted && *applied >= floor)?
             }
-            Wanted::FreshSnapshot => self.driver.append_empty_entry()?,
+            Wanted::FreshSnapshot => driver.append_empty_entry()?,
         };
         let offer = Offer { index, term };
-        self.snapshots.orders.insert(to, offer);
+        self.0.insert(to, offer);
         Some(offer.encode())
     }
 
     /// Sends the offered snapshots whose entries are published.
-    pub(crate) fn send_offered_snapshots(&mut self) {
-        let (applied, term) = (self.driver.published().applied(), self.driver.term());
+    pub(crate) fn send<W: World>(&mut self, world: &W, driver: &mut MemberDriver<W::Disk>) {
+        let (applied, term) = (driver.published().applied(), driver.term());
         let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;
-        for (to, offer) in self.snapshots.orders.extract_if(.., is_over) {
+        for (to, offer) in self.0.extract_if(.., is_over) {
             if offer.index <= applied {
-                let (message, view) = self.driver.announce_repair(to);
-                self.world.send_snapshot(message, view);
+                let (message, view) = driver.announce_repair(to);
+                world.send_snapshot(message, view);
             }
         }
     }

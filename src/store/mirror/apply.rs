@@ -14,11 +14,11 @@ use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_proto::etcdserverpb::CompactionRequest;
 
 use super::{
-    Begin, Change, Changes, Clear, Compaction, Failover, Finish, Leases, Mirror, Phase, Request,
-    SetPhase, Snapshot, Step, revision,
+    Begin, Change, Changes, Clear, Compaction, Failover, Finish, Hold, Leases, Mirror, Phase,
+    Release, Request, SetPhase, Snapshot, Step, Unwritten, revision,
 };
 use crate::change_id::ChangeId;
-use crate::keys::{self, MIRROR_KEY};
+use crate::keys::{self, HOLD_KEY, MIRROR_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::Meta;
 use crate::mvcc::Writer;
@@ -31,10 +31,36 @@ use crate::work::{self, spend};
 /// TTL of a lease that only a key has named so far. It must not expire before etcd has reported the real one.
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
 
-/// Changes of keys that a step has accepted and not written yet.
-pub(crate) type Unwritten = std::vec::IntoIter<Change>;
-
 impl Store {
+    /// The hold on the leases of a finished migration, as of the last applied entry.
+    pub fn hold(&self) -> Option<Hold> {
+        self.state.hold
+    }
+
+    fn begin_hold(&mut self, index: Index, cluster_id: u64) {
+        let hold = Hold::new(cluster_id, index);
+        self.engine.insert(HOLD_KEY, &hold.encode_to_vec());
+        self.state.hold = Some(hold);
+    }
+
+    fn release(&mut self, index: Index, request: &Release) -> Result<(), Rejected> {
+        let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
+        for id in request.leases.iter().copied().map(LeaseId) {
+            if let Some(lease) =
+                lease::find(&self.engine, id).filter(|lease| hold.covers(lease.granted))
+            {
+                lease::insert(&mut self.engine, id, &Lease { granted: index, ..lease });
+                self.lease_changes.push(LeaseChange::Released { id });
+            }
+        }
+        if request.ends_hold {
+            self.engine.remove(HOLD_KEY);
+            self.state.hold = None;
+            self.lease_changes.push(LeaseChange::HoldEnded);
+        }
+        Ok(())
+    }
+
     /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
     pub fn mirror(&self) -> Option<&Mirror> {
         self.state.mirror.as_deref()

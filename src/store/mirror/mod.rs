@@ -26,7 +26,6 @@ use prost::Message;
 use urd_engine::Reader;
 use urd_proto::authpb;
 
-pub(super) use self::apply::Unwritten;
 pub use self::hold::{Hold, Release};
 use urd_base::ids::Revision;
 
@@ -230,6 +229,9 @@ pub struct Change {
     #[prost(uint32, tag = "8")]
     pub form: u32,
 }
+
+/// Changes of keys that a step has accepted and not written yet.
+pub(crate) type Unwritten = std::vec::IntoIter<Change>;
 
 impl Change {
     /// Compresses the value if that saves enough.

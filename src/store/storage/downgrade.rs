@@ -6,7 +6,7 @@ use bytes::Bytes;
 use urd_engine::Failure;
 use urd_wal::disk::{Disk, File};
 
-use super::open_written;
+use super::upgrade::open_written;
 use crate::View;
 use crate::tree;
 use crate::tree::build::Build;

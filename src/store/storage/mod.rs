@@ -8,7 +8,7 @@ mod receive;
 mod upgrade;
 
 pub use urd_engine::{CHECKPOINT_FILE, Failure};
-use urd_engine::{Damage, Engine, Incoming};
+use urd_engine::{Engine, Incoming};
 use urd_wal::disk::{Disk, ReadDisk};
 
 pub use self::downgrade::{Stream, downgrade};
@@ -39,14 +39,6 @@ pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<E
         return urd_engine::read(disk).await;
     }
     tree::open(disk, CHECKPOINT_FILE, warnings).await?.map_or_else(|| Ok(Engine::new()), in_memory)
-}
-
-/// Opens a tree that this process has just written.
-async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<tree::Tree, Failure> {
-    tree::open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
-        let what = "the meta page that was just written is not valid".to_owned();
-        Box::new(Damage { file: disk.path(name), offset: 0, what }).into()
-    })
 }
 
 /// Converts a tree without writing a file.

@@ -3,7 +3,7 @@
 use urd_engine::{Failure, Incoming};
 use urd_wal::disk::Disk;
 
-use super::{open_written, upgrade};
+use super::upgrade::{self, open_written};
 use crate::tree;
 
 /// A received tree until it is converted. Opening the directory removes it.

@@ -2,13 +2,21 @@
 
 use std::io;
 
-use urd_engine::{CHECKPOINT_FILE, Engine, Failure, Incoming, Staging};
+use urd_engine::{CHECKPOINT_FILE, Damage, Engine, Failure, Incoming, Staging};
 use urd_wal::disk::Disk;
 
 use crate::FromTree;
-use crate::tree::Tree;
+use crate::tree::{self, Tree};
 
 const MEGABYTE: u64 = 1_000_000;
+
+/// Opens a tree that this process has just written.
+pub(super) async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, Failure> {
+    tree::open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
+        let what = "the meta page that was just written is not valid".to_owned();
+        Box::new(Damage { file: disk.path(name), offset: 0, what }).into()
+    })
+}
 
 pub(super) fn verified(tree: Tree) -> Result<FromTree, Failure> {
     tree.verify().map_err(|damage| tree.failure(&damage))?;

@@ -23,9 +23,8 @@ use urd_base::limits::RECEIVED_NUMBER_MAX;
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
 use super::file::{META_PAGES, Meta, Stamp};
-use super::layout::{FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, verify};
+use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
-use super::read::DEPTH_MAX;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, Run, run_pages};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,

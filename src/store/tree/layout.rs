@@ -13,6 +13,8 @@ pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const TRAILER_BYTES: usize = 16;
 /// The most pages that a tree may have, live and free: one tebibyte.
 pub(super) const PAGES_MAX: u64 = 1 << 28;
+/// The most pages from the root to a leaf, both included.
+pub(super) const DEPTH_MAX: usize = 12;
 /// The first page after the meta pages.
 pub(super) const FIRST_PAGE: PageId = PageId(2);
 

@@ -7,9 +7,8 @@ use urd_wal::disk::ReadDisk;
 
 use super::damage::Damage;
 use super::file::{META_PAGES, Meta, later_format};
-use super::layout::{FIRST_PAGE, PAGE_BYTES};
+use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
-use super::read::DEPTH_MAX;
 
 /// A tree in a file. Call [`Tree::verify`] before any record is read.
 pub struct Tree {

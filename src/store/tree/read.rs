@@ -4,9 +4,6 @@ use super::cell::{CellKey, CellValue};
 use super::open::Tree;
 use super::page::{Kind, Node};
 
-/// The most pages from the root to a leaf, both included.
-pub(super) const DEPTH_MAX: usize = 12;
-
 /// Yields keys and values.
 pub struct Cursor<'a> {
     tree: &'a Tree,

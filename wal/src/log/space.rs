@@ -8,8 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-use super::Log;
-use crate::disk::Disk;
 use crate::error::WriteError;
 
 /// State that the log shares with its writes.
@@ -21,7 +19,7 @@ pub(super) struct Space {
     writes: Cell<usize>,
     /// The last error of these writes.
     error: RefCell<String>,
-    /// Counts the calls of [`Log::repeat_writes`].
+    /// Counts the calls of [`Space::wake_writes`].
     attempt: Cell<u64>,
     wakers: RefCell<Vec<Waker>>,
 }
@@ -29,6 +27,16 @@ pub(super) struct Space {
 impl Space {
     pub(super) fn has_waiting_writes(&self) -> bool {
         self.writes.get() > 0
+    }
+
+    /// The last error of the writes that wait for space, if there are any.
+    pub(super) fn error(&self) -> Option<String> {
+        self.has_waiting_writes().then(|| self.error.borrow().clone())
+    }
+
+    pub(super) fn wake_writes(&self) {
+        self.attempt.set(self.attempt.get() + 1);
+        self.wakers.take().into_iter().for_each(Waker::wake);
     }
 
     /// Calls `write` whenever the owner of the log asks for it, as long as the last `error` means a full disk.
@@ -63,24 +71,5 @@ impl Space {
             Poll::Pending
         })
         .await;
-    }
-}
-
-impl<D: Disk> Log<D> {
-    /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`]. That includes a write
-    /// with [`Waiting::Thread`](super::Waiting::Thread), which then is not complete at its first poll.
-    pub fn let_writes_wait_for_space(&mut self) {
-        self.space.is_awaited.set(true);
-    }
-
-    /// The last error of the writes that wait for space, if there are any. Meanwhile [`Log::has_room`] is false.
-    pub fn waits_for_space(&self) -> Option<String> {
-        self.space.has_waiting_writes().then(|| self.space.error.borrow().clone())
-    }
-
-    /// Lets the writes that wait for space try again.
-    pub fn repeat_writes(&mut self) {
-        self.space.attempt.set(self.space.attempt.get() + 1);
-        self.space.wakers.take().into_iter().for_each(Waker::wake);
     }
 }

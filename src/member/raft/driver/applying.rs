@@ -12,14 +12,13 @@ use std::task::Poll;
 
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, Term};
-use urd_store::command::Batch;
+use urd_store::Outcome;
 use urd_store::members::Members;
-use urd_store::{LookUp, Outcome};
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::super::replay;
-use super::state::AppliedState;
+use super::state::{AppliedState, Prepared};
 use super::{Driver, Output};
 
 /// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
@@ -28,17 +27,10 @@ const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 const FIRST_TURN: usize = 16 << 10;
 const TURN_GROWTH: usize = 3;
 
-/// The work on an entry that any thread can do before it is applied.
-#[derive(Debug)]
-pub struct Prepared {
-    pub(crate) batch: Arc<Batch>,
-    pub(crate) look_ups: Vec<LookUp>,
-}
-
 /// Committed entries that are not applied.
 pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
-    /// Bytes of data in them.
+    /// Bytes of data in `entries`.
     bytes: usize,
     /// The requests of the first entry, if it has paused or waits for a publication.
     first: Option<Prepared>,

@@ -14,7 +14,7 @@ use super::Driver;
 pub struct LogSize {
     /// Number of entries.
     pub entries: u64,
-    /// Bytes of data in them.
+    /// Bytes of data in the entries.
     pub bytes: usize,
 }
 
@@ -27,9 +27,9 @@ impl LogSize {
 
 /// The log after the newest checkpoint.
 pub(super) struct LogSinceCheckpoint {
-    /// Index of its first entry.
+    /// Index of the first entry after the checkpoint.
     first: u64,
-    /// Its size, without the part that a checkpoint in progress covers.
+    /// Size of the log since the checkpoint, without the part that a checkpoint in progress covers.
     pub(super) size: LogSize,
     /// Size and last entry of the part that a checkpoint in progress covers.
     covered: (LogSize, Index),

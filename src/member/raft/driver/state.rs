@@ -1,19 +1,27 @@
 //! The store, its newest published view, and its background work between passes.
 
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{Done, Engine, Failure, Finished};
+use urd_store::command::Batch;
 use urd_store::members::Member;
-use urd_store::{Outcome, Statistics, Store, View};
+use urd_store::{LookUp, Outcome, Statistics, Store, View};
 use urd_wal::disk::Disk;
 
 use super::super::replay::{self, ApplyObserver};
 use super::Driver;
-use super::applying::Prepared;
 
-/// The store with what depends on its changes.
+/// The work on an entry that any thread can do before it is applied.
+#[derive(Debug)]
+pub struct Prepared {
+    pub(crate) batch: Arc<Batch>,
+    pub(crate) look_ups: Vec<LookUp>,
+}
+
+/// The store, its newest published view, and the observer of applied entries.
 pub(super) struct AppliedState {
     store: Store,
     published: View,

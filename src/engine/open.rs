@@ -1,0 +1,61 @@
+//! Makes an engine from the newest checkpoint of a directory.
+
+use std::collections::BTreeSet;
+
+use urd_wal::disk::{Disk, ReadDisk};
+
+use crate::blob::{Blob, Checked, FileId};
+use crate::directory::{
+    CHECKPOINT_FILE, Failure, create_if_missing, file_number, load, parse, remove_if,
+};
+use crate::engine::Engine;
+
+/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without one, the engine is empty, and
+/// so is the manifest's file.
+pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
+    let io = Failure::of(disk, "open", CHECKPOINT_FILE);
+    create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io)?;
+    // A killed process may have left a manifest whose name is not durable. The one before needs other files.
+    disk.sync_directory().await.map_err(&io)?;
+    let mut engine = read(disk).await?;
+    if engine.plan.checkpoint == 0 {
+        // The files may be of a manifest that is lost. They stay until the owner has had the chance to notice that.
+        for file in disk.list().await.map_err(&io)? {
+            if let Some((role, number)) = parse(&file.name) {
+                engine
+                    .plan
+                    .obsolete
+                    .push((role, FileId { number, bytes: file.bytes, fingerprint: 0 }));
+                engine.plan.next_file = engine.plan.next_file.max(number + 1);
+            }
+        }
+        return Ok(engine);
+    }
+    let obsolete = engine.plan.obsolete.iter().map(|(_, file)| *file);
+    let files = engine.blobs().filter_map(Blob::file).chain(obsolete);
+    let listed: BTreeSet<u64> = files.map(|file| file.number).collect();
+    remove_if(disk, |name| {
+        file_number(name).is_some_and(|number| !listed.contains(&number))
+            || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
+    })
+    .await?;
+    Ok(engine)
+}
+
+/// Reads the newest checkpoint and changes nothing. No process may delete files meanwhile.
+pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, Failure> {
+    read_named(disk, CHECKPOINT_FILE).await
+}
+
+pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, Failure> {
+    let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
+    let blobs = blobs.into_iter().collect::<Checked<_>>()?;
+    let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
+    let mut engine = Engine::of(manifest.assemble(&own, blobs)?, next_file);
+    engine.plan.checkpoint = manifest.number;
+    // A run without entries is not used, but must stay until no manifest lists it.
+    let used: BTreeSet<u64> = engine.blobs().filter_map(Blob::file).map(|it| it.number).collect();
+    let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
+    engine.plan.obsolete = unused.map(|file| (file.role, file.id)).collect();
+    Ok(engine)
+}
