@@ -156,7 +156,7 @@ pub trait Upkeep: Tasks {
     fn set_log_level(&self, level: &str) -> Result<(), String>;
 }
 
-/// A member with all of these.
+/// Everything that the API needs of a member.
 pub trait Node: Leader + Watching + Upkeep {}
 
 impl<N: Leader + Watching + Upkeep> Node for N {}

@@ -22,7 +22,7 @@ pub(super) enum Kind {
     List,
     /// Comma-separated URLs.
     Urls,
-    /// One of these words.
+    /// The value must be one of the listed words.
     Choice(&'static [&'static str]),
     /// Comma-separated list of these words.
     Choices(&'static [&'static str]),

@@ -19,12 +19,12 @@ const ALL_ALPHA: &str = "AllAlpha";
 /// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Effect {
-    /// It is off by default. The text says what it turns on.
+    /// The gate is off by default. The text says what it turns on.
     Used(
         #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
         &'static str,
     ),
-    /// It has no effect: Urd always behaves as if it had this value. The text says why.
+    /// The gate has no effect: Urd always behaves as if it had this value. The text says why.
     Fixed(bool, &'static str),
 }
 

@@ -239,7 +239,7 @@ impl Numbered {
     /// Bytes before the body.
     pub(super) const HEAD_BYTES: usize = 9;
 
-    /// The result that a response has.
+    /// The body of a successful response, or the peer's error text.
     pub(super) fn into_result(self) -> Result<Bytes, RequestError> {
         match self.kind {
             0 => Ok(self.body),

@@ -60,7 +60,7 @@ impl Codec {
         if json.iter().all(u8::is_ascii_whitespace) {
             return Ok(Bytes::new());
         }
-        // These are the other requests with lists.
+        // Besides transactions, only these requests have lists.
         if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
             check_json_values(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
         }

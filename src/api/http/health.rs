@@ -66,7 +66,7 @@ impl Check {
             Self::LinearizableRead if node.is_starting() => {
                 Err(format!("{}{}", super::starting::STARTING, super::etcd_peers::hint()))
             }
-            // It times out without a leader or a quorum.
+            // The read times out without a leader or a quorum.
             Self::LinearizableRead => {
                 unless(migration::why_incomplete(&**node))?;
                 linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))?;
@@ -76,7 +76,7 @@ impl Check {
     }
 }
 
-/// It does not name the file: anybody may ask.
+/// The error text if a scrub has found damage. It names no file, since the endpoint needs no credentials.
 fn damage(node: &impl Log) -> Option<&'static str> {
     node.state().scrubs.get().damage.map(|_| "this member's files are damaged")
 }

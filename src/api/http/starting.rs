@@ -59,7 +59,7 @@ fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
             let page = format!("{METRICS}{}\n", u8::from(reason == REPAIRING));
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }
-        // Manifests from before `/livez` have this as their liveness probe.
+        // Kubernetes manifests for an etcd without `/livez` use this request as their liveness probe.
         "/health" if parameters.any(|parameter| parameter == "serializable=true") => {
             with_type(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#)
         }

@@ -28,7 +28,7 @@ pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is
 
 /// Why a request is not served.
 pub(super) enum Denied {
-    /// It has no valid credentials of a user with the role `root`.
+    /// The request has no valid credentials of a user with the role `root`.
     NotRoot,
     /// The credentials cannot be checked now.
     Unavailable(Status),

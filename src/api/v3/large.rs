@@ -90,7 +90,7 @@ pub(super) fn answer<N: Tasks>(
             drop(held);
             return reply.fail(unsent.status(origin, header.revision));
         }
-        // The rest of the time depends on the client.
+        // The time to send the response depends on the client, and is not measured.
         let took = Some(begun.elapsed());
         let mut stream = reply.stream();
         let message = send(&*working, read.into_message(header), &mut *stream, &share).await;

@@ -51,7 +51,7 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
         sampler.count_call(&call);
     }
     if call.method.is_reflection() {
-        // It needs no user, no leader and no data.
+        // Reflection needs no user, no leader and no data.
         return serve_here(node, call);
     }
     if node.is_learner() && !is_allowed_on_learner(call.method, &call.message) {

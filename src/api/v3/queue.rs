@@ -157,7 +157,7 @@ impl QueueKey {
         })
     }
 
-    /// Waits until there is no older key. `None` if this one was deleted.
+    /// Waits until the queue has no key that is older than the caller's. `None` if the caller's key was deleted meanwhile.
     async fn wait<N: Node>(&self, agent: &Agent<N>) -> Result<Option<ResponseHeader>, Status> {
         let before = RangeRequest {
             sort_order: SortOrder::Descend.into(),

@@ -154,7 +154,7 @@ pub(super) enum Servers {
 }
 
 impl ServerVerifier {
-    /// In TLS 1.2 a server signs random bytes and its key share.
+    /// The bytes that a server has signed in TLS 1.2: `message` unchanged, since it has only random bytes and the key share.
     fn signed(message: &[u8]) -> Cow<'_, [u8]> {
         Cow::Borrowed(message)
     }

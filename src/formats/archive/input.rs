@@ -26,7 +26,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Also returns the owner.
+    /// Begins to read the file of `piece`. Returns the reader, and the owner that the file names.
     pub(super) fn open(
         (path, mut file): (PathBuf, Box<dyn Input>),
         piece: &Piece,
@@ -98,7 +98,7 @@ pub(super) struct LogReader {
 }
 
 impl LogReader {
-    /// Also returns the owner.
+    /// Begins to read the file of `piece`. Returns the reader, and the owner that the file names.
     pub(super) fn open(
         file: (PathBuf, Box<dyn Input>),
         piece: &Piece,

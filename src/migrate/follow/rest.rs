@@ -75,7 +75,7 @@ impl<M: Member> Follower<M> {
             let leases = ttls(&self.member.view()).len();
             let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
             due = Instant::now() + INTERVAL + Duration::from_secs(more);
-            // A comparison counts only for the switch in which it began.
+            // The phase may have left `Switching` and entered it again during the comparison, which is then out of date.
             let is_same = is_last && self.unsettled_switch() == switch;
             if is_same && has_all_leases && copied >= newest {
                 self.propose_all([Step::Settled(Settled {})]).await?;

@@ -360,7 +360,7 @@ impl<S: Service> Connection<S> {
     fn unpark(&mut self) {
         while self.requests < POLL_REQUESTS && self.calls.has_room() {
             let Some((key, stream)) = self.parked.pop_front() else { break };
-            // Its deadline may have passed.
+            // The deadline of a parked call may have passed.
             if self.calls.awaits_response(key, stream) {
                 self.start(key);
             }

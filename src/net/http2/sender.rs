@@ -282,7 +282,7 @@ impl Sender {
         if is_ok && table.has_status {
             return put_integer(&mut self.out, INDEXED.0, INDEXED.1, STATIC_ENTRIES + 1);
         }
-        // It enters after the content type, so that the indexes of both are known.
+        // The status enters the header table after the content type, so that the indexes of both are known.
         let enters = is_ok && table.has_content_type;
         table.has_status |= enters;
         let (bits, prefix) = if enters { ENTERING } else { LITERAL };

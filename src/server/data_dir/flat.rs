@@ -98,7 +98,7 @@ pub(in crate::server) fn contains(path: &Path, inner: Option<&Path>) -> bool {
     inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
 }
 
-/// Steps 1 to 3, or the rest of them. `member/urd` must be missing or empty.
+/// Moves the files to `member/urd`, or continues an interrupted move. Makes no links. `member/urd` must be missing or empty.
 pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let (staging, state) = (data_dir.join(STAGING), state_dir(data_dir));
     if !is_left(data_dir, IDENTITY) {

@@ -13,9 +13,9 @@ use urd_base::ids::Revision;
 use urd_runtime as runtime;
 use urd_store::{HashKv, HashScan, View};
 
-/// As many as etcd keeps.
+/// Hashes of compactions that are kept, as many as in etcd.
 const KEPT: usize = 10;
-/// They are hashed in about a second.
+/// Most bytes of data that are hashed after a compaction. That takes about a second.
 const BYTES_MAX: u64 = 512 << 20;
 /// Bytes that are hashed at a time.
 const STEP_BYTES: usize = 1 << 20;

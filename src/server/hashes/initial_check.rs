@@ -134,7 +134,7 @@ async fn compare(
     let (begun, applied, revision) = (Instant::now(), view.applied().0, view.revision().0);
     let mut tally = Tally { revision, same: 1, different: Vec::new() };
     let Ok(own) = hasher.hash(view.clone(), revision).await else { return tally };
-    // The other members need about as long for their hashes.
+    // The other members need about as long for their hashes as this one has taken.
     let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
     let members = view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| transport.connected_since(*member).is_some());

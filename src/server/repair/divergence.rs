@@ -36,7 +36,7 @@ pub async fn poll(
     view.mirror().is_none().then_some(())?;
     let (begun, id) = (Instant::now(), shard.shared().identity.member);
     let own = hasher.hash(view.clone(), revision).await.ok()?;
-    // The other members need about as long for their hashes.
+    // The other members need about as long for their hashes as this one has taken.
     let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
     runtime::sleep(LAG.saturating_sub(begun.elapsed())).await;
     let mut hashes = vec![(id, own.hash)];

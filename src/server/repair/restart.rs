@@ -39,7 +39,7 @@ const LAST_LINES: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Damaged,
-    /// They lack acknowledged entries.
+    /// The member's files lack acknowledged entries.
     Outdated,
     /// A majority has other data.
     Differs,
@@ -48,9 +48,9 @@ pub enum Cause {
 /// What the former processes have done.
 #[derive(Debug, Default)]
 pub struct Origin {
-    /// Restarts since one of them has served clients.
+    /// Restarts since a process has served clients.
     failures: u32,
-    /// One of them has opened the data. So this is no first start, and `--force-new-cluster` has had its effect.
+    /// A former process has opened the data. So this is no first start, and `--force-new-cluster` has had its effect.
     pub has_opened: bool,
 }
 

@@ -51,7 +51,7 @@ impl Claim {
             identity.complete(&config.name, &url::texts(&config.initial_advertise_peer_urls));
             let has_state = std::fs::metadata(config.tree_dir().join(CHECKPOINT_FILE))
                 .is_ok_and(|file| file.len() > 0);
-            // It has joined the cluster, and has not received a snapshot yet.
+            // This member has joined the cluster, and has not received a snapshot yet.
             let is_joining = identity.initial_members.is_empty() && !has_state;
             let running = if is_joining {
                 let found = match config.discovery {
@@ -122,7 +122,7 @@ fn of_new_cluster(
             Err(RunError::AlreadyBootstrapped(own))
         }
         Err(error @ RunError::MemberIsEtcd { .. }) => {
-            // That member's program may be exchanged next.
+            // The member that runs etcd may be the next one to change to Urd.
             tracing::warn!("{error}");
             Ok(fresh)
         }

@@ -1,4 +1,4 @@
-//! Starts a member, runs it and ends it. The steps and their order are in the module's page ([`super`]).
+//! Starts a member, runs it and ends it. [`server`](super) lists the steps in their order.
 
 pub mod bootstrap;
 pub(super) mod claim;

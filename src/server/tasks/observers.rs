@@ -27,7 +27,7 @@ impl Observers {
     ) -> Result<Option<Self>, RunError> {
         let begin = || {
             let cpus = cpus.to_vec();
-            // At the shards' own priority they work, too.
+            // An error is ignored: the threads also work at the priority of the shards.
             move || drop(runtime::make_background(&cpus))
         };
         let monitoring = &config.monitoring;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 use urd_tools::flags::seconds;
 
-// Also the flags of `restart`.
+// The flags of `stop` and of `restart`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The member; all members by default

@@ -115,7 +115,7 @@ impl Hub {
         let Some(group) = self.groups.get(watcher.group) else { return true };
         let (events, mut read) = read(view, next..self.next, (&group.range, group.options), sizes);
         if read == next && next < self.next.min(view.revision().next()) {
-            // It holds a view, so it must not wait for other responses.
+            // A response in parts holds a view, so it must not wait for other responses.
             if !self.streams[stream].outbox.is_empty() {
                 return false;
             }

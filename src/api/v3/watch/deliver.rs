@@ -222,7 +222,7 @@ impl Hub {
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
             if watcher.next > begin {
-                // It has become synced after these events.
+                // The watcher has become synced after these events.
                 continue;
             }
             if watcher.progress == Progress::Quiet && events.is_some() {

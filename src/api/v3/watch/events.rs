@@ -108,7 +108,7 @@ impl EncodedEvents {
 pub struct Outgoing {
     /// The message without `events`.
     pub head: Encoded,
-    /// The rest of the message.
+    /// The encoded field `events`, which follows `head`.
     pub events: Bytes,
 }
 

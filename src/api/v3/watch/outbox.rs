@@ -54,7 +54,7 @@ enum Queued {
     Response {
         message: Encoded,
         watch_id: i64,
-        /// It reports that a watcher, or all of them, have been sent everything up to its revision.
+        /// The response reports that a watcher, or all of them, have been sent everything up to its revision.
         is_progress: bool,
     },
     Events(Batch),

@@ -34,11 +34,11 @@ impl Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It has been sent all events that the hub has read, or will be in the current delivery.
+    /// The watcher has been sent all events that the hub has read, or will be in the current delivery.
     Synced,
     /// The watcher reads on from the history.
     Behind,
-    /// It begins at a revision that the hub has not reached.
+    /// The watcher begins at a revision that the hub has not reached.
     Waiting,
 }
 

@@ -68,7 +68,7 @@ impl Settings {
 /// The member's state. Each entry of the view is in the backlog, unless it is lost.
 pub(in crate::archive) struct Seen {
     pub(in crate::archive) view: View,
-    /// It leads, and has applied all entries of earlier leaders.
+    /// Whether the member leads, and has applied all entries of earlier leaders.
     pub(in crate::archive) leads: bool,
     pub(in crate::archive) time: Time,
 }

@@ -50,7 +50,7 @@ pub(super) struct Watcher {
     fragment: bool,
     /// The client has got the response that the watcher is created.
     pub(super) is_created: bool,
-    /// It is in its stream's list of watchers with events.
+    /// Whether the watcher is in its stream's list of watchers with events.
     pub(super) is_ready: bool,
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct WatchingArgs {
 pub(super) enum Measure {
     /// The delay from the write's response.
     FromAcknowledgement,
-    /// Also the delay from when the put was due, which its value has ([`value_due`]).
+    /// The delay from the write's response, and from when the put was due, which its value has ([`value_due`]).
     FromPutToo,
     /// The time from a watcher's creation to its last event.
     CatchingUp,
@@ -322,7 +322,7 @@ pub(super) fn time(site: &Site, writes: &Writes, event: &Event, at: Instant) {
 pub(super) struct Following {
     feeds: Vec<Rc<Feed>>,
     tasks: Vec<runtime::Task<()>>,
-    /// One of them has found an error.
+    /// Whether a task has found an error.
     broken: Rc<Cell<bool>>,
 }
 

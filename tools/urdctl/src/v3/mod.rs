@@ -129,7 +129,7 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let command = options::with_environment(command(), &variables);
     offline::pass_on(&command, &arguments)?;
     let mut arguments = commands_first(&command, arguments);
-    // It was short for `help` before there was `history`, and clap's `help` takes no alias.
+    // `h` means `help`, although `history` begins with it too. clap's `help` takes no alias.
     if let Some(word) = arguments.get_mut(1).filter(|word| *word == "h") {
         *word = "help".into();
     }

@@ -462,7 +462,7 @@ impl Part {
             (Err(_), _) if !self.site.survives() => {
                 Err("an Event object of this run exists already".into())
             }
-            // It exists if the response to the first attempt was lost.
+            // The object exists if the response to the first attempt was lost.
             (_, at) => Ok(at),
         }
     }
