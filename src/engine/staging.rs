@@ -1,7 +1,7 @@
 //! Builds other data beside those of a directory, and then puts them in their place in one step.
 //!
 //! The new files have numbers of another *generation*, so they can be written while an engine uses the directory. Their manifest
-//! has another name until [`Incoming::install`]. [`open`](crate::open) deletes what a crash leaves. Only one staging may use a
+//! has another name until [`Incoming::install`]. [`open`](crate::open()) deletes what a crash leaves. Only one staging may use a
 //! directory at a time.
 
 use urd_wal::disk::Disk;
