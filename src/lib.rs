@@ -15,7 +15,9 @@ pub mod net;
 pub mod peer;
 mod profile;
 pub mod proxy;
+pub mod rpc;
 pub mod server;
+mod system;
 mod traces;
 
 /// The command line of the binary, for its manual pages and completion scripts.

@@ -3,7 +3,7 @@
 //! Parsing requests is private to `net` and measured only with whole servers.
 
 use bytes::Bytes;
-use urd::api::Encoded;
+use urd::rpc::Encoded;
 use urd_benches::micro::{Hash, Micro};
 use urd_proto::etcdserverpb::{PutResponse, RangeResponse, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;

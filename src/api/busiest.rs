@@ -14,9 +14,9 @@ use prost::Message;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
-use super::call::Call;
-use super::method::Method;
-use super::v3::cost;
+use super::v3::requests::is_heavy;
+use crate::rpc::call::Call;
+use crate::rpc::method::Method;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// Samples of a shard in a [`PERIOD`]. With more, the interval between them is doubled.
@@ -191,7 +191,7 @@ fn key(method: Method, message: &Bytes) -> Option<Bytes> {
         }
         Method::Put => PutRequest::decode(message).ok().map(|request| request.key),
         Method::DeleteRange => DeleteRangeRequest::decode(message).ok().map(|request| request.key),
-        Method::Txn if cost::is_heavy(method, &message) => None,
+        Method::Txn if is_heavy(method, &message) => None,
         Method::Txn => TxnRequest::decode(message).ok().and_then(key_of_txn),
         _ => None,
     }

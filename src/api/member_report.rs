@@ -1,5 +1,10 @@
 //! The report that a member sends to the other members, for their consoles and their initial checks.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use arc_swap::ArcSwap;
 use prost::Message;
 use urd_base::ids::MemberId;
 
@@ -84,4 +89,19 @@ pub struct UpkeepReport {
 pub struct Reported {
     pub member: MemberId,
     pub report: Result<MemberReport, String>,
+}
+
+/// The newest reports of all members. They are of the same time, so that they can be compared.
+#[derive(Default)]
+pub struct MemberReports {
+    pub is_wanted: AtomicBool,
+    pub known: ArcSwap<Vec<Reported>>,
+}
+
+impl MemberReports {
+    /// Returns the reports that are known, and has newer ones requested. There are none at first.
+    pub fn get(&self) -> Arc<Vec<Reported>> {
+        self.is_wanted.store(true, Relaxed);
+        self.known.load_full()
+    }
 }

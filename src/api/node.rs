@@ -21,12 +21,13 @@ use urd_store::command::Kind;
 use urd_store::{HashKv, v2};
 
 use super::read::Read;
-use super::reply::{Reply, Respond};
 use super::samples::Sample;
 use super::state::ShardState;
 use crate::api::member_report::Reported;
 use crate::api::peer_traffic::PeerTraffic;
 use crate::fair::Share;
+use crate::rpc::Call;
+use crate::rpc::reply::{Reply, Respond};
 
 /// The member's newest state, and what the services keep.
 pub trait State: Sized + 'static {
@@ -160,6 +161,11 @@ pub trait Upkeep: Tasks {
 pub trait Node: Leader + Watching + Upkeep {}
 
 impl<N: Leader + Watching + Upkeep> Node for N {}
+
+/// The next step of a call that has passed a check.
+pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
+
+impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
 
 /// The header of a response.
 pub fn header(identity: &Identity, published: &Published, revision: Revision) -> ResponseHeader {

@@ -19,7 +19,7 @@ use urd_store::command::{Command, Kind};
 use urd_store::{View, v2};
 
 use crate::api::node::{Log, State};
-use crate::api::reply::{Respond, callback};
+use crate::rpc::reply::{Respond, callback};
 
 /// Cost of a key without its bytes and those of its value.
 const KEY_COST: u64 = 256;

@@ -4,7 +4,7 @@ use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 
-use super::reply::Reply;
+use crate::rpc::reply::Reply;
 
 /// A read that waits until everything acknowledged before it is applied here.
 pub enum Read {

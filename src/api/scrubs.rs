@@ -1,20 +1,6 @@
-//! What a member knows about the soundness of its files, and the call that starts a scrub.
+//! What a member knows about the soundness of its files.
 
-use std::rc::Rc;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
-
-use bytes::Bytes;
-use urd_base::error::Unavailable;
-use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
-
-use super::encoded::Encoded;
-use super::node::{State, Tasks, header};
-use super::reply::Reply;
-use super::status::CANCELLED;
-use super::v3::decode;
-
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, Default)]
 pub struct ScrubState {
@@ -52,6 +38,14 @@ impl Scrubs {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Requests a scrub that begins after this call, and returns its number.
+    pub fn request(&self) -> u64 {
+        self.update(|state| {
+            state.requested = state.begun + 1;
+            state.requested
+        })
+    }
+
     /// Returns the number of a scrub that begins now, if one is due or requested.
     pub fn begin(&self, is_due: bool) -> Option<u64> {
         self.update(|state| {
@@ -60,33 +54,4 @@ impl Scrubs {
             begins.then_some(state.begun)
         })
     }
-}
-
-/// `Scrub`: responds after a whole scrub. Calls that arrive before it begins share it.
-pub(super) fn call<N: State + Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    if let Err(status) = decode::<ScrubRequest>(message) {
-        return reply.fail(status);
-    }
-    let number = node.state().scrubs.update(|state| {
-        state.requested = state.begun + 1;
-        state.requested
-    });
-    let waiting = Rc::clone(node);
-    node.spawn(async move {
-        while !reply.cancelled() {
-            let ScrubState { ended, bytes, damage, .. } = waiting.state().scrubs.get();
-            if ended >= number || damage.is_some() {
-                let published = waiting.published();
-                let header =
-                    header(&waiting.state().identity, &published, published.view.revision());
-                let (header, damage) = (Some(header), damage.unwrap_or_default());
-                return reply.unary(Encoded::new(&ScrubResponse { header, bytes, damage }));
-            }
-            if waiting.is_draining() {
-                return reply.fail(Unavailable::Stopped.into());
-            }
-            waiting.sleep(LOOK_INTERVAL).await;
-        }
-        reply.fail(CANCELLED);
-    });
 }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use urd_base::identity::Identity;
 
 use super::busiest::Sampler;
-use super::cors::Origins;
 use super::limits::Limits;
 use super::scrubs::Scrubs;
-use super::slow::SlowCalls;
 use super::v2::{hub as v2_hub, logins::Logins};
 use super::v3::watch::hub::Hub;
 use crate::auth::Authenticator;
 use crate::fair::Turns;
 use crate::migrate::Migration;
+use crate::rpc::cors::Origins;
+use crate::rpc::slow::SlowCalls;
 
 /// The state that all services of one shard share.
 pub struct ShardState {

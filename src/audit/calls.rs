@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use urd_store::auth::Caller;
 
-use super::AuditLog;
-use super::changes;
-use super::queue::{Actor, AuditedRequest, Outcome, Record};
-use crate::api::observed::{End, Observed, Observer};
-use crate::api::{Call, Method};
+use super::record::{Actor, AuditedRequest, Outcome, Record};
+use super::{AuditLog, changes};
+use crate::rpc::layer::Step;
+use crate::rpc::observed::{End, Observer};
+use crate::rpc::{Call, Event, Method};
 
 /// Requests up to this size are copied: a reference would keep the connection's whole buffer in memory. Larger ones are
 /// described at once.
@@ -98,7 +97,7 @@ pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
         method: call.method,
         message: call.message.clone(),
     };
-    call.reply = Observed::reply(entry, call.reply);
+    call.reply = entry.attach(call.reply);
     call
 }
 
@@ -111,8 +110,10 @@ struct Entry {
 }
 
 impl Observer for Entry {
-    fn identified(&mut self, caller: &Caller) {
-        self.actor.user = Some(Arc::clone(&caller.user));
+    fn observe(&mut self, step: Step<'_>) {
+        if let Step::Event(Event::Identified(caller)) = step {
+            self.actor.user = Some(Arc::clone(&caller.user));
+        }
     }
 
     fn ended(self, end: End<'_>) {

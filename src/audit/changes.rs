@@ -10,8 +10,8 @@ use urd_proto::v3electionpb as election;
 use urd_proto::v3lockpb as lock;
 use urd_store as store;
 
-use super::line::Fields;
-use crate::api::Method;
+use super::fields::Fields;
+use crate::rpc::Method;
 
 /// The fields of a call. `None` if it has only read. `response` is the begin of the response, empty if there was none.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {

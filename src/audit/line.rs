@@ -1,54 +1,13 @@
 //! Formats the lines of the audit log.
 
-use std::fmt::{Display, Write as _};
 use std::io;
 use std::time::SystemTime;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, Utc};
 
 use super::changes;
-use super::queue::{AuditedRequest, Outcome, Record};
-
-/// The fields of a JSON object, without its braces.
-#[derive(Debug, Default)]
-pub(super) struct Fields(pub(super) String);
-
-impl Fields {
-    fn name(&mut self, name: &str) {
-        if !self.0.is_empty() {
-            self.0.push(',');
-        }
-        self.0.push('"');
-        self.0.push_str(name);
-        self.0.push_str("\":");
-    }
-
-    /// Adds a number, a boolean, or JSON text.
-    pub(super) fn plain(&mut self, name: &str, value: impl Display) -> &mut Self {
-        self.name(name);
-        write!(self.0, "{value}").expect("invariant: writing to a String does not fail");
-        self
-    }
-
-    pub(super) fn text(&mut self, name: &str, value: &str) -> &mut Self {
-        self.plain(name, serde_json::Value::from(value))
-    }
-
-    /// Adds an id, in hexadecimal digits like etcdctl. JSON's numbers are too short for some.
-    pub(super) fn id(&mut self, name: &str, id: u64) -> &mut Self {
-        self.plain(name, format_args!("\"{id:x}\""))
-    }
-
-    /// Adds bytes as text. If they are not UTF-8, the field has base64, and a name that says so.
-    pub(super) fn bytes(&mut self, name: &str, value: &[u8]) -> &mut Self {
-        match std::str::from_utf8(value) {
-            Ok(text) => self.text(name, text),
-            Err(_) => self.text(&format!("{name}_base64"), &STANDARD.encode(value)),
-        }
-    }
-}
+use super::fields::Fields;
+use super::record::{AuditedRequest, Outcome, Record};
 
 /// Appends the line of a record, unless it has changed nothing.
 pub(super) fn write(lines: &mut String, record: &Record) {

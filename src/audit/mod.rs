@@ -13,8 +13,10 @@
 
 pub mod calls;
 mod changes;
+mod fields;
 mod line;
 mod queue;
+mod record;
 pub mod requests;
 #[cfg(test)]
 mod tests;
@@ -22,35 +24,16 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use urd_base::ownership;
 
 use self::queue::Queue;
+pub use self::queue::Status;
 use crate::logging::{FileSink, Rotation};
 
 /// How long the end of the process waits until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Counters for the metrics.
-#[derive(Debug, Default)]
-pub struct Status {
-    written: AtomicU64,
-    lost: AtomicU64,
-}
-
-impl Status {
-    /// Lines written to the file.
-    pub fn written(&self) -> u64 {
-        self.written.load(Relaxed)
-    }
-
-    /// Lines that are missing in the file.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Relaxed)
-    }
-}
 
 /// The audit log of a member. All shards share it.
 #[derive(Debug)]

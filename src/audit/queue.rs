@@ -3,20 +3,15 @@
 //! A shard only appends a record. The thread takes all of them at once, and waits a moment before that, so that a busy shard
 //! seldom has to wake it.
 
-use std::borrow::Cow;
-use std::io;
-use std::mem;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
+use std::{io, mem, thread};
 
-use bytes::Bytes;
-
-use super::{Status, line};
-use crate::api::Method;
+use super::line;
+use super::record::Record;
 use crate::logging::FileSink;
 
 /// Memory for records that are not written yet: tens of thousands.
@@ -27,78 +22,6 @@ const GATHER: Duration = Duration::from_millis(10);
 const WRITE_BYTES: usize = 256 << 10;
 /// Pause between two warnings in the member's log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes of a response that are kept: its header, which comes first, and the number after it.
-const RESPONSE_BYTES: usize = 64;
-
-/// The sender of a request.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Actor {
-    /// The authenticated user.
-    pub(super) user: Option<Arc<str>>,
-    /// The common name of the client's certificate.
-    pub(super) certificate: Option<Arc<str>>,
-    /// `None` for a unix socket.
-    pub(super) address: Option<SocketAddr>,
-}
-
-#[derive(Debug)]
-pub(super) enum AuditedRequest {
-    /// A call with its message, which is decoded by the thread.
-    Call(Method, Bytes),
-    /// A call whose fields are already JSON.
-    Described(Method, String),
-    /// A request to the v2 API: method and path.
-    V2(http::Method, String),
-}
-
-#[derive(Debug)]
-pub(super) enum Outcome {
-    /// The begin of the response, and its length.
-    Done([u8; RESPONSE_BYTES], usize),
-    /// The v2 API's index after the change.
-    DoneV2(u64),
-    /// The error's text.
-    Refused(Cow<'static, str>),
-}
-
-impl Outcome {
-    pub(super) fn of_response(response: &[u8]) -> Self {
-        let mut kept = [0; RESPONSE_BYTES];
-        kept.iter_mut().zip(response).for_each(|(kept, byte)| *kept = *byte);
-        Self::Done(kept, response.len().min(RESPONSE_BYTES))
-    }
-
-    /// The begin of a gRPC response. Empty if there was none.
-    pub(super) fn response(&self) -> &[u8] {
-        match self {
-            Self::Done(kept, length) => kept.get(..*length).unwrap_or_default(),
-            Self::DoneV2(_) | Self::Refused(_) => &[],
-        }
-    }
-}
-
-#[derive(Debug)]
-pub(super) struct Record {
-    pub(super) time: SystemTime,
-    pub(super) actor: Actor,
-    pub(super) request: AuditedRequest,
-    pub(super) outcome: Outcome,
-}
-
-impl Record {
-    /// A request that has its outcome now.
-    pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: Outcome) -> Self {
-        Self { time: SystemTime::now(), actor, request, outcome }
-    }
-
-    fn bytes(&self) -> usize {
-        let text = match &self.request {
-            AuditedRequest::Call(_, message) => message.len(),
-            AuditedRequest::Described(_, text) | AuditedRequest::V2(_, text) => text.len(),
-        };
-        size_of::<Self>() + text
-    }
-}
 
 /// The bounded queue of audit records, which a thread writes to the file.
 #[derive(Debug)]
@@ -264,5 +187,24 @@ impl Writer {
             let path: &Path = &self.path;
             tracing::warn!(path = %path.display(), lost, reason, "lines of the audit log are lost");
         }
+    }
+}
+
+/// Counters for the metrics.
+#[derive(Debug, Default)]
+pub struct Status {
+    written: AtomicU64,
+    lost: AtomicU64,
+}
+
+impl Status {
+    /// Lines written to the file.
+    pub fn written(&self) -> u64 {
+        self.written.load(Relaxed)
+    }
+
+    /// Lines that are missing in the file.
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
     }
 }

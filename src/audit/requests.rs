@@ -8,8 +8,9 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request as HttpRequest, Response};
 
 use super::AuditLog;
-use super::queue::{Actor, AuditedRequest, Outcome, Record};
-use crate::api::{Body, Client, v2};
+use super::record::{Actor, AuditedRequest, Outcome, Record};
+use crate::api::v2;
+use crate::rpc::{Body, Client};
 
 /// A request without an outcome. If it is dropped, the client has gone, and the change may have been made.
 pub struct Entry {

@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request as Operation;
 
-use super::queue::{Actor, AuditedRequest, Outcome, QUEUED_BYTES_MAX, Record};
+use super::queue::QUEUED_BYTES_MAX;
+use super::record::{Actor, AuditedRequest, Outcome, Record};
 use super::{AuditLog, Status, line};
-use crate::api::Method;
+use crate::rpc::Method;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

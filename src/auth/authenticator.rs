@@ -7,7 +7,8 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::jwt::{Claims, Verified};
-use super::{Passwords, SimpleToken, SimpleTokens, Tokens};
+use super::simple::SimpleTokens;
+use super::{Passwords, SimpleToken, Tokens};
 
 /// Rejected requests that a shard logs in a second. Further ones are counted.
 const REFUSALS_PER_SECOND: u32 = 10;

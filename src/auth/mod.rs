@@ -14,9 +14,9 @@ mod jwt;
 mod options;
 mod passwords;
 mod pem;
+mod secret;
 mod simple;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub use self::authenticator::{Authenticator, Now, Proof};
 pub use self::jwt::{Jwt, KeyError};
 pub use self::options::{Algorithm, JwtOptions, Options, TokenOptions};
 pub use self::passwords::{Passwords, Permit};
-use self::simple::SimpleTokens;
+pub use self::secret::Secret;
 pub use self::simple::{SimpleToken, new_token};
 
 /// The kind of tokens that a member uses.
@@ -49,15 +49,5 @@ impl Tokens {
             TokenOptions::Simple { ttl } => Self::Simple { ttl: *ttl },
             TokenOptions::Jwt(options) => Self::Jwt(Arc::new(Jwt::load(options)?)),
         })
-    }
-}
-
-/// A password or token. Its `Debug` output hides it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret<T>(pub T);
-
-impl<T> fmt::Debug for Secret<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("(secret)")
     }
 }

@@ -7,7 +7,7 @@
 //! | corrupt | damaged log or store (`urd_wal`'s errors have file, offset, expected and actual value) | the member stops |
 //! | bug | a broken invariant | the process panics and ends |
 //!
-//! `api::status` maps these errors to the texts and gRPC codes of etcd.
+//! `rpc::status` maps these errors to the texts and gRPC codes of etcd.
 
 use thiserror::Error;
 

@@ -5,6 +5,7 @@
 //! | [`ids`], [`identity`] | types for revisions, indexes and ids; how the ids of a cluster and its members are computed |
 //! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
+//! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`durations`], [`random`], [`scripts`] | histograms, random numbers, the scripts of tests |
 //!
@@ -29,6 +30,8 @@ pub mod ownership;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;
+pub mod source;
+pub mod tls;
 pub mod url;
 pub mod values;
 pub mod version;

@@ -42,7 +42,6 @@ mod passing;
 mod raw;
 pub mod tls;
 
-use std::fmt;
 use std::future::Future;
 use std::io;
 use std::path::PathBuf;
@@ -58,16 +57,18 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
+use urd_base::url::Url;
 use urd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
 };
 
 use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
+
+pub use urd_base::source::{Login, Password, Source, Timing};
+
 pub use self::passing::Metadata;
 pub use self::raw::Raw;
-
-use urd_base::url::Url;
 
 /// Part of the status text if etcd may have carried out the request.
 const OUTCOME_UNKNOWN: &str = "it is not known whether the request was carried out";
@@ -85,72 +86,13 @@ const LEASE_REQUESTS_MAX: usize = 64;
 /// Messages of a stream that may wait for their reader.
 const RESPONSES_MAX: usize = 64;
 
-/// A running cluster of etcd or Urd, and how to connect to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
-    /// Client URLs of its members.
-    pub endpoints: Vec<Url>,
-    /// Certificates for `https` and `unixs` endpoints.
-    pub tls: tls::Settings,
-    /// Needed if authentication is enabled and the certificate does not name a user.
-    pub login: Option<Login>,
-    /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
-    pub ca_flag: &'static str,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Time for one endpoint to accept a connection and to respond to a first request.
-    pub dial_timeout: Duration,
-    /// Silence after which the client sends a ping. etcd closes connections with more than one ping in 5 s.
-    pub keepalive_interval: Duration,
-    /// Time for the response to a ping.
-    pub keepalive_timeout: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            dial_timeout: Duration::from_secs(2),
-            keepalive_interval: Duration::from_secs(6),
-            keepalive_timeout: Duration::from_secs(3),
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
-    pub user: String,
-    pub password: Password,
-}
-
-/// A password, or where it is.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Password {
-    /// The text itself, which `Debug` does not show.
-    Text(String),
-    /// A file that has only the password. A line feed at its end is ignored.
-    File(PathBuf),
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Password::Text(_) => f.write_str("(secret)"),
-            Password::File(path) => path.fmt(f),
-        }
-    }
-}
-
-impl Password {
-    fn read(&self) -> Result<String, StartError> {
-        match self {
-            Password::Text(text) => Ok(text.clone()),
-            Password::File(path) => match std::fs::read_to_string(path) {
-                Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
-                Err(error) => Err(StartError::Password { path: path.clone(), error }),
-            },
-        }
+fn read_password(password: &Password) -> Result<String, StartError> {
+    match password {
+        Password::Text(text) => Ok(text.clone()),
+        Password::File(path) => match std::fs::read_to_string(path) {
+            Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
+            Err(error) => Err(StartError::Password { path: path.clone(), error }),
+        },
     }
 }
 

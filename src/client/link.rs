@@ -131,7 +131,7 @@ impl Endpoints {
             source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
         let login = source.login.as_ref().map(|Login { user, password }| {
-            let (name, password) = (user.clone(), password.read()?);
+            let (name, password) = (user.clone(), crate::read_password(password)?);
             Ok::<_, StartError>(pb::AuthenticateRequest { name, password })
         });
         Ok(Endpoints {

@@ -6,9 +6,8 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use urd_base::limits;
 use urd_base::url::Url;
-use urd_base::values;
+use urd_base::{limits, values};
 use urd_runtime::Io;
 
 use super::failure::Failure;
@@ -16,7 +15,7 @@ use super::origin::Origin;
 use super::settings::Settings;
 use super::{
     AutoCompaction, ClusterState, Config, InitialCluster, Keepalive, ListenUrl, archive, discovery,
-    gates, logging, migration, monitoring, network, tls,
+    features, gates, logging, migration, monitoring, network, tls,
 };
 use crate::auth::{self, Passwords, TokenOptions};
 
@@ -24,7 +23,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
     let name = settings.text("name").to_owned();
     let initial_advertise_peer_urls = settings.read("initial-advertise-peer-urls", values::urls)?;
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
-    gates::warn(settings, warnings)?;
+    features::warn(settings, warnings)?;
     Ok(Config {
         config_file: None,
         data_dir: given_data_dir(settings).unwrap_or_else(|| format!("{name}.urd").into()),
@@ -44,13 +43,13 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         initial_cluster_token: settings.text("initial-cluster-token").to_owned(),
         initial_cluster_state: cluster_state(settings),
         strict_reconfig_check: settings.read("strict-reconfig-check", values::boolean)?,
-        promotes_learners: gates::value(settings, gates::AUTO_PROMOTE)? == Some(true),
+        promotes_learners: features::is_on(settings, gates::AUTO_PROMOTE)?,
         max_learners: settings.read("max-learners", |text| {
             u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
         })?,
         force_new_cluster: settings.read("force-new-cluster", values::boolean)?,
         corrupt_check_time: settings.read("corrupt-check-time", values::duration)?,
-        initial_corrupt_check: gates::value(settings, gates::INITIAL_CORRUPT_CHECK)? == Some(true),
+        initial_corrupt_check: features::is_on(settings, gates::INITIAL_CORRUPT_CHECK)?,
         compact_hash_check_time: compact_hash_check_time(settings)?,
         heartbeat_interval: milliseconds(settings, "heartbeat-interval")?,
         election_timeout: milliseconds(settings, "election-timeout")?,
@@ -128,7 +127,7 @@ fn cluster_state(settings: &Settings) -> ClusterState {
 
 /// etcd compares hashes only if the feature gate is on. Here the flag without the gate is enough.
 fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
-    match gates::value(settings, gates::COMPACT_HASH_CHECK)? {
+    match features::value(settings, gates::COMPACT_HASH_CHECK)? {
         Some(false) => Ok(Duration::ZERO),
         Some(true) if !settings.is_set("compact-hash-check-time") => {
             Ok(limits::COMPACT_HASH_CHECK_TIME_DEFAULT)

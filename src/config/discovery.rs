@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use urd_base::source::{Login, Password, Source, Timing};
 use urd_base::url::Url;
 use urd_base::values;
-use urd_client::{Login, Password, Source, Timing};
 
 use super::failure::Failure;
 use super::settings::Settings;

@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use urd_base::values;
 
 use self::Effect::{Fixed, Used};
-use super::Config;
-use super::failure::Failure;
-use super::settings::Settings;
 
 pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 /// The gate is proposed for etcd 3.8. `AllAlpha` does not turn it on, as etcd 3.7 does not have it.
 pub(super) const AUTO_PROMOTE: &str = "AutoPromoteLearners";
 pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
-const ALL_ALPHA: &str = "AllAlpha";
+pub(super) const ALL_ALPHA: &str = "AllAlpha";
 
 /// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
@@ -67,41 +64,4 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, String> 
         gates.insert(*known, value);
     }
     Ok(gates)
-}
-
-/// The value of a gate that has an effect, set by its name or by `AllAlpha`. `None` if it is not set.
-pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
-    let gates = settings.read("feature-gates", parse)?;
-    let all = gates.get(ALL_ALPHA).filter(|_| gate != AUTO_PROMOTE);
-    Ok(gates.get(gate).or(all).copied())
-}
-
-/// Warns of gates that are set to a value which they cannot have here.
-pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), Failure> {
-    let (gates, from) = (settings.read("feature-gates", parse)?, settings.origin("feature-gates"));
-    for (gate, _, effect) in GATES {
-        if let (Fixed(fixed, why), Some(value)) = (effect, gates.get(gate))
-            && value != fixed
-        {
-            let from = from.suffix();
-            warnings.push(format!("--feature-gates={gate}={value}{from} has no effect: {why}"));
-        }
-    }
-    Ok(())
-}
-
-impl Config {
-    /// Each gate of a single feature with its stage, and whether this member behaves as if it is on.
-    pub fn features(&self) -> Vec<(&'static str, &'static str, bool)> {
-        let features = GATES.iter().filter(|(gate, ..)| !gate.starts_with("All"));
-        let is_on = |gate, effect| match (gate, effect) {
-            (_, Fixed(is_on, _)) => is_on,
-            (AUTO_PROMOTE, _) => self.promotes_learners,
-            (COMPACT_HASH_CHECK, _) => !self.compact_hash_check_time.is_zero(),
-            (INITIAL_CORRUPT_CHECK, _) => self.initial_corrupt_check,
-            (LOCAL_ADDRESS, _) => self.tls.peer.local_address.is_some(),
-            (_, Used(_)) => false,
-        };
-        features.map(|&(gate, stage, effect)| (gate, stage, is_on(gate, effect))).collect()
-    }
 }

@@ -1,8 +1,8 @@
 //! The flags of a migration from a running etcd.
 
+use urd_base::source::{Login, Password, Source};
 use urd_base::url::Url;
 use urd_base::values;
-use urd_client::{Login, Password, Source};
 
 use super::failure::Failure;
 use super::origin::Origin;
@@ -77,7 +77,7 @@ fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
 mod tests {
     use std::path::PathBuf;
 
-    use urd_client::{Password, Source};
+    use urd_base::source::{Password, Source};
 
     use crate::config::{Config, Loaded};
 

@@ -16,11 +16,13 @@ mod command;
 pub(crate) mod discovery;
 mod encoding;
 mod failure;
+mod features;
 mod file;
 mod flag;
 mod gates;
 mod help;
 mod listen_url;
+mod load;
 mod logging;
 mod migration;
 mod monitoring;
@@ -38,29 +40,26 @@ mod validate;
 mod yaml;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fmt;
-use std::fs;
-use std::io;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use urd_base::identity::{self, Identity, InitialMember};
+use urd_base::ids::MemberId;
+use urd_base::source::Source;
+use urd_base::url::Url;
+
+use crate::auth;
+use crate::logging::Options as LogOptions;
 
 pub use self::command::command;
 pub use self::discovery::Discovery;
 pub use self::failure::Failure;
 pub use self::listen_url::{ListenAddress, ListenUrl};
+pub use self::load::Loaded;
 pub use self::origin::Origin;
-use self::parse::{Command, Environment};
-use self::settings::Settings;
 pub use self::tls::Tls;
-use urd_base::identity::{self, Identity, InitialMember};
-use urd_base::ids::MemberId;
-use urd_base::url::Url;
-use urd_client::Source;
-
-use crate::auth;
-use crate::logging::Options as LogOptions;
 
 /// The configuration of a member. Each field is a flag or a group of flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -236,66 +235,7 @@ pub struct InitialCluster {
     pub malformed: Option<String>,
 }
 
-/// The task of the program.
-#[derive(Debug)]
-pub enum Loaded {
-    /// Start a member.
-    Run {
-        /// The valid configuration.
-        config: Box<Config>,
-        /// Warnings for the log, which is not set up yet.
-        warnings: Vec<String>,
-    },
-    /// Print the help and exit with 0.
-    Help(String),
-    /// Print the version and exit with 0.
-    Version(String),
-}
-
 impl Config {
-    /// Reads the arguments after the program's name, the environment and the configuration file.
-    pub fn load(
-        arguments: impl IntoIterator<Item = OsString>,
-        environment: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<Loaded, Failure> {
-        Self::load_with(arguments, environment, |path| fs::read(path))
-    }
-
-    /// Like [`Config::load`], with `read_file` for the configuration file.
-    pub fn load_with(
-        arguments: impl IntoIterator<Item = OsString>,
-        environment: impl IntoIterator<Item = (OsString, OsString)>,
-        read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
-    ) -> Result<Loaded, Failure> {
-        let mut settings = match parse::command_line(arguments)? {
-            Command::Help => return Ok(Loaded::Help(help::help())),
-            Command::Version => return Ok(Loaded::Version(help::version())),
-            Command::Run(settings) => settings,
-        };
-        let mut environment = Environment::read(environment)?;
-        let mut warnings = Vec::new();
-        let config_file = config_file(&settings, &mut environment);
-        if let Some(path) = &config_file {
-            warnings.extend(ignored(path, &settings, &environment));
-            settings = file::read(path, read_file, &mut warnings)?;
-        } else {
-            environment.apply(&mut settings, &mut warnings)?;
-        }
-        let config = Self::checked(&mut settings, &mut warnings)
-            .map_err(|failure| settings.with_origins(failure))?;
-        let config = Config { config_file, ..config };
-        Ok(Loaded::Run { config: Box::new(config), warnings })
-    }
-
-    fn checked(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
-        settings.apply_renames(warnings)?;
-        settings.check_support(warnings)?;
-        let config = build::config(settings, warnings)?;
-        config.validate()?;
-        config.warn_of_tls(warnings);
-        Ok(config)
-    }
-
     /// The election timeout in raft ticks.
     pub fn election_ticks(&self) -> u128 {
         self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1)
@@ -363,14 +303,6 @@ impl Config {
     }
 }
 
-impl Default for Config {
-    /// The configuration without any flags.
-    fn default() -> Config {
-        let config = build::config(&Settings::default(), &mut Vec::new());
-        config.expect("invariant: the defaults are valid")
-    }
-}
-
 impl fmt::Display for InitialCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "";
@@ -400,26 +332,4 @@ pub fn log_dir(state_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
 /// The directory of the checkpoint file, for a [`state_dir`].
 pub fn tree_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("tree")
-}
-
-fn config_file(settings: &Settings, environment: &mut Environment) -> Option<PathBuf> {
-    let flag = names::find("config-file").expect("invariant: the table has config-file");
-    let variable = environment.take(flag);
-    if settings.is_set("config-file") {
-        return Some(settings.text("config-file").into())
-            .filter(|path: &PathBuf| path != Path::new(""));
-    }
-    variable.map(|(_, path)| path.into())
-}
-
-/// As in etcd, a configuration file replaces all flags and variables. Returns a warning if others are set.
-fn ignored(path: &Path, settings: &Settings, environment: &Environment) -> Option<String> {
-    let flags = settings.names().filter(|name| *name != "config-file");
-    let mut ignored: Vec<String> = flags.map(|name| format!("--{name}")).collect();
-    ignored.extend(environment.names().map(str::to_owned));
-    if ignored.is_empty() {
-        return None;
-    }
-    let path = path.display();
-    Some(format!("ignoring {} because of the configuration file {path}", ignored.join(", ")))
 }

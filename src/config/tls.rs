@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
+use urd_base::tls::{self, CipherSuite, Version};
 use urd_base::values;
-use urd_client::tls::{self, CipherSuite, Version};
 
 use super::failure::Failure;
 use super::origin::Origin;
 use super::settings::Settings;
-use super::{Config, ListenUrl, gates};
+use super::{Config, ListenUrl, features, gates};
 
 /// Settings of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ fn local_address(
     settings: &Settings,
     warnings: &mut Vec<String>,
 ) -> Result<Option<IpAddr>, Failure> {
-    if gates::value(settings, gates::LOCAL_ADDRESS)? != Some(true) {
+    if features::value(settings, gates::LOCAL_ADDRESS)? != Some(true) {
         return Ok(None);
     }
     let urls = settings.read("initial-advertise-peer-urls", values::urls)?;

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::Metrics;
-use super::calls::{self, Calls};
+use super::calls;
 use super::page::Page;
+use crate::rpc::counters::Calls;
 
 #[derive(Debug)]
 pub(super) struct Clients {

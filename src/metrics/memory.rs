@@ -1,16 +1,7 @@
 //! Metrics of the memory for requests and responses.
 
-use std::sync::Arc;
-
-use super::Metrics;
 use super::page::Page;
 use crate::fair::Memory;
-
-impl Metrics {
-    pub fn memory(&self) -> &Arc<Memory> {
-        &self.memory
-    }
-}
 
 pub(super) fn show(page: &mut Page, memory: &Memory) {
     let help = "Memory that the process may use, in bytes (--memory-limit).";

@@ -32,7 +32,6 @@ mod v2;
 
 use std::sync::Arc;
 
-pub use self::calls::{Calls, ClientVersion, MethodStatistics, Moment};
 pub use self::clients::NetworkChange;
 use urd_base::identity::Identity;
 use urd_formats::archive::Status;
@@ -53,7 +52,6 @@ pub struct Metrics {
     clients: clients::Clients,
     disk: disk::Disk,
     features: Vec<features::Feature>,
-    memory: Arc<Memory>,
     migration: migration::Migration,
     observers: observers::Observers,
     peers: peers::Peers,
@@ -74,7 +72,6 @@ impl Metrics {
             clients: clients::Clients::new(shards),
             disk: disk::Disk::default(),
             features: Vec::new(),
-            memory: Arc::default(),
             migration: migration::Migration::default(),
             observers: observers::Observers::default(),
             peers: peers::Peers::default(),
@@ -108,6 +105,7 @@ impl Metrics {
         identity: &Identity,
         limits: &Limits,
         published: &Published,
+        memory: &Memory,
         v2: &Tally,
     ) -> String {
         let mut page = Page(String::with_capacity(256 * 1024));
@@ -125,7 +123,7 @@ impl Metrics {
         self.migration.show(&mut page, published);
         v2::show(&mut page, v2, published);
         self.clients.show(&mut page);
-        memory::show(&mut page, &self.memory);
+        memory::show(&mut page, memory);
         self.peers.show(&mut page, identity.member, published);
         certificates::show(&mut page);
         process::show(&mut page);

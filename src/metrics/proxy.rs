@@ -1,8 +1,9 @@
 //! Metrics of a gRPC proxy: `etcd_grpc_proxy_*`, its calls and its process.
 
-use super::calls::{self, Calls};
+use super::calls;
 use super::page::Page;
 use super::{certificates, process};
+use crate::rpc::counters::Calls;
 
 /// Counters of the work that a proxy saves its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,10 +4,10 @@
 //! do. An idle connection needs no timer and no poll. The same task expires the deadlines of calls.
 
 use std::cell::{Cell, RefCell};
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
@@ -15,18 +15,14 @@ use urd_base::limits;
 use urd_runtime::{self as runtime, Timer};
 
 use super::busy_poll::LastPolled;
+use super::control::Control;
 use super::deadline::{self, Deadlines};
 use super::handshakes::Handshakes;
-use super::held_acks::{Acks, HeldAcks};
-use super::options::{
-    Options, SEND_BUFFER_BYTES, SEND_BUFFERS_KEPT, UNREAD_BYTES_MIN, UNREAD_TIMEOUT,
-};
+use super::held_acks::HeldAcks;
+use super::options::{Options, SEND_BUFFER_BYTES, SEND_BUFFERS_KEPT};
 use super::statistics::{Statistics, add};
-use crate::api::slow::{SlowCall, SlowCalls};
-use crate::fair::Level;
+use crate::rpc::slow::{SlowCall, SlowCalls};
 
-/// How long the server reads on after it has ended a connection, so that the client receives the reason before a reset.
-const LINGER: Duration = Duration::from_secs(1);
 /// A timer of this length expires after all tasks that are ready have run, and the executor has looked for new packets.
 const LOOK_PAUSE: Duration = Duration::from_micros(1);
 
@@ -336,156 +332,5 @@ impl Drop for Open {
         statistics.open.set(statistics.open.get() - 1);
         self.connections.controls.borrow_mut().remove(self.key);
         self.connections.wake_drained();
-    }
-}
-
-/// The state of a connection that waits. Each phase has its own timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
-    /// The TLS handshake and the first bytes, which show the protocol.
-    Handshake,
-    /// HTTP/1.1, until the next request is complete.
-    Http1Idle,
-    /// HTTP/1.1, while a request is being answered.
-    Http1Busy,
-    /// HTTP/2. The client may be silent as long as it answers pings.
-    Http2,
-    /// The server has ended the connection, and waits until the client closes its side.
-    Linger,
-}
-
-/// State that a connection's task and the shard's clock task share.
-pub(super) struct Control {
-    waker: RefCell<Option<Waker>>,
-    phase: Cell<Phase>,
-    phase_since: Cell<u64>,
-    received: Cell<u64>,
-    /// The tick in which the socket's send buffer became full.
-    blocked_since: Cell<Option<u64>>,
-    /// The last tick in which the client took bytes, while responses wait for it.
-    unread_since: Cell<Option<u64>>,
-    /// The tick of a keepalive ping after which nothing was received.
-    pinged: Cell<Option<u64>>,
-
-    /// The connection is in [`Connections::busy`].
-    is_busy: Cell<bool>,
-    pub(super) acks: Acks,
-
-    /// Requests to the connection's task.
-    pub(super) close: Cell<bool>,
-    pub(super) drain: Cell<bool>,
-    pub(super) ping: Cell<bool>,
-}
-
-impl Control {
-    fn new(tick: u64) -> Self {
-        Self {
-            waker: RefCell::new(None),
-            phase: Cell::new(Phase::Handshake),
-            phase_since: Cell::new(tick),
-            received: Cell::new(tick),
-            blocked_since: Cell::new(None),
-            unread_since: Cell::new(None),
-            pinged: Cell::new(None),
-            is_busy: Cell::new(false),
-            acks: Acks::default(),
-            close: Cell::new(false),
-            drain: Cell::new(false),
-            ping: Cell::new(false),
-        }
-    }
-
-    /// Sets the task that [`Control::wake`] wakes. Every poll of a connection calls this first.
-    pub(super) fn register(&self, context: &Context<'_>) {
-        let mut waker = self.waker.borrow_mut();
-        if !waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            *waker = Some(context.waker().clone());
-        }
-    }
-
-    pub(super) fn wake(&self) {
-        if let Some(waker) = &*self.waker.borrow() {
-            waker.wake_by_ref();
-        }
-    }
-
-    pub(super) fn close(&self) {
-        self.close.set(true);
-        self.wake();
-    }
-
-    pub(super) fn enter(&self, phase: Phase, tick: u64) {
-        self.phase.set(phase);
-        self.phase_since.set(tick);
-    }
-
-    pub(super) fn on_received(&self, tick: u64) {
-        self.received.set(tick);
-        self.pinged.set(None);
-    }
-
-    pub(super) fn on_blocked(&self, tick: u64) {
-        if self.blocked_since.get().is_none() {
-            self.blocked_since.set(Some(tick));
-        }
-    }
-
-    pub(super) fn on_sent(&self) {
-        self.blocked_since.set(None);
-    }
-
-    /// Records how many bytes of responses wait for the client.
-    pub(super) fn record_unread(&self, bytes: usize, tick: u64) {
-        if bytes < UNREAD_BYTES_MIN {
-            self.unread_since.set(None);
-        } else if self.unread_since.get().is_none() {
-            self.unread_since.set(Some(tick));
-        }
-    }
-
-    /// The socket took bytes of a response. An HTTP/1.1 client that still receives a response is not idle.
-    pub(super) fn on_progress(&self, tick: u64) {
-        if self.unread_since.get().is_some() {
-            self.unread_since.set(Some(tick));
-        }
-        if self.phase.get() == Phase::Http1Idle {
-            self.phase_since.set(tick);
-        }
-    }
-
-    /// Checks the timeout of the current phase. Closes the connection and returns true if it has passed.
-    fn times_out(&self, options: &Options, tick: u64) -> bool {
-        // One tick longer than the limit, because the first tick was not a whole one.
-        let passed =
-            |since: u64, limit: Duration| tick.saturating_sub(since) > options.ticks(limit);
-        let since = self.phase_since.get();
-        let mut timed_out = match self.phase.get() {
-            Phase::Handshake => passed(since, options.handshake_timeout),
-            Phase::Http1Idle => passed(since, options.http1_idle_timeout),
-            Phase::Linger => passed(since, LINGER),
-            Phase::Http1Busy => false,
-            Phase::Http2 => match self.pinged.get() {
-                Some(pinged) => passed(pinged, options.keepalive_timeout),
-                None => {
-                    if !options.keepalive_interval.is_zero()
-                        && passed(self.received.get(), options.keepalive_interval)
-                    {
-                        self.pinged.set(Some(tick));
-                        self.ping.set(true);
-                        self.wake();
-                    }
-                    false
-                }
-            },
-        };
-        timed_out |=
-            self.blocked_since.get().is_some_and(|since| passed(since, options.send_timeout));
-        timed_out |= self.unread_since.get().is_some_and(|since| passed(since, UNREAD_TIMEOUT))
-            && options.memory.level() > Level::Plenty;
-        if !timed_out || self.close.get() {
-            return false;
-        }
-        self.close();
-        true
     }
 }

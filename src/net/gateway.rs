@@ -1,10 +1,8 @@
 //! Requests to the JSON gateway, over HTTP/1.1 and HTTP/2.
 //!
-//! [`api::gateway`](crate::api::gateway) translates them to calls. This module counts them like gRPC calls, and applies the
+//! [`rpc::gateway`](crate::rpc::gateway) translates them to calls. This module counts them like gRPC calls, and applies the
 //! deadline that the client sets with `grpc-timeout`.
 
-use std::cell::Cell;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -21,14 +19,12 @@ use urd_runtime::Timer;
 use super::connections::Connections;
 use super::grpc;
 use super::statistics::add;
-use crate::api::gateway::{self, Backlog, Connection, Settings};
-use crate::api::slow::SlowCall;
-use crate::api::{
-    Body, Call, Cancelled, Client, Code, Encoded, Method, Pieces, Reply, ReplyStream, Respond,
-    Scope, Service, Status,
-};
 use crate::fair::Held;
-use crate::metrics::{ClientVersion, Moment};
+use crate::rpc::counters::{ClientVersion, Moment};
+use crate::rpc::gateway::{self, Backlog, Connection, Settings};
+use crate::rpc::layer::{Layer, Step};
+use crate::rpc::slow::SlowCall;
+use crate::rpc::{Body, Call, Client, Code, Method, Pieces, Scope, Service, Status};
 
 /// The gateway's settings, if this request is for the gateway.
 pub(super) fn find<'a, S: Service>(
@@ -155,10 +151,10 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
         method,
         start,
         received: bytes,
-        sent: Cell::new(0),
+        sent: 0,
         code: None,
     };
-    call.reply = Box::new(MeteredReply { tally, reply: call.reply });
+    call.reply = tally.wrap(call.reply);
     call
 }
 
@@ -172,13 +168,13 @@ struct Tally {
     start: Moment,
     received: usize,
     /// Bytes of the last response message.
-    sent: Cell<usize>,
+    sent: usize,
     code: Option<Code>,
 }
 
 impl Tally {
-    fn sent(&self, bytes: usize) {
-        self.sent.set(bytes);
+    fn sent(&mut self, bytes: usize) {
+        self.sent = bytes;
         self.connections.statistics().call_sent(self.method, bytes);
     }
 }
@@ -193,99 +189,27 @@ impl Drop for Tally {
                 took,
                 client: self.client,
                 request_bytes: self.received,
-                response_bytes: self.sent.get(),
+                response_bytes: self.sent,
             });
         }
     }
 }
 
-struct MeteredReply {
-    tally: Tally,
-    reply: Box<dyn Reply>,
-}
+impl Layer for Tally {
+    const FOLLOWS_STREAM: bool = true;
 
-impl Respond for MeteredReply {
-    fn unary(mut self: Box<Self>, message: Encoded) {
-        self.tally.code = Some(if self.reply.cancelled() { Code::Cancelled } else { Code::Ok });
-        self.tally.sent(message.payload_len());
-        self.reply.unary(message);
-    }
-
-    fn fail(mut self: Box<Self>, status: Status) {
-        self.tally.code = Some(status.code);
-        self.reply.fail(status);
-    }
-
-    fn under_way(&self) -> usize {
-        self.reply.under_way()
-    }
-}
-
-impl Reply for MeteredReply {
-    fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
-        Box::new(CountedStream { tally: self.tally, stream: self.reply.stream() })
-    }
-
-    fn cancelled(&self) -> bool {
-        self.reply.cancelled()
-    }
-
-    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.reply.poll_cancelled(context)
-    }
-
-    fn congested(&self) -> bool {
-        self.reply.congested()
-    }
-
-    fn connection(&self) -> u64 {
-        self.reply.connection()
-    }
-}
-
-struct CountedStream {
-    tally: Tally,
-    stream: Box<dyn ReplyStream>,
-}
-
-impl ReplyStream for CountedStream {
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        self.stream.poll_ready(context)
-    }
-
-    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.stream.poll_cancelled(context)
-    }
-
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let request = self.stream.poll_request(context);
-        if let Poll::Ready(Some(Ok(message))) = &request {
-            let statistics = self.tally.connections.statistics();
-            statistics.call_received(self.tally.method, message.len());
+    fn observe(&mut self, step: Step<'_>) {
+        match step {
+            Step::Event(_) => {}
+            Step::Requested(message) => {
+                self.connections.statistics().call_received(self.method, message.len());
+            }
+            Step::Sent(bytes) | Step::Begun(bytes) => self.sent(bytes),
+            Step::Unary(message, reply) => {
+                self.code = Some(if reply.cancelled() { Code::Cancelled } else { Code::Ok });
+                self.sent(message.len());
+            }
+            Step::Status(status) => self.code = Some(status.code),
         }
-        request
-    }
-
-    fn send(&mut self, message: Encoded) {
-        self.tally.sent(message.payload_len());
-        self.stream.send(message);
-    }
-
-    fn begin_message(&mut self, bytes: u32) {
-        self.tally.sent(bytes as usize);
-        self.stream.begin_message(bytes);
-    }
-
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.stream.poll_room(context)
-    }
-
-    fn send_part(&mut self, part: Bytes) {
-        self.stream.send_part(part);
-    }
-
-    fn finish(mut self: Box<Self>, status: Status) {
-        self.tally.code = Some(status.code);
-        self.stream.finish(status);
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::gzip;
-use crate::api::{Code, Encoded, Status};
+use crate::rpc::{Code, Encoded, Status};
 
 /// Each message has a frame head: a compression flag and the length, big-endian.
 const HEAD_BYTES: usize = Encoded::HEAD_BYTES;

@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
-use crate::api::{Code, Encoded, Status};
+use crate::rpc::{Code, Encoded, Status};
 
 /// Larger responses are sent uncompressed, which gRPC allows for each message: to compress them would delay the shard's
 /// other connections.

@@ -4,40 +4,14 @@
 //! alone costs a system call, and wakes the client twice for one response. So it waits for the response, but only
 //! shortly: the client also measures the round trip.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use urd_runtime::{self as runtime, Timer};
 
-use super::connections::Control;
-
-/// An acknowledgement waits for so long, and at most twice as long.
-const HOLD: Duration = Duration::from_millis(1);
-
-/// A connection's acknowledgements.
-#[derive(Default)]
-pub(super) struct Acks {
-    /// Since when the oldest one waits.
-    since: Cell<Option<Instant>>,
-    /// The connection is in [`HeldAcks`].
-    is_listed: Cell<bool>,
-}
-
-impl Acks {
-    /// The connection has sent all its frames.
-    pub(super) fn sent(&self) {
-        self.since.set(None);
-    }
-
-    pub(super) fn are_held(&self) -> bool {
-        self.since.get().is_some()
-    }
-
-    fn are_overdue(&self, now: Instant) -> bool {
-        self.since.get().is_some_and(|since| now.duration_since(since) >= HOLD)
-    }
-}
+use super::acks::HOLD;
+use super::control::Control;
 
 /// The connections of a shard that hold acknowledgements back.
 #[derive(Default)]

@@ -19,7 +19,7 @@ use urd_runtime::tcp::{self, Sharing};
 use urd_runtime::unix::{self as socket, SocketFile};
 use urd_runtime::{self as runtime, AcceptedTcpStream, TcpListener};
 
-use crate::api::Scope;
+use crate::rpc::Scope;
 
 /// How the connections of one listener are served.
 #[derive(Clone, Debug)]

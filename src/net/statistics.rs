@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::{Code, Method};
-use crate::metrics::{Calls, ClientVersion, MethodStatistics, Moment};
+use crate::rpc::counters::{Calls, ClientVersion, MethodStatistics, Moment};
+use crate::rpc::{Code, Method};
 
 /// Counters of one shard. All but `open` and `calls_open` only grow.
 #[derive(Debug, Default)]

@@ -17,11 +17,15 @@ use std::time::{Duration, Instant};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
+use urd_runtime::TcpStream;
 
-use super::Stream;
-use super::connections::{Connections, Control};
+use super::connections::Connections;
+use super::control::Control;
 use super::options::{POLL_RECEIVE_BYTES, SEND_BUFFER_BYTES_SHORT};
 use super::statistics::add;
+
+/// A client's connection, encrypted or not.
+pub type Stream = urd_client::tls::Stream<TcpStream>;
 
 const RECEIVE_BYTES: usize = 32 * 1024;
 

@@ -2,6 +2,8 @@
 //!
 //! Another transfer ends the one before: the former leader may hang, and the majority may need this member.
 
+mod accept;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -11,15 +13,11 @@ use tokio::sync::mpsc;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 
+pub(super) use self::accept::accept;
 use super::connection::{Broken, Reader, Writer, within};
 use super::error::SnapshotError;
-use super::frame::{self, Kind, Malformed};
-use super::remote::Remote;
-use super::shared::Shared;
+use super::frame::{self, Kind};
 use super::statistics::{Statistics, Transfer, add};
-
-/// Bytes of a snapshot's first frame, which describes it.
-const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
 /// A connection for a snapshot.
 struct Link {
@@ -32,53 +30,6 @@ struct Link {
 /// The newest transfer to this member: its sender, its header, and the way to its reader.
 #[derive(Default)]
 pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)>>);
-
-/// Serves a connection for a snapshot: begins a transfer, or continues the newest one.
-pub(super) async fn accept(
-    shared: &Shared,
-    peer: &Remote,
-    mut reader: Reader,
-    writer: Writer,
-) -> Result<(), Broken> {
-    reader.body_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
-    let (kind, body) = reader.frame_within(shared.options.handshake_timeout).await?;
-    reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
-    match (kind, body.split_first_chunk()) {
-        (Kind::Header, _) => {
-            let (sender, links) = mpsc::channel(1);
-            shared.resumable.0.replace(Some((peer.id, body.clone(), sender)));
-            let statistics = Rc::clone(&peer.statistics);
-            let transfer = Transfer::begin(&statistics, |counted| &counted.snapshots_received);
-            let link = Link { reader, writer, next: 0 };
-            let (received, owes_ack, is_complete) = (0, false, false);
-            let reader = SnapshotReader {
-                link,
-                links,
-                can_resume: peer.can_resume(),
-                statistics,
-                transfer,
-                received,
-                owes_ack,
-                is_complete,
-            };
-            shared.handler.snapshot(peer.id, body, reader);
-        }
-        (Kind::Resume, Some((next, header))) => {
-            let link = Link { reader, writer, next: u64::from_le_bytes(*next) };
-            let newest = shared.resumable.0.borrow().clone();
-            let refused =
-                match newest.filter(|(from, known, _)| *from == peer.id && known == header) {
-                    Some((_, _, sender)) => sender.send(link).await.err().map(|refused| refused.0),
-                    None => Some(link),
-                };
-            if let Some(link) = refused {
-                link.end(&Err("it has no transfer to continue".to_owned())).await?;
-            }
-        }
-        _ => return Err(Malformed::Body("a snapshot without a header").into()),
-    }
-    Ok(())
-}
 
 impl Link {
     /// Sends an acknowledgement if one is due, and reads the next frame.

@@ -13,8 +13,8 @@ use urd_client::{Source, connect};
 
 use super::grpc::{GrpcProxy, OwnCertificate, Resolver, Settings};
 use super::tcp::{Endpoint, Gateway};
-use crate::api::Scope;
 use crate::net;
+use crate::rpc::Scope;
 
 /// Flags of `gateway start`.
 #[derive(Args)]

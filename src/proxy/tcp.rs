@@ -18,7 +18,8 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use urd_runtime::tcp::{self, Sharing};
 
-use crate::server::{ServiceManager, raise_limits};
+use crate::system::resources::raise_limits;
+use crate::system::service_manager::ServiceManager;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle time before the first TCP keepalive probe, and interval between probes, as in etcd's gateway.

@@ -16,31 +16,32 @@
 
 mod error;
 pub(super) mod etcd_paths;
+mod files;
 pub(super) mod flat;
 mod identity;
 pub mod log_end;
 pub mod log_owner;
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
-use urd_wal::disk::make_directory;
+
+use crate::config::state_dir;
 
 pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
+pub use self::files::make_private;
+pub(super) use self::files::{MIGRATED, has_log, is_of_log, names, replace, sync};
 pub use self::flat::Layout;
 pub(super) use self::identity::IDENTITY;
 pub(super) use self::identity::store as store_identity;
 pub use self::identity::{StoredIdentity, refuse_first_release};
-use crate::config::state_dir;
 pub use urd_store::storage::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
-/// An empty file of a member that has begun a migration.
-pub(super) const MIGRATED: &str = "migrated";
 
 /// A data directory that this process holds.
 #[derive(Debug)]
@@ -183,46 +184,6 @@ pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, 
     }
 }
 
-/// The names in a directory. One that cannot be listed has none.
-pub(super) fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
-    let listed = fs::read_dir(directory).into_iter().flatten().flatten();
-    listed.map(|entry| entry.file_name().to_string_lossy().into_owned())
-}
-
-/// Whether this is the name of a file of Urd's log.
-pub(super) fn is_of_log(name: &str) -> bool {
-    [".segment", ".spare", ".fill"].iter().any(|suffix| name.ends_with(suffix))
-}
-
-/// Whether a directory has files of Urd's log.
-pub(super) fn has_log(directory: &Path) -> bool {
-    names(directory).any(|name| is_of_log(&name))
-}
-
-/// Writes `NAME.new` and renames it, so that the file is never incomplete.
-pub(super) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
-    let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
-    let write = || {
-        let mut file = File::create(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, &path)
-    };
-    write().map_err(|source| io_error("write", &path, source))?;
-    sync(directory)
-}
-
-/// Makes the names in a directory durable.
-pub(super) fn sync(directory: &Path) -> Result<(), DataDirError> {
-    let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|source| io_error("sync", directory, source))
-}
-
-/// Creates a directory and its parents, durably. Only the owner can enter it, as in etcd.
-pub fn make_private(path: &Path) -> Result<(), DataDirError> {
-    make_directory(path).map_err(|source| io_error("create the directory", path, source))
-}
-
 /// Free space of a directory's file system. Unlimited if that does not report it.
 pub(super) fn free_bytes(directory: &Path) -> u64 {
     let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
@@ -259,7 +220,9 @@ mod tests {
         std::os::unix::fs::symlink("nowhere", &link).unwrap();
         for (path, wrong) in [(&file, &file), (&file.join("data"), &file), (&link, &link)] {
             match DataDir::open(path).unwrap_err() {
-                DataDirError::NotADirectory(found) => assert_eq!(found, *wrong),
+                DataDirError::File(crate::system::FileError::NotADirectory(found)) => {
+                    assert_eq!(found, *wrong)
+                }
                 other => panic!("{}: {other}", path.display()),
             }
         }
@@ -320,7 +283,10 @@ mod tests {
         drop(DataDir::open_read_only(directory.path()).unwrap());
         assert!(is_empty());
         let missing = DataDir::open_read_only(&directory.path().join("missing"));
-        assert!(matches!(missing, Err(DataDirError::Io { .. })) && is_empty());
+        assert!(
+            matches!(missing, Err(DataDirError::File(crate::system::FileError::Io { .. })))
+                && is_empty()
+        );
 
         let server = DataDir::open(directory.path()).unwrap();
         let reader = || DataDir::open_read_only(directory.path());

@@ -10,9 +10,8 @@ use urd_member::raft::Fatal;
 
 use super::data_dir::DataDirError;
 use super::start::discovery::error::{DnsError, TokenError};
-use super::system::cpus::CpuError;
-use super::system::resources::Missing;
 use crate::net::BindError;
+use crate::system::SystemError;
 
 #[derive(Debug, Error)]
 pub enum RunError {
@@ -21,9 +20,7 @@ pub enum RunError {
     #[error(transparent)]
     TakeOver(#[from] super::takeover::Error),
     #[error(transparent)]
-    Missing(#[from] Missing),
-    #[error("--io=uring: {0}; or use --io=auto, which then runs on epoll")]
-    NoRing(#[from] urd_runtime::NoRing),
+    System(SystemError),
     #[error(transparent)]
     Tls(#[from] urd_client::tls::Error),
     /// The flags that only a first start uses are wrong.
@@ -69,10 +66,6 @@ pub enum RunError {
     },
     #[error("get a random number: {0}")]
     Random(io::Error),
-    #[error(transparent)]
-    Cpus(#[from] CpuError),
-    #[error("{what}")]
-    Executor { what: String },
     #[error("open the log's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
     LogDir { directory: String, source: io::Error },
     #[error("open the log in {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
@@ -113,10 +106,17 @@ pub enum RunError {
     Audit(#[from] crate::audit::OpenError),
     #[error(transparent)]
     Archive(#[from] urd_formats::archive::OpenError),
-    #[error("handle signals: {0}")]
-    Signals(io::Error),
     #[error(transparent)]
     Failed(#[from] Failure),
+}
+
+impl From<SystemError> for RunError {
+    fn from(error: SystemError) -> Self {
+        match error {
+            SystemError::Stopped => Self::Stopped,
+            error => Self::System(error),
+        }
+    }
 }
 
 impl From<crate::config::Failure> for RunError {

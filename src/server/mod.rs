@@ -8,7 +8,7 @@
 //!
 //! `start` has the steps in their order. A signal ends each of their waits.
 //!
-//! 1. The system: limits and processors (`resources`, `cpus`), and io_uring or epoll ([`runtime`](urd_runtime)).
+//! 1. The system: limits and CPUs (`system`), and io_uring or epoll ([`runtime`](urd_runtime)).
 //! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
 //!    Data of an etcd are converted then ([`takeover`]), damaged files are repaired (`repair`), or an archive is restored
@@ -16,7 +16,7 @@
 //! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!
-//! Then the executors start (`executor`). The log shard's (`log_executor`) opens the data (`open_data`). When this member knows
+//! Then the executors start. The log shard's (`log_executor`) opens the data (`open_data`). When this member knows
 //! a leader and has compared its data (`initial_check`), it accepts clients. The main thread waits, and notifies the service
 //! manager (`supervisor`).
 //!
@@ -31,19 +31,15 @@
 pub mod data_dir;
 mod error;
 mod hashes;
-pub(crate) mod listeners;
+mod listeners;
 mod log_shard;
 mod mesh;
 mod repair;
 mod shard;
 pub mod start;
-mod system;
 pub mod takeover;
 pub(crate) mod tasks;
 
 pub use self::data_dir::CHECKPOINT_FILE;
 pub use self::error::RunError;
-pub(crate) use self::listeners::certificates::own_certificate;
 pub use self::start::run;
-pub(crate) use self::system::resources::raise_limits;
-pub(crate) use self::system::service_manager::ServiceManager;

@@ -3,11 +3,11 @@
 //! Shards only put spans into a bounded channel. If the collector is slow or cannot be reached, spans are lost and counted, and
 //! one warning is logged.
 
-use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc as blocking};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use http::uri::PathAndQuery;
 use tokio::runtime;
@@ -23,7 +23,6 @@ use super::otlp::{
     Attribute, EXPORT, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans,
     Span,
 };
-use super::{Options, Status};
 
 /// Calls whose spans may wait, and spans that are sent at once: the defaults of OpenTelemetry's SDKs.
 const QUEUED_MAX: usize = 2048;
@@ -189,4 +188,36 @@ async fn export(
     };
     let late = |_| Failure::deadline_exceeded("it does not respond in time");
     Ok(timeout(EXPORT_TIMEOUT, call).await.map_err(late)??.into_inner())
+}
+
+/// Settings of the export.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// `host:port` of the collector.
+    pub collector: String,
+    /// `service.name` of the spans.
+    pub service: String,
+    /// `service.instance.id`.
+    pub instance: Option<String>,
+    /// How many of a million traces that begin here are recorded. Traces of clients are recorded if the client does so.
+    pub rate: u32,
+}
+
+/// Counters for the metrics.
+#[derive(Debug, Default)]
+pub struct Status {
+    exported: AtomicU64,
+    lost: AtomicU64,
+}
+
+impl Status {
+    /// Spans that a collector has accepted.
+    pub fn exported(&self) -> u64 {
+        self.exported.load(Relaxed)
+    }
+
+    /// Spans that no collector has accepted.
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
+    }
 }

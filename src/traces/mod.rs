@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`Tracer::observe`] decides about each call. The parent comes from the call's metadata
-//! ([`TraceParent`](crate::api::trace_parent::TraceParent)). `span` follows a sampled call, `operation` has the names and
+//! ([`TraceParent`](crate::rpc::trace_parent::TraceParent)). `span` follows a sampled call, `operation` has the names and
 //! attributes, and `export` sends the spans from a separate thread. `otlp` has the messages of the collector's protocol.
 //!
 //! Without `--enable-distributed-tracing` there is no tracer.
@@ -21,47 +21,16 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use self::export::Exporter;
-use self::span::Span;
-use crate::api::Call;
-use crate::api::observed::Observed;
+use self::span::{Span, SpanContext};
+use crate::rpc::Call;
+use crate::rpc::observed::Observer;
+
+pub use self::export::{Options, Status};
 
 /// Sampling rates are per so many traces.
 pub const MILLION: u32 = 1_000_000;
-
-/// Settings of the export.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
-    /// `host:port` of the collector.
-    pub collector: String,
-    /// `service.name` of the spans.
-    pub service: String,
-    /// `service.instance.id`.
-    pub instance: Option<String>,
-    /// How many of a million traces that begin here are recorded. Traces of clients are recorded if the client does so.
-    pub rate: u32,
-}
-
-/// Counters for the metrics.
-#[derive(Debug, Default)]
-pub struct Status {
-    exported: AtomicU64,
-    lost: AtomicU64,
-}
-
-impl Status {
-    /// Spans that a collector has accepted.
-    pub fn exported(&self) -> u64 {
-        self.exported.load(Relaxed)
-    }
-
-    /// Spans that no collector has accepted.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Relaxed)
-    }
-}
 
 /// Decides which calls are traced. All shards share it.
 #[derive(Debug)]
@@ -69,14 +38,6 @@ pub struct Tracer {
     /// A trace is recorded if the last 63 bits of its id are below this.
     ids_below: u64,
     exporter: Exporter,
-}
-
-/// Where a span belongs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct SpanContext {
-    trace: [u8; 16],
-    /// The client's span.
-    parent: Option<[u8; 8]>,
 }
 
 impl Tracer {
@@ -97,7 +58,7 @@ impl Tracer {
     pub fn observe(&self, mut call: Call) -> Call {
         if let Some(place) = self.place(&call) {
             let span = Span::begin(self.exporter.clone(), place, &call);
-            call.reply = Observed::reply(span, call.reply);
+            call.reply = span.attach(call.reply);
         }
         call
     }

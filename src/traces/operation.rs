@@ -8,7 +8,7 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_store as store;
 
 use super::otlp::Attribute;
-use crate::api::Method;
+use crate::rpc::Method;
 
 /// The name and the attributes of an operation.
 pub(super) type Operation = (&'static str, Vec<Attribute>);

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::SpanContext;
 use super::export::Exporter;
 use super::operation::{self, Operation};
 use super::otlp::{self, Attribute, SpanKind, SpanStatus};
-use crate::api::observed::{End, Observer};
-use crate::api::slow::Stages;
-use crate::api::{Call, Code, Method, Status};
+use crate::rpc::layer::Step;
+use crate::rpc::observed::{End, Observer};
+use crate::rpc::slow::Stages;
+use crate::rpc::{Call, Code, Event, Method, Status};
 
 /// Requests of a stream that may wait for their response. The spans of others end at once.
 const WAITING_MAX: usize = 16;
@@ -117,12 +117,6 @@ impl Span {
             status: is_failure(status.code).then_some(failure),
         }
     }
-}
-
-impl Observer for Span {
-    fn written(&mut self, stages: &Stages, published: Instant) {
-        self.written = Some((*stages, published));
-    }
 
     fn requested(&mut self, message: &Bytes) {
         let Some(operation) = operation::of(self.method, message) else { return };
@@ -137,6 +131,19 @@ impl Observer for Span {
     fn responded(&mut self) {
         if let Some((operation, start)) = self.waiting.pop_front() {
             self.end_request(operation, start);
+        }
+    }
+}
+
+impl Observer for Span {
+    fn observe(&mut self, step: Step<'_>) {
+        match step {
+            Step::Event(Event::Written(stages, published)) => {
+                self.written = Some((*stages, published))
+            }
+            Step::Requested(message) => self.requested(message),
+            Step::Sent(_) => self.responded(),
+            _ => {}
         }
     }
 
@@ -211,4 +218,12 @@ fn code_name(code: Code) -> &'static str {
         Code::DataLoss => "DATA_LOSS",
         Code::Unauthenticated => "UNAUTHENTICATED",
     }
+}
+
+/// Where a span belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SpanContext {
+    pub(super) trace: [u8; 16],
+    /// The client's span.
+    pub(super) parent: Option<[u8; 8]>,
 }

@@ -18,11 +18,11 @@ use serde_json::{Value, json};
 use urd_base::ids::LeaseId;
 use urd_store::View;
 
-use super::{number, rank_of};
-use crate::api::http::responses;
+use super::requests::{number, rank_of};
 use crate::api::node::Log;
-use crate::api::status::Code;
 use crate::api::v3::{Rank, migration};
+use crate::rpc::responses;
+use crate::rpc::status::Code;
 
 const PAGE_LEASES: usize = 50;
 /// The keys of a lease are counted up to this number.

@@ -7,6 +7,7 @@
 //! values cannot run scripts.
 
 mod leases;
+mod requests;
 mod status;
 
 use std::rc::Rc;
@@ -14,9 +15,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
-use super::http::responses::{method_not_allowed, not_found, with_status, with_type};
 use super::node::{Log, Upkeep};
-use super::v3::{Rank, rank};
+use crate::rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 
 /// The address of the page. Its files are below it.
 const PAGE: &str = "/console";
@@ -92,18 +92,6 @@ pub(super) async fn serve<N: Log + Upkeep>(
     let file = FILES.iter().find(|(known, ..)| *known == name);
     let Some((_, content_type, text)) = file else { return not_found() };
     secure(with_type(StatusCode::OK, content_type, *text))
-}
-
-/// The rank of the user whose token a request has.
-async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
-    let token = request.headers().get(header::AUTHORIZATION);
-    rank(node, token.map(|token| Bytes::copy_from_slice(token.as_bytes()))).await
-}
-
-/// A parameter of a request's query. `None` if it is missing or not a number.
-fn number(request: &Request<Bytes>, name: &str) -> Option<i64> {
-    let mut pairs = request.uri().query()?.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.find(|(known, _)| *known == name)?.1.parse().ok()
 }
 
 /// Redirects `/console/`, where the relative addresses in the page would be wrong. The address is relative, too: a proxy

@@ -15,14 +15,14 @@ use serde_json::{Value, json};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 
-use super::{number, rank_of};
+use super::requests::{number, rank_of};
 use crate::api::busiest::Sampler;
-use crate::api::http::responses;
 use crate::api::member_report::{MemberReport, Reported, UpkeepReport};
 use crate::api::node::{Log, State, Upkeep};
 use crate::api::samples::Sample;
 use crate::api::v2;
 use crate::api::v3::{Rank, migration};
+use crate::rpc::responses;
 
 pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,

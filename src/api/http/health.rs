@@ -13,9 +13,9 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_proto::etcdserverpb::AlarmType;
 
-use super::responses::{TEXT, text, with_type};
 use crate::api::node::{Log, Upkeep, linearizable};
 use crate::api::v3::migration;
+use crate::rpc::responses::{TEXT, text, with_type};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
@@ -64,7 +64,7 @@ impl Check {
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
-                Err(format!("{}{}", super::starting::STARTING, super::etcd_peers::hint()))
+                Err(format!("{}{}", self::STARTING, super::etcd_peers::hint()))
             }
             // It times out without a leader or a quorum.
             Self::LinearizableRead => {
@@ -196,3 +196,6 @@ async fn find_fault<N: Log>(node: &Rc<N>, parameters: &Parameters<'_>) -> String
         Err(error) => format!("RANGE ERROR:{error}"),
     }
 }
+
+/// The reason in a failed probe of a member that does not accept clients yet.
+pub const STARTING: &str = "the member is starting";

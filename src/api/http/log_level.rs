@@ -9,9 +9,9 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use serde_json::Value;
 
-use super::responses::{method_not_allowed, text, with_status};
 use crate::api::node::{Log, Upkeep};
 use crate::api::{v2, v3};
+use crate::rpc::responses::{method_not_allowed, text, with_status};
 
 pub(super) const PATH: &str = "/config/local/log";
 
@@ -50,7 +50,7 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
 
 /// The level in a body, as this log names it.
 fn level(body: &[u8]) -> Option<String> {
-    crate::api::body::check_json_values(body).ok()?;
+    crate::rpc::body::check_json_values(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;
     let mut fields = body.as_object()?.iter();
     let (_, level) = fields.find(|(name, _)| name.eq_ignore_ascii_case("level"))?;

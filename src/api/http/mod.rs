@@ -3,13 +3,12 @@
 
 mod command_line;
 mod etcd_peers;
-mod health;
+pub(crate) mod health;
 mod log_level;
 mod pages;
 pub(super) mod paths;
 mod peers;
 mod profiles;
-pub(super) mod responses;
 pub mod starting;
 pub(super) mod user;
 
@@ -19,14 +18,13 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use urd_base::error::Unavailable;
 
-use self::responses::{not_found, text};
-use super::body::Body;
-use super::call::Client;
-use super::console;
 use super::node::Node;
-use super::scope::Scope;
-use super::status::Status;
-use super::{v2, v3};
+use super::{console, v2, v3};
+use crate::rpc::body::Body;
+use crate::rpc::call::Client;
+use crate::rpc::responses::{self, not_found, text};
+use crate::rpc::scope::Scope;
+use crate::rpc::status::Status;
 
 /// Answers a request to an address of `scope`.
 pub async fn serve<N: Node>(

@@ -11,8 +11,8 @@ use urd_base::version::ETCD_VERSION;
 use super::command_line;
 use super::health::{self, Checks, Parameters};
 use super::paths::redirect;
-use super::responses::{JSON, method_not_allowed, not_found, with_type};
 use crate::api::node::{Log, State, Upkeep};
+use crate::rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 
 enum Page {
     Health,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use urd_store::v2::Path;
 
-use super::responses::{with_status, with_type};
+use crate::rpc::responses::{with_status, with_type};
 
 /// Removes empty, `.` and `..` parts. A slash at the end stays.
 pub fn clean(path: &str) -> String {

@@ -9,8 +9,8 @@ use urd_proto::etcdserverpb::Member;
 
 use super::pages;
 use super::paths::redirect;
-use super::responses::{add_cluster, json, method_not_allowed, not_found};
 use crate::api::node::{Log, State, Upkeep};
+use crate::rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
 /// A member. Names and order of the fields are etcd's.
 #[derive(Serialize)]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 
 use super::command_line;
-use super::responses::{text, with_type};
 use crate::profile;
+use crate::rpc::responses::{text, with_type};
 
 const ROOT: &str = "/debug/pprof";
 /// Go's default.

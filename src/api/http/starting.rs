@@ -8,14 +8,12 @@ use http::{Request, Response, StatusCode};
 use urd_base::error::Unavailable;
 
 use super::pages::is_monitoring;
-use super::responses::{TEXT, not_found, text, with_type};
-use crate::api::body::Body;
-use crate::api::call::{Call, Client};
-use crate::api::scope::Scope;
-use crate::api::service::Service;
+use crate::rpc::body::Body;
+use crate::rpc::call::{Call, Client};
+use crate::rpc::responses::{TEXT, not_found, text, with_type};
+use crate::rpc::scope::Scope;
+use crate::rpc::service::Service;
 
-/// The reason in a failed probe of a member that does not accept clients yet.
-pub const STARTING: &str = "the member is starting";
 /// The reason while the member repairs its files.
 pub const REPAIRING: &str = "the member repairs its files";
 

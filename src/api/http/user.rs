@@ -9,11 +9,11 @@ use bytes::Bytes;
 use http::{Request, header};
 use urd_store::auth::User;
 
-use crate::api::call::{Client, Credentials};
 use crate::api::node::{Log, linearizable};
-use crate::api::status::Status;
 use crate::api::v3;
 use crate::auth::Secret;
+use crate::rpc::call::{Client, Credentials};
+use crate::rpc::status::Status;
 
 /// The name and password hash of the user that a request proves: by a password, by a token, or else by its certificate.
 pub(in crate::api) async fn identify<N: Log>(

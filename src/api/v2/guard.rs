@@ -10,17 +10,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Method, Request};
+use http::{Method, Request, StatusCode};
 use urd_base::version::Feature;
 use urd_store::View;
 use urd_store::auth::ROOT;
 
 use super::auth::access;
-use crate::api::call::Client;
+use super::refusal::{Refusal, refusal};
 use crate::api::http::user::identify;
 use crate::api::limits::Limits;
 use crate::api::node::{Log, Tasks, linearizable};
-use crate::api::status::Status;
+use crate::rpc::call::Client;
+use crate::rpc::status::Status;
 
 /// Error text of a denied request.
 pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \
@@ -134,5 +135,14 @@ fn log_denial<N: Tasks>(node: &N, client: &Client, user: &str) {
     if let Some(left_out) = node.state().authenticator.may_log_refusal(node.unix_seconds()) {
         let address = client.address.map(|address| address.to_string()).unwrap_or_default();
         tracing::warn!(user, address, reason = NEEDS_ROOT, left_out, "refused a request of v2");
+    }
+}
+
+impl From<Denied> for Refusal {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::NotRoot => refusal(StatusCode::UNAUTHORIZED, NEEDS_ROOT),
+            Denied::Unavailable(_) => Self::internal(),
+        }
     }
 }

@@ -17,14 +17,14 @@ use super::json;
 use super::parameters::Parameters;
 use super::refusal::INSUFFICIENT;
 use super::watch::Watch;
-use crate::api::Status;
-use crate::api::body::Body;
-use crate::api::http::responses::{self, JSON};
 use crate::api::node::{Log, Tasks, Watching, linearizable, next_turn};
 use crate::api::quota;
-use crate::api::reply::response_to;
-use crate::api::status::REQUEST_TOO_LARGE;
 use crate::fair::{Held, Share};
+use crate::rpc::Status;
+use crate::rpc::body::Body;
+use crate::rpc::reply::response_to;
+use crate::rpc::responses::{self, JSON};
+use crate::rpc::status::REQUEST_TOO_LARGE;
 
 /// A v2 listing with more bytes is written as JSON on another thread.
 const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;

@@ -18,11 +18,11 @@ use super::auth::access;
 use super::guard::Admission;
 use super::refusal::{Refusal, refusal};
 use super::{form, json};
-use crate::api::encoded::Encoded;
-use crate::api::http::responses;
 use crate::api::node::{Log, State};
-use crate::api::reply::response_to;
-use crate::api::status::{REQUEST_TOO_LARGE, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::response_to;
+use crate::rpc::responses;
+use crate::rpc::status::{REQUEST_TOO_LARGE, Status};
 
 /// `rest` is the path after `/v2/members`.
 pub(super) async fn serve<N: Log>(
@@ -187,7 +187,7 @@ fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, Refusal> {
 /// The field `peerURLs` of a body. As in Go, the case of its name does not matter.
 fn listed(body: &[u8]) -> Result<Vec<String>, String> {
     use serde_json::Value;
-    crate::api::body::check_json_values(body)?;
+    crate::rpc::body::check_json_values(body)?;
     let body: Value = serde_json::from_slice(body).map_err(|error| match error.is_eof() {
         true => "unexpected end of JSON input".to_owned(),
         false => format!("the body is not valid JSON: {error}"),

@@ -35,11 +35,11 @@ pub use watch::deliver_events;
 
 use self::guard::Part;
 use self::refusal::Refusal;
-use super::body::Body;
-use super::call::Client;
 use super::http::paths::{clean, redirect_to};
-use super::http::responses;
 use super::node::Node;
+use crate::rpc::body::Body;
+use crate::rpc::call::Client;
+use crate::rpc::responses;
 
 /// Whether a path is for [`serve`].
 #[must_use]

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use super::guard::{Denied, NEEDS_ROOT};
 use super::json;
-use crate::api::http::responses;
+use crate::rpc::responses;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
@@ -29,15 +28,6 @@ impl Refusal {
 
     pub(super) fn into_response(self) -> Response<Bytes> {
         responses::json(self.status, json::message(&self.text))
-    }
-}
-
-impl From<Denied> for Refusal {
-    fn from(denied: Denied) -> Self {
-        match denied {
-            Denied::NotRoot => refusal(StatusCode::UNAUTHORIZED, NEEDS_ROOT),
-            Denied::Unavailable(_) => Self::internal(),
-        }
     }
 }
 

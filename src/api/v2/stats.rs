@@ -14,9 +14,9 @@ use urd_base::rfc3339::Time;
 use urd_store::v2::Counts;
 
 use super::json;
-use crate::api::http::responses;
 use crate::api::node::{Leader, State, Upkeep};
 use crate::api::peer_traffic::RoundTrips;
+use crate::rpc::responses;
 
 /// `/v2/stats/self`.
 pub(super) fn own<N: Leader + Upkeep>(node: &N, method: &Method) -> Response<Bytes> {

@@ -15,8 +15,8 @@ use urd_store::v2::{Error, EventSearch, Interest, Path};
 use super::guard::Admission;
 use super::hub::Missed;
 use super::json;
-use crate::api::body::Pieces;
 use crate::api::node::{State, Tasks, Watching};
+use crate::rpc::body::Pieces;
 
 /// Events of the history that are read before other tasks run.
 const EVENTS_PER_SLICE: usize = 1024;

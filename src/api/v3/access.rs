@@ -1,14 +1,13 @@
 //! Finds the user of a call, and checks that the method allows it.
 //!
 //! While authentication is enabled, [`admit`] finds the user of each call: by its token, or else by the common name of
-//! the client's certificate, as in etcd. From then on, [`Respond::caller`] returns it. Permissions for keys are checked
+//! the client's certificate, as in etcd. From then on, the reply knows it. Permissions for keys are checked
 //! later: by the service or by the store.
 //!
 //! The requests of a stream have its credentials. The user is looked up for each request ([`identify`]), since a token
 //! may expire.
 
 use std::rc::Rc;
-use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,15 +17,16 @@ use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_store::auth::{Auth, Caller};
 
-use super::{cost, decode, kv, migration, serve};
-use crate::api::call::{Call, Client, Credentials};
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
-use crate::api::node::{Log, Node, Tasks, linearizable};
-use crate::api::reply::{Reply, ReplyStream, Respond};
-use crate::api::slow::Stages;
-use crate::api::status::{Code, Status};
+use super::requests::decode;
+use super::requests::is_heavy;
+use super::{kv, migration};
+use crate::api::node::{Log, Node, Serve, Tasks, linearizable};
 use crate::auth::{Now, Proof, Secret};
+use crate::rpc::call::{Call, Client, Credentials};
+use crate::rpc::layer::{Layer, Step};
+use crate::rpc::method::Method;
+use crate::rpc::reply::{Event, Proven, Reply};
+use crate::rpc::status::{Code, Status};
 
 /// Bytes of a user's name that are logged.
 const LOGGED_NAME_BYTES: usize = 64;
@@ -116,15 +116,15 @@ fn need(method: Method, message: &Bytes) -> Need {
     }
 }
 
-/// Serves a call while authentication is enabled, if its credentials are valid and sufficient for the method.
-pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call) {
+/// Passes a call to `serve` while authentication is enabled, if its credentials are valid and sufficient for the method.
+pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let need = need(call.method, &call.message);
     if need == Need::Nobody {
         return serve(node, call);
     }
     let proof = prove(&**node, node.published().view.auth(), &call.credentials, false);
     if proof != Proof::Unknown {
-        return go_on(node, call, need, proof);
+        return go_on(node, call, need, proof, serve);
     }
     let waiting = Rc::clone(node);
     node.spawn(async move {
@@ -133,32 +133,27 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call) {
             return call.reply.fail(unavailable.into());
         }
         let proof = prove(&*waiting, waiting.published().view.auth(), &call.credentials, true);
-        go_on(&waiting, call, need, proof);
+        go_on(&waiting, call, need, proof, serve);
     });
 }
 
-fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof) {
+fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve: impl Serve<N>) {
     if need == Need::AnybodyEachTime {
         return serve(node, call);
     }
     let published = node.published();
     let auth = published.view.auth();
-    let is_proven_at = matches!(proof, Proof::UserAt(..));
+    let is_at_revision = matches!(proof, Proof::UserAt(..));
     let caller = caller(proof, auth);
     if let Ok(Some(caller)) = &caller {
-        call.reply.identified(caller);
+        call.reply.record(Event::Identified(caller));
     }
     if need == Need::CheckedLater {
         return serve(node, call);
     }
-    call.reply = Box::new(Identified {
-        node: Rc::clone(node),
-        method: call.method,
-        client: Rc::clone(&call.credentials.client),
-        caller: caller.clone().unwrap_or_default(),
-        is_proven_at,
-        reply: call.reply,
-    });
+    let user = caller.clone().unwrap_or_default().map(|caller| Proven { caller, is_at_revision });
+    let (method, client) = (call.method, Rc::clone(&call.credentials.client));
+    call.reply = Identified { node: Rc::clone(node), method, client, user }.wrap(call.reply);
     let checked = caller.and_then(|caller| match need {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),
         Need::Anybody if caller.is_none() && is_costly(&call) => Err(Rejected::UserNameEmpty),
@@ -169,7 +164,7 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof) {
         Ok(()) => return serve(node, call),
         // As in etcd, an error of the request itself comes first, unless it is costly to find.
         Err(rejected @ (Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
-            if !cost::is_heavy(call.method, &call.message) =>
+            if !is_heavy(call.method, &call.message) =>
         {
             kv::check(&**node, call.method, &call.message).err().unwrap_or_else(|| rejected.into())
         }
@@ -182,7 +177,7 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof) {
 fn is_costly(call: &Call) -> bool {
     matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
         && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX
-            || cost::is_heavy(call.method, &call.message))
+            || is_heavy(call.method, &call.message))
 }
 
 fn prove<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials, is_newest: bool) -> Proof {
@@ -266,64 +261,21 @@ struct Identified<N> {
     node: Rc<N>,
     method: Method,
     client: Rc<Client>,
-    caller: Option<Caller>,
-    /// The credentials prove the user at the caller's revision only.
-    is_proven_at: bool,
-    reply: Box<dyn Reply>,
+    user: Option<Proven>,
 }
 
-impl<N: Tasks> Respond for Identified<N> {
-    fn unary(self: Box<Self>, message: Encoded) {
-        self.reply.unary(message);
+impl<N: Tasks> Layer for Identified<N> {
+    const FOLLOWS_STREAM: bool = false;
+
+    fn observe(&mut self, step: Step<'_>) {
+        if let Step::Status(status) = step {
+            let user = self.user.as_ref().map(|proven| &*proven.caller.user);
+            log_refusal(&*self.node, self.method, &self.client, user, status);
+        }
     }
 
-    fn fail(self: Box<Self>, status: Status) {
-        let user = self.caller.as_ref().map(|caller| &*caller.user);
-        log_refusal(&*self.node, self.method, &self.client, user, &status);
-        self.reply.fail(status);
-    }
-
-    fn written(&mut self, stages: &Stages, published: Instant) {
-        self.reply.written(stages, published);
-    }
-
-    fn caller(&self) -> Option<&Caller> {
-        self.caller.as_ref()
-    }
-
-    fn under_way(&self) -> usize {
-        self.reply.under_way()
-    }
-}
-
-impl<N: Tasks> Reply for Identified<N> {
-    fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
-        self.reply.stream()
-    }
-
-    fn cancelled(&self) -> bool {
-        self.reply.cancelled()
-    }
-
-    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.reply.poll_cancelled(context)
-    }
-
-    fn congested(&self) -> bool {
-        self.reply.congested()
-    }
-
-    fn connection(&self) -> u64 {
-        self.reply.connection()
-    }
-
-    fn applied(&mut self, head: &[u8]) {
-        self.reply.applied(head);
-    }
-
-    fn reader(&self, revision: u64) -> Option<Caller> {
-        let caller = self.caller.clone()?;
-        Some(if self.is_proven_at { caller } else { Caller { revision, ..caller } })
+    fn proven<'a>(&'a self, _: &'a dyn Reply) -> Option<&'a Proven> {
+        self.user.as_ref()
     }
 }
 

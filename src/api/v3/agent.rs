@@ -18,13 +18,14 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_store::auth::Caller;
 
-use super::{access, decode, dispatch, serve};
-use crate::api::call::{Call, Credentials};
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
+use super::access;
+use super::requests::decode;
 use crate::api::node::Node;
-use crate::api::reply::{Cancelled, Reply, ReplyStream, Respond, unless_cancelled};
-use crate::api::status::{Code, Status};
+use crate::rpc::call::{Call, Credentials};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond, unless_cancelled};
+use crate::rpc::status::{Code, Status};
 
 /// Maximum size of a part of a large response.
 const PART_BYTES_MAX: usize = 256 * 1024;
@@ -32,17 +33,26 @@ const PART_BYTES_MAX: usize = 256 * 1024;
 const REMOVALS_MAX: u32 = 10;
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
+/// The ways by which an agent's calls reach the other services.
+pub(super) struct Routes<N> {
+    /// With all checks of a client's call.
+    pub(super) dispatch: fn(&Rc<N>, Call),
+    /// Without a check of the credentials.
+    pub(super) serve: fn(&Rc<N>, Call),
+}
+
 /// Makes calls to other services on behalf of the caller of a lock or an election.
 pub(super) struct Agent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
+    routes: Routes<N>,
     /// The user of the credentials, for [`Agent::remove`]: a token may expire before that.
     user: RefCell<Option<Caller>>,
 }
 
 impl<N: Node> Agent<N> {
-    pub(super) fn new(node: &Rc<N>, credentials: Credentials) -> Self {
-        Self { node: Rc::clone(node), credentials, user: RefCell::default() }
+    pub(super) fn new(node: &Rc<N>, credentials: Credentials, routes: Routes<N>) -> Self {
+        Self { node: Rc::clone(node), credentials, routes, user: RefCell::default() }
     }
 
     /// Makes a call with one response. If the future is dropped, the request may still be applied.
@@ -52,7 +62,7 @@ impl<N: Node> Agent<N> {
         request: &impl Message,
     ) -> Result<A, Status> {
         let (reply, mut answers) = pipe(None, None, &self.credentials);
-        dispatch(&self.node, self.new_call(method, request, reply));
+        (self.routes.dispatch)(&self.node, self.new_call(method, request, reply));
         let answer = answers.next().await.map_err(without_code)?;
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
@@ -65,7 +75,7 @@ impl<N: Node> Agent<N> {
     pub(super) fn watch(&self, request: WatchCreateRequest) -> Watching {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
         let (reply, answers) = pipe(Some(request.encode_to_vec().into()), None, &self.credentials);
-        dispatch(&self.node, self.new_call(Method::Watch, &(), reply));
+        (self.routes.dispatch)(&self.node, self.new_call(Method::Watch, &(), reply));
         Watching(answers)
     }
 
@@ -79,7 +89,7 @@ impl<N: Node> Agent<N> {
             let revision = self.node.published().view.auth().revision();
             let user = self.user.borrow().clone().map(|user| Caller { revision, ..user });
             let (reply, mut answers) = pipe(None, user, &self.credentials);
-            serve(&self.node, self.new_call(method, request, reply));
+            (self.routes.serve)(&self.node, self.new_call(method, request, reply));
             match answers.next().await {
                 // A member that stops does not retry.
                 Err(status) if is_passing(&status) && !self.node.is_draining() => {
@@ -179,7 +189,8 @@ fn pipe(
 ) -> (Answering, Answers) {
     let pipe = Rc::new(RefCell::new(Pipe { request, ..Pipe::default() }));
     let connection = credentials.client.connection;
-    (Answering { pipe: Rc::clone(&pipe), caller, connection }, Answers(pipe))
+    let user = caller.map(|caller| Proven { caller, is_at_revision: true });
+    (Answering { pipe: Rc::clone(&pipe), user, connection }, Answers(pipe))
 }
 
 /// The agent's end.
@@ -216,7 +227,7 @@ impl Drop for Answers {
 struct Answering {
     pipe: Rc<RefCell<Pipe>>,
     /// The user, if it is already known.
-    caller: Option<Caller>,
+    user: Option<Proven>,
     /// The connection of the client that the agent works for.
     connection: u64,
 }
@@ -241,9 +252,11 @@ impl Respond for Answering {
         self.pipe.borrow_mut().end(status);
     }
 
-    fn caller(&self) -> Option<&Caller> {
-        self.caller.as_ref()
+    fn proven(&self) -> Option<&Proven> {
+        self.user.as_ref()
     }
+
+    fn record(&mut self, _: Event<'_>) {}
 }
 
 impl Reply for Answering {

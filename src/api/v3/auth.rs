@@ -22,14 +22,16 @@ use urd_proto::etcdserverpb::{
 use urd_store::auth::{Auth, Authenticate, Caller, Request, User};
 use urd_store::command::Kind;
 
-use super::{access, await_feature, decode};
-use crate::api::call::Credentials;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
+use super::access;
+use super::requests::decode;
+use super::waits::await_feature;
 use crate::api::node::{Log, Tasks, header, linearizable};
-use crate::api::reply::{Reply, response_to};
-use crate::api::status::{Code, REQUEST_TOO_LARGE, Status};
 use crate::auth::{Passwords, Secret, Tokens, new_token};
+use crate::rpc::call::Credentials;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::reply::{Reply, response_to};
+use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 
 /// Attempts to log in while users change.
 const LOGIN_ATTEMPTS: usize = 16;

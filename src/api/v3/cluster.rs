@@ -21,12 +21,13 @@ use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 use urd_store::members::Members;
 
 use super::kv::check_size;
-use super::{await_feature, decode};
-use crate::api::encoded::Encoded;
+use super::requests::decode;
+use super::waits::await_feature;
 use crate::api::node::{Log, State, header};
 use crate::api::read::Read;
-use crate::api::reply::Reply;
-use crate::api::status::{Code, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::{Code, Status};
 
 /// A request to promote a member automatically that is added as a voter.
 const NO_LEARNER: Status = Status {

@@ -14,23 +14,20 @@ use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
 use urd_store as store;
 
-use super::{decode_txn, malformed};
-use crate::api::call::Call;
-use crate::api::method::Method;
+use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, is_heavy};
+use super::requests::{decode_txn, malformed};
 use crate::api::node::State;
-use crate::api::observed::{End, Observed, Observer};
-use crate::api::status::{Code, Status};
 use crate::fair::{Decoded, Memory};
+use crate::rpc::call::Call;
+use crate::rpc::method::Method;
+use crate::rpc::observed::{End, Observer};
+use crate::rpc::status::{Code, Status};
 
 /// Bytes that a transaction reserves for each item: its decoded form, that of its response, and the
 /// unused capacity of their lists.
 const REQUEST_ITEM_BYTES: usize = 512;
-/// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
-const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
 /// A transaction with no more items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
-/// An item takes two bytes or more, so a message of this size is not heavy.
-const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
 
 // A transaction that is too deep is heavy.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
@@ -53,27 +50,13 @@ pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
     };
     match items.and_then(|items| reserve(state.turns.memory(), items)) {
         Ok(decoded) => {
-            call.reply = Observed::reply(decoded, call.reply);
+            call.reply = decoded.attach(call.reply);
             Some(call)
         }
         Err(status) => {
             call.reply.fail(status);
             None
         }
-    }
-}
-
-/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] items, or may have because it is malformed.
-pub fn is_heavy(method: Method, message: &[u8]) -> bool {
-    match method {
-        _ if message.len() <= LIGHT_BYTES_MAX => false,
-        Method::Txn => {
-            Census::of_request(message).is_none_or(|census| census.items > LIGHT_REQUEST_ITEMS_MAX)
-        }
-        Method::MemberAdd | Method::MemberUpdate => {
-            txn::delimited_fields(message).nth(LIGHT_REQUEST_ITEMS_MAX).is_some()
-        }
-        _ => false,
     }
 }
 

@@ -14,11 +14,12 @@ use urd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use urd_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use urd_store::command::{Downgrade, Kind};
 
-use super::{await_feature, decode};
-use crate::api::encoded::Encoded;
+use super::requests::decode;
+use super::waits::await_feature;
 use crate::api::node::{Log, header, linearizable};
-use crate::api::reply::Reply;
-use crate::api::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
 
 pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request: DowngradeRequest = match decode(message) {

@@ -24,23 +24,23 @@ use super::agent::{Agent, Watching};
 use super::queue::{
     Lease, QueueKey, deletion, end_of, first_in, is_created_at, operation, prefix_of,
 };
-use super::{decode, end_without_leader};
-use crate::api::call::Credentials;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
+use super::requests::decode;
+use super::waits::end_without_leader;
 use crate::api::node::Node;
-use crate::api::reply::Reply;
-use crate::api::status::{Code, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::{Code, Status};
 
 /// Serves all methods except [`observe`].
-pub fn call<N: Node>(
-    node: &Rc<N>,
+pub(super) fn call<N: Node>(
+    agent: Agent<N>,
     method: Method,
-    credentials: Credentials,
     message: &Bytes,
     reply: Box<dyn Reply>,
 ) {
-    let (agent, message) = (Agent::new(node, credentials), message.clone());
+    let node = Rc::clone(&agent.node);
+    let message = message.clone();
     node.spawn(async move {
         let response = match method {
             Method::Campaign => campaign(&agent, &message, &*reply).await,
@@ -134,20 +134,19 @@ async fn leader<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, S
 }
 
 /// `Observe`: each new leader, and each of its proclamations.
-pub fn observe<N: Node>(
-    node: &Rc<N>,
+pub(super) fn observe<N: Node>(
+    agent: Agent<N>,
     needs_leader: bool,
-    credentials: Credentials,
     message: &Bytes,
     reply: Box<dyn Reply>,
 ) {
+    let node = Rc::clone(&agent.node);
     let LeaderRequest { name } = match decode(message) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let leaderless = end_without_leader(node, needs_leader);
+    let leaderless = end_without_leader(&node, needs_leader);
     let drained = node.drained();
-    let agent = Agent::new(node, credentials);
     let mut stream = reply.stream();
     node.spawn(async move {
         let stopped = async {

@@ -11,11 +11,11 @@ use urd_proto::grpc_health_v1::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
 
-use super::decode;
-use crate::api::encoded::Encoded;
+use super::requests::decode;
 use crate::api::node::{State, Tasks};
-use crate::api::reply::Reply;
-use crate::api::status::{Code, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::{Code, Status};
 
 /// As in etcd, a member without a leader is serving: it has serializable reads, and probes would otherwise restart the remaining
 /// members of a cluster that has lost its quorum. A member without a complete copy of etcd refuses all reads.

@@ -18,14 +18,16 @@ use urd_member::lease_request::LeaseResponse;
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use urd_store::View;
 
+use super::access;
 use super::migration::renewal;
-use super::{access, decode, end_without_leader};
-use crate::api::call::Credentials;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
+use super::requests::decode;
+use super::waits::end_without_leader;
 use crate::api::node::{Leader, header};
-use crate::api::reply::{Reply, ReplyStream};
-use crate::api::status::Status;
+use crate::rpc::call::Credentials;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::reply::{Reply, ReplyStream};
+use crate::rpc::status::Status;
 
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;

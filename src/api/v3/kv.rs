@@ -17,26 +17,26 @@ use urd_base::limits;
 use urd_base::version::Feature;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
 };
 use urd_store::command::Kind;
-use urd_store::compressed;
 use urd_store::{
-    self as store, Begun, LargeRead, Outcome, RangeScan, RangeTail, Response, Step, View, validate,
+    self as store, Begun, LargeRead, RangeScan, RangeTail, Step, View, compressed, validate,
 };
 
+use super::answers::answer_later;
 use super::large::{self, Origin};
-use super::{decode, decode_txn};
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
+use super::requests::{decode, decode_txn};
 use crate::api::node::{Log, Measured, State, Tasks, Upkeep, header};
-use crate::api::observed::{End, Observed, Observer};
 use crate::api::quota;
 use crate::api::read::Read;
-use crate::api::reply::{Reply, Respond, callback_for};
-use crate::api::slow::Details;
-use crate::api::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use crate::fair::{Credit, Held, Level};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::observed::{End, Observer};
+use crate::rpc::reply::{Reply, callback_for};
+use crate::rpc::slow::Details;
+use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 
 /// Initial capacity of the buffer for a range's response.
 const RANGE_FIRST_BYTES: usize = 512;
@@ -182,82 +182,6 @@ pub fn range_stream<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<d
     }
 }
 
-/// Sends the outcome of a proposal.
-pub fn answer<N: State>(
-    node: &N,
-    published: &Published,
-    reply: Box<dyn Respond>,
-    outcome: Outcome,
-) {
-    let identity = node.state().identity;
-    let fill = |header: &mut Option<ResponseHeader>| {
-        let header = header.get_or_insert_default();
-        header.cluster_id = identity.cluster.0;
-        header.member_id = identity.member.0;
-        header.raft_term = published.term.0;
-    };
-    macro_rules! filled {
-        ($response:ident) => {{
-            fill(&mut $response.header);
-            Encoded::new(&$response)
-        }};
-    }
-    let encoded = match outcome {
-        Ok(Response::Put(mut response)) => filled!(response),
-        Ok(Response::DeleteRange(mut response)) => filled!(response),
-        Ok(Response::Txn(mut response)) => filled!(response),
-        Ok(Response::Compaction(mut response)) => filled!(response),
-        Ok(Response::LeaseGrant(mut response)) => filled!(response),
-        Ok(Response::LeaseRevoke(mut response)) => filled!(response),
-        Ok(Response::Alarm(mut response)) => filled!(response),
-        Ok(Response::MemberAdd(mut response)) => filled!(response),
-        Ok(Response::MemberRemove(mut response)) => filled!(response),
-        Ok(Response::MemberPromote(mut response)) => filled!(response),
-        Ok(Response::MemberUpdate(mut response)) => filled!(response),
-        Ok(Response::Auth(mut response)) => filled!(response),
-        Ok(Response::Downgrade(mut response)) => filled!(response),
-        // Requests of the member itself.
-        Ok(Response::MemberPublish | Response::Mirror) => Encoded::with_capacity(0),
-        Ok(
-            Response::LeaseCheckpoints
-            | Response::LeaseExpiry
-            | Response::ClusterVersion
-            | Response::V2(_)
-            | Response::V2Expiry(_),
-        ) => {
-            unreachable!("invariant: no client of v3 can ask for it")
-        }
-        Ok(Response::Draft(_)) => unreachable!("invariant: `answer_write` completes drafts"),
-        Err(rejected) => return reply.fail(rejected.into()),
-    };
-    reply.unary(encoded);
-}
-
-/// First and longest pause before a read looks again whether its client takes responses.
-const CONGESTED_PAUSES: (Duration, Duration) =
-    (Duration::from_millis(1), Duration::from_millis(100));
-
-/// Continues with `answer` once the client has taken enough of the responses that wait for it.
-#[cold]
-pub(super) fn answer_later<N: Tasks>(
-    node: &Rc<N>,
-    reply: Box<dyn Reply>,
-    answer: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
-) {
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let (mut pause, pause_max) = CONGESTED_PAUSES;
-        while reply.congested() {
-            if reply.cancelled() {
-                return reply.fail(CANCELLED);
-            }
-            working.sleep(pause).await;
-            pause = pause_max.min(2 * pause);
-        }
-        answer(&working, reply);
-    });
-}
-
 /// Reads a range from the newest state.
 pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
     if reply.congested() {
@@ -310,7 +234,7 @@ fn go_on_with_range<N: Upkeep>(
             node.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
         Ok((Begun::More(scan), encoded)) => {
-            let reply = Observed::reply(LargeRange { node: Rc::clone(node), start }, reply);
+            let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
             read_on_in_turn(node, published, request.clone(), (*scan, encoded), reply);
         }
     }

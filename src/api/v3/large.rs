@@ -15,10 +15,10 @@ use urd_proto::etcdserverpb::ResponseHeader;
 use urd_store::{LargeRead, Message};
 
 use crate::api::node::Tasks;
-use crate::api::reply::{Reply, ReplyStream};
-use crate::api::slow::Details;
-use crate::api::status::{CANCELLED, Code, Status};
 use crate::fair::{Credit, Held, Share};
+use crate::rpc::reply::{Reply, ReplyStream};
+use crate::rpc::slow::Details;
+use crate::rpc::status::{CANCELLED, Code, Status};
 
 /// Bytes that one slice measures. That takes less time than to encode them.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;

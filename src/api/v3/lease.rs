@@ -18,13 +18,13 @@ use urd_store::command::Kind;
 use urd_store::lease::Lease;
 use urd_store::{View, validate};
 
-use super::decode;
 use super::migration::hold;
-use crate::api::encoded::Encoded;
+use super::requests::decode;
 use crate::api::node::{Leader, State, Tasks, header, linearizable, next_turn};
 use crate::api::quota;
-use crate::api::reply::{Reply, callback_for};
-use crate::api::status::{CANCELLED, Code, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::{Reply, callback_for};
+use crate::rpc::status::{CANCELLED, Code, Status};
 
 /// The TTL of a lease that does not exist.
 const NO_TTL: i64 = -1;

@@ -7,27 +7,21 @@ use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use super::agent::Agent;
-use super::decode;
 use super::queue::QueueKey;
-use crate::api::call::Credentials;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
+use super::requests::decode;
 use crate::api::node::Node;
-use crate::api::reply::Reply;
-use crate::api::status::{Code, Status};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::{Code, Status};
 
 /// `Lock`. The response comes when the caller has the lock.
-pub fn lock<N: Node>(
-    node: &Rc<N>,
-    credentials: Credentials,
-    message: &Bytes,
-    reply: Box<dyn Reply>,
-) {
+pub(super) fn lock<N: Node>(agent: Agent<N>, message: &Bytes, reply: Box<dyn Reply>) {
+    let node = Rc::clone(&agent.node);
     let request: LockRequest = match decode(message) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let agent = Agent::new(node, credentials);
     node.spawn(async move {
         let locked = async {
             let entry =
@@ -45,17 +39,12 @@ pub fn lock<N: Node>(
 }
 
 /// `Unlock`. It is no error if the key does not exist.
-pub fn unlock<N: Node>(
-    node: &Rc<N>,
-    credentials: Credentials,
-    message: &Bytes,
-    reply: Box<dyn Reply>,
-) {
+pub(super) fn unlock<N: Node>(agent: Agent<N>, message: &Bytes, reply: Box<dyn Reply>) {
+    let node = Rc::clone(&agent.node);
     let UnlockRequest { key } = match decode(message) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let agent = Agent::new(node, credentials);
     node.spawn(async move {
         let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
         match agent.call(Method::DeleteRange, &request).await {

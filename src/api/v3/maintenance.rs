@@ -17,12 +17,12 @@ use urd_proto::etcdserverpb::{
 use urd_store::command::Kind;
 use urd_store::{HashScan, TreeHash};
 
-use super::decode;
-use crate::api::encoded::Encoded;
+use super::requests::decode;
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, header, linearizable};
-use crate::api::reply::{Reply, unless_cancelled};
-use crate::api::status::{CANCELLED, Status};
 use crate::fair::Share;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::{Reply, unless_cancelled};
+use crate::rpc::status::{CANCELLED, Status};
 
 /// Interval at which a call checks whether its defragmentation has ended.
 const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);

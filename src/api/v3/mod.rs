@@ -2,6 +2,7 @@
 
 mod access;
 mod agent;
+pub mod answers;
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod cost;
@@ -17,33 +18,29 @@ pub(crate) mod maintenance;
 pub(crate) mod migration;
 mod queue;
 pub(crate) mod reflection;
+pub(crate) mod requests;
+mod scrub;
 mod snapshot;
 pub mod txn;
+mod waits;
 pub mod watch;
 
-use std::future::Future;
 use std::rc::Rc;
-use std::time::Duration;
-
-use futures_lite::future::or;
-use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
-
-pub(super) use self::access::{Rank, identify, is_root, rank};
 
 use urd_base::error::Unavailable;
 use urd_base::version::Feature;
+use urd_proto::etcdserverpb::RangeRequest;
 
-use super::call::Call;
-use super::method::Method;
-use super::node::{Leader, Node, Tasks, Upkeep};
+use self::agent::{Agent, Routes};
+use self::requests::decode;
+use self::waits::await_feature;
+use super::node::{Node, Upkeep};
 use super::read::Read;
-use super::reply::Reply;
-use super::status::{Code, Status};
+use crate::rpc::call::Call;
+use crate::rpc::method::Method;
+use crate::rpc::reply::Reply;
 
-/// Time between two of these checks.
-const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a request that needs a newer cluster version checks the version before it fails.
-const VERSION_CHECKS: u32 = 100;
+pub(super) use self::access::{Rank, identify, is_root, rank};
 
 /// Starts a call. The response goes to `call.reply`, now or later.
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
@@ -61,12 +58,12 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
         return call.reply.fail(Unavailable::NoLeader.into());
     }
     if migration::is_closed(&**node) {
-        return migration::admit(node, call);
+        return migration::admit(node, call, serve);
     }
     if node.is_auth_enabled() {
-        access::admit(node, call);
+        access::admit(node, call, serve);
     } else if node.state().migration.is_on() {
-        migration::admit_guest(node, call);
+        migration::admit_guest(node, call, serve);
     } else {
         serve_here(node, call);
     }
@@ -74,8 +71,13 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
 
 /// Passes a call to its service, or to the etcd that this cluster follows.
 fn serve<N: Node>(node: &Rc<N>, call: Call) {
-    if node.state().migration.is_on() {
-        migration::serve(node, call);
+    if !node.state().migration.is_on() {
+        return serve_here(node, call);
+    }
+    if migration::is_for_etcd(call.method, &call.message) {
+        migration::pass_on(node, call, serve);
+    } else if migration::lacks_data(&**node, call.method) {
+        call.reply.fail(Unavailable::Incomplete.into());
     } else {
         serve_here(node, call);
     }
@@ -84,6 +86,7 @@ fn serve<N: Node>(node: &Rc<N>, call: Call) {
 /// Passes a call to its service.
 fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
     let Call { method, needs_leader, credentials, message, reply, .. } = call;
+    let agent = |credentials| Agent::new(node, credentials, Routes { dispatch, serve });
     match method {
         Method::Range => kv::range(node, &message, reply),
         Method::RangeStream => kv::range_stream(node, &message, reply),
@@ -132,17 +135,17 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         | Method::AuthRoleRevokePermission => {
             auth::call(node, method, &message, &credentials, reply)
         }
-        Method::Lock => lock::lock(node, credentials, &message, reply),
-        Method::Unlock => lock::unlock(node, credentials, &message, reply),
+        Method::Lock => lock::lock(agent(credentials), &message, reply),
+        Method::Unlock => lock::unlock(agent(credentials), &message, reply),
         Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {
-            election::call(node, method, credentials, &message, reply);
+            election::call(agent(credentials), method, &message, reply);
         }
-        Method::Observe => election::observe(node, needs_leader, credentials, &message, reply),
+        Method::Observe => election::observe(agent(credentials), needs_leader, &message, reply),
         Method::MigrationStatus
         | Method::MigrationFinish
         | Method::MigrationAbort
         | Method::MigrationRelease => migration::call(node, method, &message, reply),
-        Method::Scrub => crate::api::scrubs::call(node, &message, reply),
+        Method::Scrub => scrub::call(node, &message, reply),
         Method::HealthCheck => health::check(&**node, &message, reply),
         Method::HealthList => health::list(&**node, &message, reply),
         Method::HealthWatch => health::watch(node, &message, reply),
@@ -193,67 +196,6 @@ pub fn resume<N: Upkeep>(node: &Rc<N>, read: Read, outcome: Result<(), Unavailab
             Err(unavailable),
         ) => reply.fail(unavailable.into()),
     }
-}
-
-/// The status that ends a stream: if the leader is lost and its caller needs one, or if the migration is aborted.
-fn end_without_leader<N: Leader>(
-    node: &Rc<N>,
-    needs_leader: bool,
-) -> impl Future<Output = Option<Status>> + 'static {
-    let lost = needs_leader.then(|| node.leader_lost());
-    let migrating = node.state().migration.is_on().then(|| Rc::clone(node));
-    async move {
-        let leaderless = async {
-            match lost {
-                Some(lost) => lost.await,
-                None => std::future::pending().await,
-            }
-            Unavailable::NoLeader
-        };
-        let aborted = async {
-            match migrating {
-                Some(node) => node.state().migration.aborted().await,
-                None => std::future::pending().await,
-            }
-            Unavailable::Incomplete
-        };
-        Some(or(leaderless, aborted).await.into())
-    }
-}
-
-/// Waits until all members understand a feature, since a new cluster agrees on its version after the first election.
-/// `what` names the feature in the error, in the plural.
-async fn await_feature<N: Tasks>(node: &Rc<N>, feature: Feature, what: &str) -> Result<(), Status> {
-    for _ in 0..VERSION_CHECKS {
-        if node.published().view.members().version().has(feature) {
-            return Ok(());
-        }
-        node.sleep(VERSION_CHECK_INTERVAL).await;
-    }
-    let published = node.published();
-    if published.leader.is_none() {
-        return Err(Unavailable::NoLeader.into());
-    }
-    let (needed, version) = (feature.needs(), published.view.members().version());
-    let text = format!(
-        "etcdserver: {what} need cluster version {needed}, and the cluster has version {version}. It is raised some seconds \
-         after all members run a release that understands it: start or remove members that are down, and upgrade older ones"
-    );
-    Err(Status::new(Code::FailedPrecondition, text))
-}
-
-/// Decodes a request other than a transaction.
-pub(super) fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
-    M::decode(message.clone()).map_err(malformed)
-}
-
-fn decode_txn(message: &bytes::Bytes) -> Result<TxnRequest, Status> {
-    urd_proto::txn::decode(message).map_err(malformed)
-}
-
-/// The error of grpc-go for a request that cannot be decoded.
-pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
-    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
 }
 
 #[cfg(test)]

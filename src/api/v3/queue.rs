@@ -20,10 +20,10 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::KeyValue;
 
 use super::agent::Agent;
-use crate::api::method::Method;
 use crate::api::node::Node;
-use crate::api::reply::Reply;
-use crate::api::status::{CANCELLED, Status};
+use crate::rpc::method::Method;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::{CANCELLED, Status};
 
 /// TTL in seconds of a lease that is granted for a call without one. It is not renewed.
 const LEASE_TTL: i64 = 60;

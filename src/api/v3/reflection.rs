@@ -18,10 +18,10 @@ use urd_proto::grpc_reflection_v1::{
     ServerReflectionRequest, ServerReflectionResponse, ServiceResponse,
 };
 
-use super::decode;
-use crate::api::encoded::Encoded;
-use crate::api::reply::ReplyStream;
-use crate::api::status::{Code, Status};
+use super::requests::decode;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::ReplyStream;
+use crate::rpc::status::{Code, Status};
 
 /// A request has a name or two. Its response repeats it, so this limit also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;
@@ -165,7 +165,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::api::method::Method;
+    use crate::rpc::method::Method;
 
     fn ask(wanted: MessageRequest) -> Result<MessageResponse, Status> {
         let request =

@@ -16,12 +16,12 @@ use urd_formats::etcd::export::{Export, Plan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_store::mirror::Phase;
 
-use super::decode;
-use crate::api::encoded::Encoded;
+use super::requests::decode;
 use crate::api::node::{Tasks, Upkeep};
-use crate::api::reply::{Cancelled, Reply, ReplyStream};
-use crate::api::status::{CANCELLED, Code, Status};
 use crate::fair::Share;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::{Cancelled, Reply, ReplyStream};
+use crate::rpc::status::{CANCELLED, Code, Status};
 
 /// Records that one step of a snapshot for a client reads before the thread does other work.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;

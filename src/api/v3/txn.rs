@@ -13,14 +13,15 @@ use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
 
-use super::kv::{self, answer_later};
+use super::answers;
+use super::answers::answer_later;
 use super::large::{self, Origin};
 use crate::api::node::{Tasks, Upkeep, header};
 use crate::api::operations::Operations;
-use crate::api::reply::Reply;
-use crate::api::slow::Details;
-use crate::api::status::{CANCELLED, Status};
 use crate::fair::Held;
+use crate::rpc::reply::{Event, Reply};
+use crate::rpc::slow::Details;
+use crate::rpc::status::{CANCELLED, Status};
 
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the one that has published it.
 pub fn answer_write<N: Tasks>(
@@ -33,7 +34,7 @@ pub fn answer_write<N: Tasks>(
         Ok(Response::Draft(draft)) => {
             answer_draft(node, view.clone(), (*draft, Origin::Write), reply, Details::default);
         }
-        outcome => kv::answer(&**node, published, reply, outcome),
+        outcome => answers::answer(&**node, published, reply, outcome),
     }
 }
 
@@ -127,7 +128,7 @@ fn answer_draft<N: Tasks>(
         let published = node.published();
         match response {
             Ok(response) => {
-                let answer = || kv::answer(&**node, &published, reply, Ok(response));
+                let answer = || answers::answer(&**node, &published, reply, Ok(response));
                 match origin {
                     Origin::Read => node.state().slow_calls.answer(answer, details),
                     // The caller has the details of the entry.
@@ -139,7 +140,7 @@ fn answer_draft<N: Tasks>(
             }
             Err(draft) => {
                 if origin == Origin::Write {
-                    reply.applied(&draft.head());
+                    reply.record(Event::Applied(&draft.head()));
                 }
                 let header = header(&node.state().identity, &published, draft.revision());
                 large::answer(

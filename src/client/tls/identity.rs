@@ -13,13 +13,13 @@ use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+use urd_base::tls::Settings;
 
-use super::ciphers::{Version, provider};
+use super::ciphers::{self, provider};
 use super::error::{Cause, Error, Flaw, Role, Warning};
 use super::pem;
 use super::period::{Period, Time};
 use super::rules::Rules;
-use super::settings::Settings;
 use super::verifier::{ClientVerifier, ServerVerifier, Servers, Trusted};
 
 /// The certificate of this side, and the rules for the other side's. All shards share it. When its files change,
@@ -139,7 +139,7 @@ fn server(
     revoked: HashSet<Vec<u8>>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<ServerConfig, Error> {
-    let versions = Version::range(settings.min_version, settings.max_version);
+    let versions = ciphers::versions(settings.min_version, settings.max_version);
     let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
         .map_err(setup)?;
@@ -163,7 +163,7 @@ fn client(
     trusted: Option<Trusted>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<ClientConfig, Error> {
-    let versions = Version::range(settings.min_version, settings.max_version);
+    let versions = ciphers::versions(settings.min_version, settings.max_version);
     let servers = match trusted {
         _ if settings.skip_server_verification => Servers::Any,
         Some(trusted) => Servers::IssuedBy(trusted),

@@ -11,9 +11,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
     SignatureScheme,
 };
+use urd_base::tls::Version;
 
 use super::certificate::{Certificate, Violation};
-use super::ciphers::Version;
 use super::extensions::Purpose;
 use super::failure::Failure;
 use super::names::Names;

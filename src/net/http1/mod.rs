@@ -29,15 +29,16 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 
 use self::shared::Shared;
-use super::connections::{Connections, Control, Phase};
+use super::connections::Connections;
+use super::control::{Control, Phase};
 use super::gateway;
 use super::options::Allowance;
 use super::statistics::add;
 use super::text::plain;
 use super::transport::{Http1Io, Transport};
-use crate::api::gateway::OneAtATime;
-use crate::api::{self, Body, Client, Pieces, Scope, Service, hosts};
 use crate::fair::{Held, Memory, counted};
+use crate::rpc::gateway::OneAtATime;
+use crate::rpc::{self, Body, Client, Pieces, Scope, Service, hosts};
 
 /// Largest head of a request, as in Go's servers.
 const HEAD_BYTES_MAX: usize = 1 << 20;
@@ -144,18 +145,18 @@ impl<S: Service> Shared<S> {
 
     async fn serve_gateway(
         &self,
-        settings: api::gateway::Settings<'_>,
+        settings: rpc::gateway::Settings<'_>,
         request: Request<Incoming>,
     ) -> Response<Body> {
         if let Some(accepted) = websocket::accept(&request) {
             self.upgrade.set(Some(websocket::request(&request)));
             return accepted;
         }
-        let request = if api::gateway::streams_requests(request.uri().path()) {
+        let request = if rpc::gateway::streams_requests(request.uri().path()) {
             Ok(request.map(|body| Body::Pieces(Box::new(IncomingPieces(body)))))
         } else {
             let options = self.connections.options();
-            let bytes_max = api::gateway::body_bytes_max(options.message_bytes_max);
+            let bytes_max = rpc::gateway::body_bytes_max(options.message_bytes_max);
             let request = whole(request, bytes_max, &options.memory).await;
             request.map(|request| request.map(Body::Whole))
         };

@@ -13,7 +13,7 @@ use hyper::rt::ReadBufCursor;
 use hyper::service::service_fn;
 
 use super::{Sending, builder, whole};
-use crate::api::{Body, Scope, Service};
+use crate::rpc::{Body, Scope, Service};
 
 /// The client's end of a connection. [`serve`] has the server's end.
 #[derive(Clone, Default)]

@@ -5,8 +5,9 @@ use std::rc::Rc;
 
 use http::Request;
 
-use crate::api::{Client, Scope};
-use crate::net::connections::{Connections, Control};
+use crate::net::connections::Connections;
+use crate::net::control::Control;
+use crate::rpc::{Client, Scope};
 
 pub(super) struct Shared<S> {
     pub(super) scope: Scope,

@@ -26,13 +26,13 @@ use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 
 use super::shared::Shared;
-use crate::api::gateway::{OneAtATime, body_bytes_max, streams_requests};
-use crate::api::{Body, Pieces, Service};
 use crate::fair::{Held, Memory};
-use crate::net::connections::Control;
+use crate::net::control::Control;
 use crate::net::gateway;
 use crate::net::options::Allowance;
 use crate::net::transport::{Http1Io, Transport};
+use crate::rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
+use crate::rpc::{Body, Pieces, Service};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

@@ -20,16 +20,17 @@ use urd_proto::http2::frame::ErrorCode;
 
 use super::head::Metadata;
 use super::session::Session;
-use crate::api::gateway::Backlog;
-use crate::api::slow::SlowCall;
-use crate::api::{
-    Call, Cancelled, Client, Code, Credentials, Encoded, Frames, Method, Pieces, Reply,
-    ReplyStream, Respond, Status,
-};
 use crate::fair::Held;
-use crate::net::connections::{Connections, Control, Expire};
+use crate::net::connections::{Connections, Expire};
+use crate::net::control::Control;
 use crate::net::options::Allowance;
 use crate::net::statistics::add;
+use crate::rpc::gateway::Backlog;
+use crate::rpc::slow::SlowCall;
+use crate::rpc::{
+    Call, Cancelled, Client, Code, Credentials, Encoded, Event, Frames, Method, Pieces, Proven,
+    Reply, ReplyStream, Respond, Status,
+};
 
 pub(in crate::net) struct Calls {
     connections: Rc<Connections>,
@@ -388,6 +389,12 @@ impl Respond for GrpcReply {
     fn under_way(&self) -> usize {
         self.slot.calls.under_way()
     }
+
+    fn proven(&self) -> Option<&Proven> {
+        None
+    }
+
+    fn record(&mut self, _: Event<'_>) {}
 }
 
 impl Reply for GrpcReply {

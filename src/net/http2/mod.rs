@@ -46,7 +46,8 @@ use self::guard::{Guard, Limits};
 use self::head::{Metadata, Target};
 use self::session::{Event, Session, Shutdown};
 use super::busy_poll::{BUSY_POLL, BusyPoll};
-use super::connections::{Connections, Control, Phase};
+use super::connections::Connections;
+use super::control::{Control, Phase};
 use super::gateway;
 use super::gateway::too_many_requests;
 use super::options::{
@@ -55,7 +56,7 @@ use super::options::{
 use super::statistics::add;
 use super::text::plain;
 use super::transport::Transport;
-use crate::api::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
+use crate::rpc::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
 
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,

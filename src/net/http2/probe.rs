@@ -13,9 +13,9 @@ use super::failure::Failure;
 use super::guard::{Guard, Limits};
 use super::head::Target;
 use super::session::{Event, Session};
-use crate::api::{Code, Encoded, Method, Status};
 use crate::net::grpc::{Assembler, Deframer, Encoding};
 use crate::net::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
+use crate::rpc::{Code, Encoded, Method, Status};
 
 /// The message of a unary call whose body, maybe compressed, has arrived in `pieces`.
 ///

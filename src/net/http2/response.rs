@@ -16,9 +16,9 @@ use urd_proto::http2::frame::ErrorCode;
 
 use super::session::Session;
 use super::stream::{End, Stream};
-use crate::api::{Cancelled, Code, Encoded, Status};
 use crate::net::grpc::Encoding;
 use crate::net::gzip;
+use crate::rpc::{Cancelled, Code, Encoded, Status};
 
 impl Session {
     /// Responds with one message. Returns its size, or the code of the status that the caller gets instead.

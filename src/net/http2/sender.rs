@@ -16,9 +16,9 @@ use urd_proto::http2::hpack::{
     ENTRY_OVERHEAD_BYTES, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer, put_literal,
 };
 
-use crate::api::{Code, Status};
 use crate::net::grpc::{self, Encoding};
 use crate::net::options::SEND_BUFFER_BYTES;
+use crate::rpc::{Code, Status};
 
 const CONTENT_TYPE: &str = "content-type";
 /// The index of that name in the static table.

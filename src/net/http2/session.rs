@@ -33,12 +33,12 @@ use super::head::{self, Head, Target};
 use super::incoming::{Incoming, check_length};
 use super::sender::Sender;
 use super::stream::{CallState, IncomingRequest, Response, Stream, Window};
-use crate::api::{Code, Status, gateway};
 use crate::fair::Level;
 use crate::net::grpc::{Assembler, Deframer};
 use crate::net::options::{
     Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES,
 };
+use crate::rpc::{Code, Status, gateway};
 
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
 const PING_SHUTDOWN: [u8; 8] = *b"shutdown";

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use urd_proto::http2::frame::WINDOW_MAX;
 
 use super::head::Target;
-use crate::api::{Method, Status};
-use crate::metrics::{ClientVersion, Moment};
 use crate::net::deadline;
 use crate::net::grpc::{Assembler, Deframer, Encoding};
+use crate::rpc::counters::{ClientVersion, Moment};
+use crate::rpc::{Method, Status};
 
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
 #[derive(Clone, Copy, Debug)]

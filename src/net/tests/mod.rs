@@ -24,9 +24,9 @@ use http::{HeaderMap, Method as HttpMethod, Request, Response, Version};
 use urd_runtime::{self as runtime, TcpStream};
 
 use super::{Bound, Connections, ListenerOptions, Options, serve};
-use crate::api::cors::Origins;
-use crate::api::gateway::Settings;
-use crate::api::{
+use crate::rpc::cors::Origins;
+use crate::rpc::gateway::Settings;
+use crate::rpc::{
     Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
 };
 
@@ -92,7 +92,7 @@ impl Service for Toy {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        _: &Rc<crate::api::Client>,
+        _: &Rc<crate::rpc::Client>,
         request: Request<Bytes>,
     ) -> Response<Body> {
         if request.uri().path() == "/wait" {

@@ -13,8 +13,8 @@ use urd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::api::Method;
-use crate::api::v3::cost;
+use crate::api::v3::requests::is_heavy;
+use crate::rpc::Method;
 
 /// Largest number of responses, as in etcd's proxy.
 const RESPONSES_MAX: usize = 2048;
@@ -155,7 +155,7 @@ fn written(method: Method, message: &Bytes) -> Vec<Span> {
         Method::DeleteRange => {
             spans.extend(DeleteRangeRequest::decode(message.clone()).map(of_delete));
         }
-        Method::Txn if !cost::is_heavy(method, message) => {
+        Method::Txn if !is_heavy(method, message) => {
             if let Ok(txn) = urd_proto::txn::decode(message) {
                 of_txn(txn, &mut spans);
             }

@@ -19,7 +19,7 @@ use urd_runtime as runtime;
 
 use super::proxy::{Proxy, copied, is_transient};
 use super::renewals::{Renewals, Renewed};
-use crate::api::{Code, Method, ReplyStream, Status};
+use crate::rpc::{Code, Method, ReplyStream, Status};
 
 /// Concurrent renewals of one client.
 const UNDER_WAY_MAX: usize = 1024;

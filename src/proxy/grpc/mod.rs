@@ -17,6 +17,7 @@ mod registration;
 mod renewals;
 mod service;
 mod settings;
+mod standalone;
 mod users;
 mod watch;
 
@@ -25,16 +26,17 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use self::proxy::Proxy;
-pub use self::settings::{Resolver, Settings};
 use urd_client::tls::{self, Identity};
 use urd_client::{self as client, Client, Source};
 use urd_runtime as runtime;
 
-use crate::api::Scope;
+use self::proxy::Proxy;
 use crate::net::{self, BindError};
-use crate::server::listeners::standalone;
-use crate::server::{RunError, own_certificate};
+use crate::rpc::Scope;
+use crate::system::SystemError;
+use crate::system::certificate::own_certificate;
+
+pub use self::settings::{Resolver, Settings};
 
 pub struct GrpcProxy {
     /// Purpose and address of each listener, and whether it uses TLS.
@@ -69,7 +71,7 @@ pub enum GrpcProxyError {
     #[error(transparent)]
     Client(#[from] client::StartError),
     #[error(transparent)]
-    Run(#[from] RunError),
+    System(#[from] SystemError),
 }
 
 impl GrpcProxy {

@@ -15,7 +15,7 @@ use urd_proto::mvccpb::KeyValue;
 use urd_proto::txn;
 
 use crate::api::v3::cost;
-use crate::api::{Code, Method, Status};
+use crate::rpc::{Code, Method, Status};
 
 /// The prefix. Without one, messages are not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

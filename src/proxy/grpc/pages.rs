@@ -21,8 +21,8 @@ use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use urd_runtime as runtime;
 
 use super::proxy::Proxy;
-use crate::api::Method;
 use crate::metrics::proxy::{self as metrics, Saved};
+use crate::rpc::Method;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw, Requests, Responses};
 
 use super::proxy::{Proxy, copied, has_room};
-use crate::api::{Method, ReplyStream, Status};
+use crate::rpc::{Method, ReplyStream, Status};
 
 /// Passes on a streaming call. `message` is the request, if the call does not stream its requests.
 pub(super) async fn stream(

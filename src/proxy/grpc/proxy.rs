@@ -15,9 +15,9 @@ use super::renewals::Renewals;
 use super::settings::Settings;
 use super::users::Users;
 use super::watch::hub::Hub;
-use crate::api::cors::Origins;
-use crate::api::{Code, Encoded, Method, ReplyStream, Status};
-use crate::server::listeners::standalone::Front;
+use crate::proxy::grpc::standalone::Front;
+use crate::rpc::cors::Origins;
+use crate::rpc::{Code, Encoded, Method, ReplyStream, Status};
 
 pub struct Proxy {
     pub(super) client: Client,

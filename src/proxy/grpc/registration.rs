@@ -17,7 +17,7 @@ use urd_runtime as runtime;
 
 use super::proxy::Proxy;
 use super::settings::Resolver;
-use crate::api::{Code, Method, Status};
+use crate::rpc::{Code, Method, Status};
 
 /// Pause before another attempt to register.
 const PAUSE: Duration = Duration::from_secs(1);

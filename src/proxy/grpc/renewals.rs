@@ -7,7 +7,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::api::Status;
+use crate::rpc::Status;
 
 /// A response of the cluster, or the error of the stream.
 pub(super) type Renewed = Result<Bytes, Status>;

@@ -12,9 +12,9 @@ use urd_runtime as runtime;
 use super::lease::keep_alive;
 use super::proxy::Proxy;
 use super::{pages, passing, registration, watch as watching};
-use crate::api::method::Streaming;
 use crate::api::v3::reflection;
-use crate::api::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
+use crate::rpc::method::Streaming;
+use crate::rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 
 impl Proxy {
     /// As in etcd's proxy, the list has proxies instead of members, so that clients stay connected to proxies.
@@ -98,7 +98,7 @@ impl Service for Proxy {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        _: &Rc<crate::api::Client>,
+        _: &Rc<crate::rpc::Client>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         pages::serve(self, &request).await.map(Body::Whole)

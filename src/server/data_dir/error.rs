@@ -1,12 +1,12 @@
 //! Why a data directory cannot be used, with the remedy.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
-use urd_base::ownership;
 use urd_base::version::NEWER;
+
+use crate::system::FileError;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, Error)]
@@ -15,16 +15,14 @@ pub enum DataDirError {
         "data directory {0} is in use by another server: stop that one, or choose another --data-dir"
     )]
     InUse(PathBuf),
-    #[error("{context} {path}: {source}{}", ownership::explain(path, source))]
-    Io { context: &'static str, path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("{path}: format {found}, this program reads format {known}: {NEWER}")]
     Newer { path: PathBuf, found: u64, known: u32 },
     #[error(
         "{path}: {what}; restore the file from a backup, or start with an empty data directory"
     )]
     Identity { path: PathBuf, what: String },
-    #[error("{0} is not a directory: move it away, or choose another --data-dir or --wal-dir")]
-    NotADirectory(PathBuf),
     #[error(
         "{0} holds a member's log or checkpoint, but the data directory has no identity.json for it: restore that from a \
          backup, or move these files away"
@@ -99,12 +97,5 @@ pub(in crate::server) fn io_error(
     path: &Path,
     source: io::Error,
 ) -> DataDirError {
-    if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
-        // `path` itself, or the first of its parents that exists.
-        && let Some(other) = path.ancestors().find(|part| fs::symlink_metadata(part).is_ok())
-        && !other.is_dir()
-    {
-        return DataDirError::NotADirectory(other.to_owned());
-    }
-    DataDirError::Io { context, path: path.to_owned(), source }
+    FileError::new(context, path, source).into()
 }

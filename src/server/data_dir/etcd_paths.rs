@@ -11,7 +11,9 @@ use std::io::{self, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use super::{CHECKPOINT_FILE, names};
+use urd_store::storage::CHECKPOINT_FILE;
+
+use super::files::names;
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
 /// Different checkpoints differ within so many first bytes, which have their number.

@@ -66,7 +66,7 @@ pub(in crate::server) fn store(
 ) -> Result<(), DataDirError> {
     let json =
         serde_json::to_vec_pretty(identity).expect("invariant: strings and numbers are JSON");
-    super::replace(directory, IDENTITY, &json)
+    super::files::replace(directory, IDENTITY, &json)
 }
 
 /// Changes the format in a member's identity, so that the first release does not start with its checkpoint.

@@ -51,7 +51,7 @@ pub(in crate::server) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(io_error("remove", &path, source))
         }
-        _ => super::sync(state_dir),
+        _ => super::files::sync(state_dir),
     }
 }
 

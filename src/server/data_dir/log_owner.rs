@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use urd_base::random;
 
 use super::error::{DataDirError, io_error};
-use super::{has_log, is_of_log, make_private, names, replace, sync};
+use super::files::{has_log, is_of_log, make_private, names, replace, sync};
 use crate::config::log_dir;
 
 const TOKEN: &str = "log-token";

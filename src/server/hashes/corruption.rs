@@ -24,8 +24,8 @@ use crate::api::node::{Log, State, linearizable};
 use crate::peer::Transport;
 use crate::server::repair::divergence;
 use crate::server::shard::Shard;
-use crate::server::system::stop::Stop;
 use crate::server::tasks::response_log::log_response;
+use crate::system::stop::Stop;
 
 /// The intervals of both checks; zero for never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,11 +6,11 @@ use std::time::Duration;
 use urd_runtime::tcp::Sharing;
 
 use super::certificates::Certificates;
-use crate::api::Scope;
 use crate::config::{Config, ListenAddress, ListenUrl};
 use crate::net::{BindError, Bound, ListenerOptions};
+use crate::rpc::Scope;
 use crate::server::error::RunError;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 /// How long a start waits for an address that is in use.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,9 +13,9 @@ use urd_base::limits;
 use urd_client::tls::Identity;
 use urd_runtime::{self as runtime, Task, TcpStream};
 
-use super::accept::accept;
 use super::frontend::Frontend;
 use super::listen::Listening;
+use crate::net::accept;
 use crate::net::{self, ListenerOptions};
 use crate::peer::{self, PROTOCOL, Stream, Transport};
 

@@ -14,7 +14,7 @@ use urd_runtime as runtime;
 
 use super::signal::Signal;
 use crate::server::mesh::ToLog;
-use crate::server::system::memory_pressure::Prefetcher;
+use crate::system::memory_pressure::Prefetcher;
 
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {

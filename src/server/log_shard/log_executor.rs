@@ -2,20 +2,17 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_lite::future::{or, pending, zip};
 use urd_base::ids::Index;
-use urd_base::limits;
-use urd_base::url;
 use urd_base::version::UNDERSTOOD;
+use urd_base::{limits, url};
 use urd_client::tls::Identity;
 use urd_formats::archive::Queue;
-use urd_member::raft;
-use urd_member::{Bounds, End, Member, Quota, Settings};
+use urd_member::{Bounds, End, Member, Quota, Settings, raft};
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::channel::{ReceivingEnd, SendingEnd};
 use urd_runtime::{self as runtime, Task};
@@ -28,11 +25,11 @@ use super::snapshots::Receiver;
 use super::world::{self, ServerWorld};
 use crate::api::quota;
 use crate::config::Config;
+use crate::net::accept;
 use crate::peer::Transport;
 use crate::server::error::RunError;
 use crate::server::hashes::hasher::Hasher;
 use crate::server::hashes::{corruption, initial_check};
-use crate::server::listeners::accept::accept;
 use crate::server::listeners::frontend::Frontend;
 use crate::server::listeners::listen::{Listeners, Listening};
 use crate::server::listeners::peer_port;
@@ -47,11 +44,11 @@ use crate::server::shard::{Shard, Shared};
 use crate::server::start::claim::Claim;
 use crate::server::start::early_probes::EarlyProbes;
 use crate::server::start::open_data::{Data, MemberDriver};
+use crate::server::start::supervisor::Report;
 use crate::server::start::{member_list, options};
-use crate::server::system::memory_pressure::Prefetcher;
-use crate::server::system::stop::Stop;
-use crate::server::system::supervisor::Report;
-use crate::server::tasks::{auto_compaction, member_reports, migration, publish};
+use crate::server::tasks::{auto_compaction, member_reports, migration, publish, sampling};
+use crate::system::memory_pressure::Prefetcher;
+use crate::system::stop::Stop;
 
 /// The index at which a new cluster's store begins, before any entry.
 const FIRST_STATE: Index = Index(1);
@@ -108,6 +105,7 @@ impl LogExecutor {
         let opened = (!is_checked.get()).then(|| driver.publish());
         let check = check_data(&local, Rc::clone(&transport), &hasher, opened, &is_checked);
         if self.shared.limits.console {
+            sampling::start(&self.shared, &transport);
             member_reports::start(&self.shared, &transport);
         }
 
@@ -274,7 +272,7 @@ impl LogExecutor {
             true => Duration::ZERO,
             false => limits::HEALTH_INTERVAL,
         };
-        let heap_bytes = limits::checkpoint_heap_bytes(self.shared.metrics.memory().limit());
+        let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
         Settings {
             member: self.shared.identity.member,
             shards: self.cpus.len(),

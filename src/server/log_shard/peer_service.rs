@@ -21,8 +21,8 @@ use crate::server::repair::divergence;
 use crate::server::repair::rejoin::Rejoins;
 use crate::server::shard::Shared;
 use crate::server::start::member_list;
-use crate::server::system::stop::Stop;
 use crate::server::tasks::member_reports;
+use crate::system::stop::Stop;
 
 /// Handles the messages and requests that the transport receives from other members.
 pub struct PeerService {

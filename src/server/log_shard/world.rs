@@ -32,14 +32,15 @@ use urd_wal::Waiting;
 use super::inbox::Inbox;
 use super::snapshots;
 use crate::api::operations::Operations;
-use crate::api::slow::Details;
 use crate::api::v2;
 use crate::peer::Transport;
+use crate::rpc::slow::Details;
 use crate::server::data_dir::refuse_first_release;
 use crate::server::mesh::ToShard;
 use crate::server::mesh::port::Port;
+use crate::server::shard::Shared;
+use crate::server::shard::shared::unix_nanoseconds;
 use crate::server::shard::tokens;
-use crate::server::shard::{Shared, unix_nanoseconds};
 use crate::server::start::member_list;
 
 /// The server's implementation of the member's world: executor, disk, mesh and connections to peers.

@@ -12,7 +12,7 @@ use crate::api::node::State;
 use crate::peer::Transport;
 use crate::server::hashes::hasher::{Hasher, hash_of};
 use crate::server::shard::Shard;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 /// Time in which the other members apply this member's newest revision.
 const LAG: Duration = Duration::from_millis(200);

@@ -23,14 +23,14 @@ use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_store::members::is_started;
 
 use crate::api::node::{Log, State, Tasks};
-use crate::api::reply::callback;
 use crate::config::Config;
 use crate::peer::Transport;
+use crate::rpc::reply::callback;
 use crate::server::error::RunError;
 use crate::server::shard::Shard;
 use crate::server::start::discovery;
 use crate::server::start::member_list::{self, MemberList};
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 const RETRY: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);

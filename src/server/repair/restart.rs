@@ -23,7 +23,7 @@ use urd_store::storage;
 
 use crate::server::data_dir::DataDirError;
 use crate::server::error::RunError;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 /// Has the [`Origin`] of a restarted process.
 const VARIABLE: &str = "_URD_RESTART";

@@ -29,8 +29,8 @@ use crate::server::data_dir::StoredIdentity;
 use crate::server::hashes::hasher::Hasher;
 use crate::server::log_shard::inbox::Inbox;
 use crate::server::shard::Shard;
-use crate::server::system::stop::Stop;
 use crate::server::tasks::member_reports;
+use crate::system::stop::Stop;
 
 /// An empty file whose time is that of the last scrub. Before the first one, its time is that of the first start, and it has a
 /// line.

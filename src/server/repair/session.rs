@@ -36,9 +36,9 @@ use crate::server::listeners::peer_port;
 use crate::server::start::bootstrap::record;
 use crate::server::start::member_list::{self, MemberList};
 use crate::server::start::{discovery, options};
-use crate::server::system::executor;
-use crate::server::system::service_manager::ServiceManager;
-use crate::server::system::stop::{POLL_INTERVAL, Stop};
+use crate::system::executor;
+use crate::system::service_manager::ServiceManager;
+use crate::system::stop::{POLL_INTERVAL, Stop};
 
 /// The reason in failed probes, and the service manager's status.
 pub const STATUS: &str = crate::api::http::starting::REPAIRING;
@@ -105,8 +105,10 @@ pub fn run(
     let thread = executor::spawn("urd-repair", cpus[0], stop, || {}, body)?;
     loop {
         match ended.recv_timeout(POLL_INTERVAL) {
-            Ok(ended) => return executor::join(thread).and(ended),
-            Err(RecvTimeoutError::Disconnected) => return executor::join(thread).map(|()| None),
+            Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Ok(executor::join(thread).map(|()| None)?);
+            }
             Err(RecvTimeoutError::Timeout) => stop.check()?,
         }
         manager.starting(STATUS);

@@ -8,7 +8,7 @@ mod answers;
 mod leader;
 mod lease_requests;
 mod node;
-mod shared;
+pub(super) mod shared;
 mod slices;
 pub(super) mod tokens;
 mod waiter;
@@ -17,16 +17,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
-
-use self::answers::Answers;
-use self::leader::LeaderWatch;
-use self::lease_requests::LeaseRequests;
-pub use self::shared::{AuthSettings, Shared};
 use urd_base::error::{Error, Unavailable};
 use urd_base::limits;
 use urd_base::random::SplitMix64;
@@ -37,25 +32,31 @@ use urd_member::{self as member, Key, Request, Response};
 use urd_runtime::{self as runtime, Pool};
 use urd_store::command::BatchBuilder;
 
+use self::answers::Answers;
+use self::leader::LeaderWatch;
+use self::lease_requests::LeaseRequests;
 use self::waiter::Waiter;
 use super::log_shard::signal::Signal;
 use super::mesh::ToLog;
 use super::mesh::uplink::Uplink;
 use super::mesh::watching::Watching;
-use crate::api::body::Body;
-use crate::api::call::Call;
 use crate::api::node::State;
 use crate::api::read::Read;
-use crate::api::scope::Scope;
-use crate::api::service::Service;
-use crate::api::slow::{Details, SlowCalls, Stages};
 use crate::api::state::ShardState;
 use crate::api::v3::watch::hub::Hub;
-use crate::api::{gateway, http, v2, v3};
+use crate::api::{http, v2, v3};
 use crate::audit;
 use crate::auth::{Authenticator, SimpleToken};
 use crate::fair::Turns;
-use crate::metrics::Calls;
+use crate::rpc::body::Body;
+use crate::rpc::call::Call;
+use crate::rpc::counters::Calls;
+use crate::rpc::gateway;
+use crate::rpc::scope::Scope;
+use crate::rpc::service::Service;
+use crate::rpc::slow::{Details, SlowCalls, Stages};
+
+pub use self::shared::{AuthSettings, Shared};
 
 /// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
 /// find capacity.
@@ -282,7 +283,7 @@ impl Shard {
         let has_many = || waiter.under_way() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
         if batches.is_full() || batches.is_busy() && has_many() {
             drop(batches);
-            self.shared.metrics.memory().count_refused();
+            self.shared.memory.count_refused();
             return waiter.fail(Unavailable::TooManyRequests);
         }
         batches.add_write(Instant::now, (bytes, waiter), append);
@@ -319,7 +320,7 @@ impl Shard {
 fn state(shard: usize, shared: &Shared) -> ShardState {
     let AuthSettings { tokens, bcrypt_cost } = &shared.auth;
     let mut hub = Hub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
-    hub.count_in(Arc::clone(shared.metrics.memory()));
+    hub.count_in(Arc::clone(&shared.memory));
     ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
         identity: shared.identity,
@@ -335,7 +336,7 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
         v2_watchers: RefCell::default(),
         v2_logins: v2::logins::Logins::default(),
         v2_tally: Arc::clone(&shared.v2_tally),
-        turns: Turns::new(Arc::clone(shared.metrics.memory())),
+        turns: Turns::new(Arc::clone(&shared.memory)),
     }
 }
 
@@ -363,7 +364,7 @@ impl Service for Shard {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<crate::api::Client>,
+        client: &Rc<crate::rpc::Client>,
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());
@@ -385,11 +386,4 @@ impl Service for Shard {
             is_auth_enabled: self.is_auth_enabled(),
         })
     }
-}
-
-/// Nanoseconds of Unix time.
-pub(super) fn unix_nanoseconds() -> i64 {
-    // Before 1970, the clock is wrong anyway.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -19,16 +19,17 @@ use urd_store::auth::Caller;
 use urd_store::command::Kind;
 use urd_store::{HashKv, v2};
 
+use super::shared::unix_nanoseconds;
 use super::waiter::Waiter;
-use super::{Shard, Shared, unix_nanoseconds};
+use super::{Shard, Shared};
 use crate::api::member_report::Reported;
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
 use crate::api::peer_traffic::PeerTraffic;
 use crate::api::read::Read;
-use crate::api::reply::{Reply, Respond};
 use crate::api::samples::Sample;
 use crate::api::state::ShardState;
 use crate::logging;
+use crate::rpc::reply::{Reply, Respond};
 use crate::server::mesh::uplink::Uplink;
 
 impl State for Shard {
@@ -278,8 +279,8 @@ impl Upkeep for Shard {
 
     fn metrics(&self) -> String {
         self.count();
-        let Shared { metrics, identity, limits, published, v2_tally, .. } = &*self.shared;
-        metrics.text(identity, limits, &published.load(), v2_tally)
+        let Shared { metrics, identity, limits, published, memory, v2_tally, .. } = &*self.shared;
+        metrics.text(identity, limits, &published.load(), memory, v2_tally)
     }
 
     fn set_log_level(&self, level: &str) -> Result<(), String> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use urd_base::identity::Identity;
@@ -10,19 +11,20 @@ use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
 
 use crate::api::busiest::Busiest;
-use crate::api::cors::Origins;
 use crate::api::limits::Limits;
+use crate::api::member_report::MemberReports;
 use crate::api::samples::Samples;
-use crate::api::slow::SlowLog;
 use crate::api::v2::hub::Tally;
 use crate::auth::Tokens;
+use crate::fair::Memory;
 use crate::metrics::Metrics;
 use crate::migrate::Migration;
+use crate::rpc::cors::Origins;
+use crate::rpc::slow::SlowLog;
 use crate::server::hashes::compaction_hashes::CompactionHashes;
 use crate::server::mesh::watching::Watching;
-use crate::server::system::progress::Progress;
-use crate::server::tasks::member_reports::MemberReports;
 use crate::server::tasks::observers::Observers;
+use crate::system::progress::Progress;
 
 /// The data that all shards of a member share.
 pub struct Shared {
@@ -46,6 +48,8 @@ pub struct Shared {
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
     pub auth: AuthSettings,
+    /// The budget for requests and responses.
+    pub memory: Arc<Memory>,
     pub metrics: Metrics,
     /// `--audit-log` and `--enable-distributed-tracing`.
     pub observers: Option<Observers>,
@@ -79,4 +83,11 @@ pub struct AuthSettings {
     pub tokens: Arc<Tokens>,
     /// `--bcrypt-cost`.
     pub bcrypt_cost: u32,
+}
+
+/// Nanoseconds of Unix time.
+pub fn unix_nanoseconds() -> i64 {
+    // Before 1970, the clock is wrong anyway.
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

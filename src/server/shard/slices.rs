@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use urd_base::ids::Index;
 use urd_runtime as runtime;
 
-use super::Shard;
 use crate::api::node::State;
 
 /// A timer of this length expires when no task can run. Before that, the executor looks for new packets. A task that
@@ -33,7 +32,7 @@ pub(super) async fn pause() {
 }
 
 /// Grants a turn whenever nothing else can run.
-pub(super) async fn grant_turns(shard: Rc<Shard>) {
+pub(super) async fn grant_turns<N: State>(shard: Rc<N>) {
     let turns = &shard.state().turns;
     let (waits, mut pace) = (Waits::open(), Pace::new(Instant::now()));
     loop {
@@ -45,7 +44,7 @@ pub(super) async fn grant_turns(shard: Rc<Shard>) {
         }
         let now = Instant::now();
         if now.duration_since(pace.looked) >= LOOK_INTERVAL {
-            pace.look(now, waits.read(), shard.shared.published.load().committed);
+            pace.look(now, waits.read(), shard.published().committed);
         }
     }
 }

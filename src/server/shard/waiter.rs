@@ -8,11 +8,11 @@ use urd_base::error::Unavailable;
 use urd_member::published::Published;
 use urd_store::{Outcome, Response, View};
 
-use super::Shard;
-use crate::api::node::V2Response;
-use crate::api::reply::{Reply, Respond};
-use crate::api::slow::Stages;
+use crate::api::node::{Tasks, V2Response};
 use crate::api::v3;
+use crate::rpc::Event;
+use crate::rpc::reply::{Reply, Respond};
+use crate::rpc::slow::Stages;
 
 /// Takes the outcome of a request.
 pub(super) enum Waiter {
@@ -25,14 +25,16 @@ pub(super) enum Waiter {
 
 impl Waiter {
     /// `view` is the one that has published the request.
-    pub(super) fn answer(
+    pub(super) fn answer<N: Tasks>(
         self,
-        shard: &Rc<Shard>,
+        shard: &Rc<N>,
         (published, view): (&Published, &View),
         outcome: Outcome,
     ) {
         match (self, outcome) {
-            (Self::Call(reply), outcome) => v3::kv::answer(&**shard, published, reply, outcome),
+            (Self::Call(reply), outcome) => {
+                v3::answers::answer(&**shard, published, reply, outcome)
+            }
             (Self::Write(reply), outcome) => {
                 v3::txn::answer_write(shard, (published, view), reply, outcome)
             }
@@ -46,8 +48,8 @@ impl Waiter {
     /// Reports the stages of a write that was published at `published`.
     pub(super) fn written(&mut self, stages: &Stages, published: Instant) {
         match self {
-            Self::Call(reply) => reply.written(stages, published),
-            Self::Write(reply) => reply.written(stages, published),
+            Self::Call(reply) => reply.record(Event::Written(stages, published)),
+            Self::Write(reply) => reply.record(Event::Written(stages, published)),
             Self::V2(_) => {}
         }
     }

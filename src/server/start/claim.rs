@@ -19,7 +19,7 @@ use crate::config::{ClusterState, Config, Discovery};
 use crate::server::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::server::error::RunError;
 use crate::server::repair::{rejoin, restart};
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 /// The identity of this member, with what a start needs to know of its cluster.
 pub struct Claim {

@@ -19,7 +19,7 @@ use super::resolver::Resolver;
 use crate::config::{Config, Discovery};
 use crate::peer::{Address, request_once};
 use crate::server::error::RunError;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

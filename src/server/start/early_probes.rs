@@ -14,10 +14,10 @@ use urd_runtime::sleep;
 
 use crate::api::http::starting::Starting;
 use crate::net;
+use crate::net::accept_all;
 use crate::server::listeners::listen::Listening;
-use crate::server::listeners::standalone::accept_all;
-use crate::server::system::executor::spawn;
-use crate::server::system::stop::{POLL_INTERVAL, Stop};
+use crate::system::executor::spawn;
+use crate::system::stop::{POLL_INTERVAL, Stop};
 
 /// Half of the time that Kubernetes gives a probe by default.
 const DELAY: Duration = Duration::from_millis(500);

@@ -12,22 +12,22 @@ pub(super) mod open_data;
 pub(super) mod options;
 pub(super) mod resolver;
 pub(super) mod restoring;
+pub(super) mod supervisor;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use futures_lite::future::zip;
 use urd_base::limits;
-use urd_client::Client;
-use urd_client::tls;
+use urd_client::{Client, tls};
 use urd_member::End;
 use urd_runtime as runtime;
 
 use self::claim::Claim;
 use self::early_probes::EarlyProbes;
+use self::supervisor::{Report, Supervisor};
 use super::data_dir::{DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
@@ -38,26 +38,23 @@ use super::mesh::uplink::Uplink;
 use super::mesh::{self, Link, Outbox, ToShard};
 use super::repair::{restart, session};
 use super::shard::{Shard, Shared};
-use super::system::cpus;
-use super::system::executor::{join, spawn};
-use super::system::memory_limit;
-use super::system::resources;
-use super::system::service_manager::ServiceManager;
-use super::system::stop::Stop;
-use super::system::supervisor::{Report, Supervisor};
 use super::takeover::{self, TakeOver};
 use super::tasks::{archiving, migration};
-use crate::api::http::starting::STARTING;
+use crate::api::http::health::STARTING;
 use crate::config::{Config, Discovery};
+use crate::system::executor::{join, spawn};
+use crate::system::service_manager::ServiceManager;
+use crate::system::stop::Stop;
+use crate::system::{SystemError, cpus, memory_limit, resources};
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
 pub fn run(config: &Config) -> Result<(), RunError> {
     runtime::keep_free_memory();
-    let stop = Stop::on_signals().map_err(RunError::Signals)?;
+    let stop = Stop::on_signals().map_err(SystemError::Signals)?;
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
     config.force_new_cluster &= !restart::ORIGIN.has_opened;
-    restart::prepare(config.tree_dir(), &stop).map_err(RunError::Signals)?;
+    restart::prepare(config.tree_dir(), &stop).map_err(SystemError::Signals)?;
     let ended = start(&config, &stop, &manager);
     match &ended {
         Ok(End::Removed) => {}
@@ -84,10 +81,10 @@ pub fn run(config: &Config) -> Result<(), RunError> {
 fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, RunError> {
     // 1. The system.
     resources::raise_limits();
-    let cpus = cpus::of(config)?;
-    resources::check(cpus.len())?;
+    let cpus = cpus::of(config).map_err(SystemError::from)?;
+    resources::check(cpus.len()).map_err(SystemError::from)?;
     // One more executor answers probes during the start.
-    runtime::choose(config.io, cpus.len() + 1)?;
+    runtime::choose(config.io, cpus.len() + 1).map_err(SystemError::from)?;
 
     // 2. The data directory. Its lock is held until the end of this function.
     manager.starting("waiting for another process that uses the data directory");
@@ -202,7 +199,7 @@ impl Prepared {
         let connections: Vec<Arc<AtomicUsize>> = self.cpus.iter().map(|_| Arc::default()).collect();
         let mut log_ends = Vec::new();
         let mut threads = Vec::new();
-        shared.metrics.memory().set_limit(memory_limit::of(self.config.memory_limit));
+        shared.memory.set_limit(memory_limit::of(self.config.memory_limit));
         for (id, connections) in connections.iter().enumerate().skip(1) {
             let Link { log_end, shard_end } = mesh::link();
             log_ends.push(log_end);
@@ -213,7 +210,7 @@ impl Prepared {
         let (archiver, archive) = archive.unzip();
         let (reports, reported) = mpsc::channel();
         let stop = self.stop.clone();
-        let log_cpu = *self.cpus.first().ok_or_else(cpus::none)?;
+        let log_cpu = *self.cpus.first().ok_or_else(|| SystemError::from(cpus::none()))?;
         let Self { config, claim, cpus, listeners, early_probes, peer_identity, .. } = self;
         let log = LogExecutor {
             raft: options::raft(&config, shared.identity.member)?,
@@ -249,11 +246,11 @@ impl Prepared {
         (to_log, at_shard): mesh::ShardEnd,
         connections: Arc<AtomicUsize>,
     ) -> Result<JoinHandle<()>, RunError> {
-        let cpu = *self.cpus.get(id).ok_or_else(cpus::none)?;
+        let cpu = *self.cpus.get(id).ok_or_else(|| SystemError::from(cpus::none()))?;
         let options = options::net(&self.config, shared);
         let (shared, progress) = (Arc::clone(shared), Arc::clone(shared));
         let on_wake = move || progress.progress.record_shard(id, Instant::now());
-        spawn("urd-shard", cpu, &self.stop, on_wake, move || async move {
+        let thread = spawn("urd-shard", cpu, &self.stop, on_wake, move || async move {
             // Each end waits for the other, so both directions are connected at once.
             let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
             let shard = Shard::new(id, shared, Uplink::Mesh(outbox));
@@ -264,7 +261,8 @@ impl Prepared {
                 }
                 frontend.receive(message);
             }
-        })
+        });
+        Ok(thread?)
     }
 }
 
@@ -273,7 +271,7 @@ fn spawn_log_shard(
     cpu: usize,
     stop: &Stop,
     log_ends: Vec<LogEnd>,
-) -> Result<JoinHandle<()>, RunError> {
+) -> Result<JoinHandle<()>, SystemError> {
     let (reports, progress) = (log.reports.clone(), Arc::clone(&log.shared));
     let on_wake = move || progress.progress.record_shard(0, Instant::now());
     spawn("urd-log", cpu, stop, on_wake, move || async move {

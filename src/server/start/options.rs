@@ -7,35 +7,32 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, Index, MemberId, Term};
-use urd_base::limits;
-use urd_base::random;
-use urd_base::url;
-use urd_client::Client;
-use urd_client::tls;
+use urd_base::{limits, random, url};
+use urd_client::{Client, tls};
 use urd_member::published::Published;
 use urd_member::raft;
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_store::Store;
 
 use crate::api::busiest::Busiest;
-use crate::api::cors::Origins;
 use crate::api::limits::Limits;
+use crate::api::member_report::MemberReports;
 use crate::api::samples::Samples;
-use crate::api::slow::SlowLog;
-use crate::auth;
 use crate::config::Config;
 use crate::config::network::PeerTimeouts;
 use crate::metrics::Metrics;
 use crate::migrate::Migration;
+use crate::rpc::cors::Origins;
+use crate::rpc::slow::SlowLog;
 use crate::server::data_dir::StoredIdentity;
 use crate::server::error::RunError;
 use crate::server::hashes::compaction_hashes::CompactionHashes;
 use crate::server::mesh::watching::Watching;
-use crate::server::shard::{self, AuthSettings, Shared};
-use crate::server::system::progress::Progress;
-use crate::server::tasks::member_reports::MemberReports;
+use crate::server::shard::shared::unix_nanoseconds;
+use crate::server::shard::{AuthSettings, Shared};
 use crate::server::tasks::observers::Observers;
-use crate::{net, peer};
+use crate::system::progress::Progress;
+use crate::{auth, net, peer};
 
 /// Shared by all shards of the member.
 pub fn shared(
@@ -46,6 +43,7 @@ pub fn shared(
 ) -> Result<Shared, RunError> {
     let metrics = Metrics::new(cpus.len()).with_features(config.features());
     Ok(Shared {
+        memory: Arc::default(),
         observers: Observers::start(config, &metrics, cpus)?,
         identity: Identity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) },
         advertised: ProtoMember {
@@ -75,7 +73,7 @@ pub fn shared(
         busiest: config.monitoring.console.then(|| Arc::new(Busiest::new(cpus.len()))),
         member_reports: MemberReports::default(),
         samples: Samples::default(),
-        started: shard::unix_nanoseconds(),
+        started: unix_nanoseconds(),
         origins: Origins::new(config.cors.clone()),
         allowed_hosts: config.network.allowed_hosts.clone(),
         published: ArcSwap::from_pointee(Published {
@@ -144,7 +142,7 @@ pub fn peer(
 
 pub fn net(config: &Config, shared: &Shared) -> net::Options {
     net::Options {
-        memory: Arc::clone(shared.metrics.memory()),
+        memory: Arc::clone(&shared.memory),
         message_bytes_max: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,
         streams_max: config.max_concurrent_streams,
         keepalive_min_time: config.grpc_keepalive.min_time,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use urd_base::url::{self, Scheme, Url};
 
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use super::{bootstrap, discovery};
 use crate::config::{ClusterState, Config};
 use crate::server::data_dir::io_error;
 use crate::server::error::RunError;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 /// The reason in failed probes.
 pub const STATUS: &str = "the member restores its data from an archive";

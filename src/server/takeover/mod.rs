@@ -60,10 +60,10 @@ use urd_member::raft::entry;
 use self::files::Files;
 use super::data_dir::{DataDirError, StoredIdentity, free_bytes, log_owner, names};
 use super::error::RunError;
-use super::shard::unix_nanoseconds;
+use super::shard::shared::unix_nanoseconds;
 use super::start::new_member::{NewMember, Target};
-use super::system::stop::Stop;
 use crate::config::Config;
+use crate::system::stop::Stop;
 
 /// The status in the log and the probes during a take-over.
 pub(super) const STATUS: &str = "taking over the data of etcd";

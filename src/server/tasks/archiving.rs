@@ -15,7 +15,8 @@ use crate::config::Config;
 use crate::config::archive::{Archive, Place};
 use crate::server::error::RunError;
 use crate::server::shard::Shared;
-use crate::server::system::stop::Stop;
+use crate::system::SystemError;
+use crate::system::stop::Stop;
 
 /// The file that records how far the bucket has this member's entries.
 const UPLOADED: &str = "uploaded";
@@ -75,8 +76,8 @@ pub fn start(
             })
         }
     };
-    let failed = |error| RunError::Executor { what: format!("start the archiver: {error}") };
-    started.map(Some).map_err(failed)
+    let failed = |error| SystemError::Executor { what: format!("start the archiver: {error}") };
+    Ok(Some(started.map_err(failed)?))
 }
 
 /// The inner error is one that may pass.

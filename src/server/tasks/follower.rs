@@ -18,8 +18,8 @@ use urd_store::command::Kind;
 use urd_store::mirror::{Request, Step};
 
 use crate::api::node::{Log, Tasks};
-use crate::api::reply::callback;
 use crate::migrate::follow::{self, Member};
+use crate::rpc::reply::callback;
 use crate::server::shard::{Shard, Shared};
 
 type Outcome = Result<(), String>;

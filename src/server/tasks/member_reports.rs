@@ -2,43 +2,26 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use prost::Message as _;
 use urd_base::ids::MemberId;
 use urd_member::peer_request::Kind;
 use urd_runtime as runtime;
 
-use super::sampling;
 use crate::api::member_report::{MemberReport, Reported, UpkeepReport};
 use crate::peer::Transport;
-use crate::server::shard::{Shared, unix_nanoseconds};
+use crate::server::shard::Shared;
+use crate::server::shard::shared::unix_nanoseconds;
 
 /// Interval at which the log shard looks whether reports are wanted.
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The newest reports of all members. They are of the same time, so that they can be compared.
-#[derive(Default)]
-pub struct MemberReports {
-    is_wanted: AtomicBool,
-    known: ArcSwap<Vec<Reported>>,
-}
-
-impl MemberReports {
-    /// Returns the reports that are known, and has newer ones requested. There are none at first.
-    pub fn get(&self) -> Arc<Vec<Reported>> {
-        self.is_wanted.store(true, Relaxed);
-        self.known.load_full()
-    }
-}
-
-/// Starts the tasks that request reports: for the open consoles, and for the samples of the load.
+/// Starts the task that requests reports for the open consoles.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
-    sampling::start(shared, transport);
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {
         loop {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use urd_runtime as runtime;
 
-use crate::api::Call;
 use crate::audit::{self, AuditLog};
 use crate::config::Config;
 use crate::metrics::Metrics;
+use crate::rpc::Call;
 use crate::server::error::RunError;
+use crate::system::SystemError;
 use crate::traces::Tracer;
 
 /// Follows calls. At least one of the two is there.
@@ -41,7 +42,7 @@ impl Observers {
         let tracer = match &monitoring.traces {
             Some(options) => {
                 let started = Tracer::start(options, metrics.traces(), begin());
-                let failed = |error: io::Error| RunError::Executor {
+                let failed = |error: io::Error| SystemError::Executor {
                     what: format!("start the export of traces: {error}"),
                 };
                 Some(started.map_err(failed)?)

@@ -14,7 +14,7 @@ use urd_runtime as runtime;
 use urd_store::command::Kind;
 
 use crate::api::node::{Log, State};
-use crate::api::reply::callback;
+use crate::rpc::reply::callback;
 use crate::server::shard::Shard;
 
 /// How long to wait before looking again for a leader, or before another try.

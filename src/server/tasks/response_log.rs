@@ -1,6 +1,6 @@
 //! Logs the response to a request that the member makes itself.
 
-use crate::api::reply::{Respond, callback};
+use crate::rpc::reply::{Respond, callback};
 
 /// `what` is the request, as a verb.
 pub fn log_response(what: &'static str) -> Box<dyn Respond> {

@@ -12,7 +12,8 @@ use super::member_reports;
 use crate::api::member_report::{MemberReport, Reported};
 use crate::api::samples::{INTERVAL, Sample};
 use crate::peer::Transport;
-use crate::server::shard::{Shared, unix_nanoseconds};
+use crate::server::shard::Shared;
+use crate::server::shard::shared::unix_nanoseconds;
 
 /// Starts the task that takes samples.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {

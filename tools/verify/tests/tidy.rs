@@ -3,6 +3,7 @@
 //! | rule | reason |
 //! |---|---|
 //! | modules import in one direction ([`DIRECTIONS`]) | a part can be understood, tested and simulated without those above it |
+//! | no circles between the files of the root crate ([`circles`]) | the files can be read in an order |
 //! | `engine`, `store` and `tree` name no clock, socket, randomness or hash map ([`FORBIDDEN_IN_THE_STATE_MACHINE`]) | all members must have the same data |
 //! | glommio only in `runtime` and the log's disk ([`GLOMMIO_FILES`]) | everything else also runs on epoll |
 //! | `unsafe` only in [`UNSAFE_FILES`] | these files can be reviewed again |
@@ -13,36 +14,39 @@
 //! | structs have few fields ([`FIELDS_MAX`]) | one with many has several jobs |
 //! | comments and pages use plain words ([`UNCLEAR`]) and short lines ([`COMMENT_WIDTH_MAX`]) | they are understood at the first reading |
 //!
-//! Each rule is a function from a [`Source`] to complaints, with a test in which it must complain.
+//! Each rule is a function from sources to complaints, with a test in which it must complain.
 //!
 //! A small lexer separates comments and strings from code ([`Source::parse`]). It does not expand macros: a module that only a
 //! macro's tokens name counts as named.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What each module of the root crate may name: its other modules, and the [`UPPER_CRATES`]. Cargo keeps the other crates apart.
 const DIRECTIONS: &[(&str, &str)] = &[
-    ("proxy", "api config logging metrics net server urd_runtime"),
+    ("proxy", "api config logging metrics net rpc system urd_client urd_runtime"),
     (
         "server",
-        "api audit auth config fair logging metrics migrate net peer traces urd_member urd_runtime urd_wal",
+        "api audit auth config fair logging metrics migrate net peer rpc system traces urd_client urd_member urd_runtime urd_wal",
     ),
-    ("net", "api fair metrics urd_runtime"),
-    ("metrics", "api audit fair traces urd_member urd_runtime"),
+    ("metrics", "api audit fair rpc traces urd_client urd_member urd_runtime"),
+    ("api", "auth fair migrate profile rpc urd_client urd_member"),
+    ("net", "fair rpc urd_client urd_runtime"),
+    ("system", "config urd_client urd_runtime urd_wal"),
     ("config", "auth logging traces urd_runtime"),
-    ("audit", "api logging"),
-    ("traces", "api"),
-    ("api", "auth fair migrate profile urd_member"),
-    ("peer", "urd_member urd_runtime"),
+    ("audit", "api logging rpc"),
+    ("traces", "rpc urd_client"),
+    ("rpc", "auth fair"),
+    ("peer", "urd_client urd_member urd_runtime"),
     ("auth", ""),
     ("fair", ""),
     ("logging", ""),
-    ("migrate", ""),
+    ("migrate", "urd_client"),
     ("profile", ""),
 ];
 
-const UPPER_CRATES: &[&str] = &["urd_member", "urd_runtime", "urd_wal"];
+const UPPER_CRATES: &[&str] = &["urd_client", "urd_member", "urd_runtime", "urd_wal"];
 
 /// Words whose use could make the data of two members differ, or bind the state machine to an operating system.
 const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
@@ -102,7 +106,7 @@ const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("src/formats/etcd/import/request.rs: Internal", "a message of etcd"),
     ("src/api/member_report.rs: MemberReport", "a message between members"),
     ("src/server/shard/shared.rs: Shared", "everything that the shards of a member share"),
-    ("src/client/tls/settings.rs: Settings", "a field for each flag"),
+    ("src/base/tls.rs: Settings", "a field for each flag"),
     ("tools/common/src/report.rs: Report", "a document of results"),
     ("tools/verify/src/simulator/cluster.rs: Cluster", "everything in a simulated cluster"),
     ("tools/verify/src/simulator/member.rs: Member", "a field for each fault of a member"),
@@ -377,6 +381,123 @@ fn imports_point_down(source: &Source) -> Vec<String> {
         .filter(|(_, name)| name != home && !allowed.split(' ').any(|it| it == name))
         .map(|(line, name)| format!("{}:{line}: {home} may not know {name}", source.path))
         .collect()
+}
+
+/// The names of a path, such as `["crate", "net", "serve"]`.
+type Names<'a> = Vec<&'a str>;
+
+/// A file of the root crate.
+#[derive(Default)]
+struct Module<'a> {
+    /// The paths of its `use` declarations, by the names that they declare.
+    imports: BTreeMap<&'a str, Names<'a>>,
+    /// The paths that it needs. Re-exports are left out, and so are the types to which it adds methods.
+    needs: Vec<Names<'a>>,
+}
+
+impl<'a> Module<'a> {
+    fn parse(code: &'a str) -> Self {
+        let (mut module, mut rest) = (Self::default(), code);
+        let (mut before, mut extended) = ("", Vec::new());
+        while let Some(at) = rest.find(is_of_word) {
+            let is_public = rest[..at].contains(')') || before == "pub";
+            rest = &rest[at..];
+            let paths = take_paths(&mut rest, Vec::new());
+            let word = paths.first().map_or("", |(name, _)| *name);
+            match before {
+                "use" | "pub use" => module.imports.extend(paths.iter().cloned()),
+                "impl" if rest.starts_with(" {") => extended.push(word),
+                _ => {}
+            }
+            if before != "pub use" {
+                module.needs.extend(paths.into_iter().map(|(_, path)| path));
+            }
+            before = if word == "use" && is_public { "pub use" } else { word };
+        }
+        module.needs.retain(|path| path.last().is_some_and(|name| !extended.contains(name)));
+        module
+    }
+}
+
+/// Takes a path or a group of paths from `rest`. Returns each path with its last name or its alias.
+fn take_paths<'a>(rest: &mut &'a str, mut path: Names<'a>) -> Vec<(&'a str, Names<'a>)> {
+    if let Some(group) = rest.strip_prefix('{') {
+        let (mut group, after) = group.split_at(closing_brace(rest) - 1);
+        let mut paths = Vec::new();
+        while let Some(at) = group.find(is_of_word) {
+            group = &group[at..];
+            paths.extend(take_paths(&mut group, path.clone()));
+        }
+        *rest = after;
+        return paths;
+    }
+    let (name, after) = split_word(rest);
+    if name != "self" || path.is_empty() {
+        path.push(name);
+    }
+    *rest = after.strip_prefix("::").unwrap_or(after);
+    if rest.len() < after.len() {
+        return take_paths(rest, path);
+    }
+    let mut declared = path[path.len() - 1];
+    if let Some(alias) = rest.strip_prefix(" as ") {
+        (declared, *rest) = split_word(alias);
+    }
+    vec![(declared, path)]
+}
+
+fn split_word(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|character| !is_of_word(character)).unwrap_or(text.len()))
+}
+
+/// The module that defines the item `path`, which the module `from` names. `None` for modules and for items of other crates.
+fn definer<'a>(
+    modules: &BTreeMap<Names<'a>, Module<'a>>,
+    from: &[&'a str],
+    path: &[&'a str],
+) -> Option<Names<'a>> {
+    let mut at = from.to_vec();
+    for (number, name) in path.iter().enumerate() {
+        let child = [&at[..], &[*name]].concat();
+        match (*name, modules.get(&at)?.imports.get(name)) {
+            ("crate", _) => at.clear(),
+            ("super", _) => drop(at.pop()),
+            ("self", _) => {}
+            _ if modules.contains_key(&child) => at = child,
+            (_, Some(import)) if import[0] != *name => {
+                return definer(modules, &at, &[import, &path[number + 1..]].concat());
+            }
+            _ => return (number > 0).then_some(at),
+        }
+    }
+    None
+}
+
+/// Complaints about the files of the root crate that need each other.
+fn circles(sources: &[Source]) -> Vec<String> {
+    let mut modules = BTreeMap::from([(Vec::new(), Module::default())]);
+    for source in sources.iter().filter(|source| !source.is_test()) {
+        let Some(path) = source.path.strip_prefix("src/") else { continue };
+        let names: Names<'_> =
+            path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        if DIRECTIONS.iter().any(|(module, _)| *module == names[0]) {
+            modules.insert(names, Module::parse(source.product_code()));
+        }
+    }
+    let mut needs = BTreeSet::new();
+    for (from, module) in &modules {
+        let needed = module.needs.iter().filter_map(|path| definer(&modules, from, path));
+        needs.extend(needed.filter(|to| to != from).map(|to| (from.join("/"), to.join("/"))));
+    }
+    // A file that needs no other, or that no other needs, is in no circle.
+    loop {
+        let (from, to): (BTreeSet<_>, BTreeSet<_>) = needs.iter().cloned().unzip();
+        let count = needs.len();
+        needs.retain(|(first, second)| to.contains(first) && from.contains(second));
+        if needs.len() == count {
+            return needs.iter().map(|(from, to)| format!("circle: {from} needs {to}")).collect();
+        }
+    }
 }
 
 fn api_versions_do_not_meet(source: &Source) -> Vec<String> {
@@ -664,14 +785,16 @@ fn the_sources_are_tidy() {
     let mut files = Vec::new();
     files_below(&repository, ".rs", &mut files);
     assert!(files.len() > 20, "only {} files found in {}", files.len(), repository.display());
-    let mut complaints = Vec::new();
+    let (mut complaints, mut sources) = (Vec::new(), Vec::new());
     for file in files {
         let text = fs::read_to_string(&file)
             .unwrap_or_else(|error| panic!("read {}: {error}", file.display()));
         let path = file.strip_prefix(&repository).unwrap_or(&file).to_string_lossy().into_owned();
         let source = Source::parse(&path, &text);
         complaints.extend(RULES.iter().flat_map(|rule| rule(&source)));
+        sources.push(source);
     }
+    complaints.extend(circles(&sources));
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 
@@ -700,15 +823,15 @@ fn check(rule: impl Fn(&Source) -> Vec<String>, path: &str, good: &str, bad: &st
 #[test]
 fn wrong_directions_are_seen() {
     let rule = imports_point_down;
-    check(rule, "src/api/call.rs", "// see crate::server", "fn f() { crate::server::run() }");
-    check(rule, "src/audit/mod.rs", "use super::api;", "use super::net;");
+    check(rule, "src/api/node.rs", "// see crate::server", "fn f() { crate::server::run() }");
+    check(rule, "src/audit/mod.rs", "use super::rpc;", "use super::net;");
     check(rule, "src/auth/jwt.rs", "use super::api;", "use super::super::api::Call;");
-    check(rule, "src/api/call.rs", "use urd_store::View;", "use urd_runtime::Timer;");
+    check(rule, "src/api/node.rs", "use urd_store::View;", "use urd_runtime::Timer;");
     check(
         rule,
         "src/net/grpc.rs",
-        "use crate::api::Call;",
-        "use crate::{\n api::{Call},\n peer,\n};",
+        "use crate::rpc::Call;",
+        "use crate::{\n rpc::{Call},\n api,\n};",
     );
     check(
         rule,
@@ -722,6 +845,19 @@ fn wrong_directions_are_seen() {
         "use crate::api::request;",
         "use crate::api::v3::kv;",
     );
+}
+
+#[test]
+fn circles_are_seen() {
+    let has_circle = |parent: &str, child: &str| {
+        let files = [("src/net/mod.rs", parent), ("src/net/a.rs", child)];
+        !circles(&files.map(|(path, text)| Source::parse(path, text))).is_empty()
+    };
+    assert!(has_circle("fn f() { a::g() }", "use super::{self, f};"));
+    assert!(has_circle("use self::a::G;", "use crate::net; fn g() { net::f() }"));
+    assert!(!has_circle("pub use self::a::G;", "use super::f;"));
+    assert!(!has_circle("pub(crate) use self::a::G;", "use super::f;"));
+    assert!(!has_circle("use self::a::G;", "use super::F; impl F { }"));
 }
 
 #[test]

@@ -16,8 +16,8 @@ use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, ErrorCode};
 
 use super::refusal::{Refusal, refusal};
 use super::{guard, json};
-use crate::api::http::responses;
 use crate::api::node::{Log, State, linearizable};
+use crate::rpc::responses;
 
 /// Attempts to change a record while other requests change it.
 const ATTEMPTS: usize = 16;

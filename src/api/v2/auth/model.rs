@@ -225,7 +225,7 @@ fn push_names(text: &mut String, names: &Names) {
 
 /// Go's decoder reads one value and ignores the rest.
 fn first_value(body: &[u8]) -> Result<Value, Malformed> {
-    crate::api::body::check_json_values(body).map_err(|_| Malformed)?;
+    crate::rpc::body::check_json_values(body).map_err(|_| Malformed)?;
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     values.next().and_then(Result::ok).ok_or(Malformed)
 }

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use urd_store::View;
-use urd_store::v2::{Action, Error, Path, Request};
+use urd_store::v2::{self, Action, Error, Path};
 
 use super::model::{ROOT, Role, User};
 use crate::api::node::Log;
@@ -62,14 +62,14 @@ pub(super) async fn change<N: Log>(
     if path.len() + value.len() > node.state().limits.request_bytes {
         return Err(refusal(http::StatusCode::BAD_REQUEST, "etcdserver: request is too large"));
     }
-    let request = Request {
+    let request = v2::Request {
         action: action.into(),
         path,
         value: value.into(),
         prev_index,
         now: node.unix_nanoseconds(),
         auth: true,
-        ..Request::default()
+        ..v2::Request::default()
     };
     match node.propose_v2(request).await {
         Ok(Ok(outcome)) => Ok(outcome.map(|_| ())),

@@ -11,15 +11,15 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
 
-use super::super::serve;
-use super::passing::NO_CLIENT;
-use super::{ASK_TIMEOUT, status, within};
-use crate::api::call::Call;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
-use crate::api::node::{Node, State, Tasks};
-use crate::api::status::{AUTH_NOT_ENABLED, Code, Status};
+use super::common::NO_CLIENT;
+use super::common::{ASK_TIMEOUT, within};
+use super::status;
+use crate::api::node::{Node, Serve, State, Tasks};
 use crate::auth::Secret;
+use crate::rpc::call::Call;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
 /// Whether this member must refuse guests although its authentication is not enabled.
 #[inline]
@@ -29,7 +29,7 @@ pub(in crate::api) fn is_closed<N: State>(node: &N) -> bool {
 }
 
 /// Serves or refuses a call while [`is_closed`].
-pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call) {
+pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
         Method::Authenticate

@@ -17,10 +17,10 @@ use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, LeaseRevokeRequest, LeaseRevokeResponse,
 };
 
-use super::ASK_TIMEOUT;
-use crate::api::method::Method;
+use super::common::ASK_TIMEOUT;
 use crate::api::node::Tasks;
-use crate::api::status::Status;
+use crate::rpc::method::Method;
+use crate::rpc::status::Status;
 
 /// The upper half of the member ids in this cluster's alarms at etcd: "urd" and a zero byte.
 const MARK: u64 = 0x7572_6400_0000_0000;

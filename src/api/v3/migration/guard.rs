@@ -9,7 +9,7 @@ use urd_store::mirror::Phase;
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, go_back};
 use crate::api::node::Log;
-use crate::api::status::Status;
+use crate::rpc::status::Status;
 
 /// Interval at which the leader reads the alarms of etcd.
 const INTERVAL: Duration = Duration::from_secs(3);

@@ -13,12 +13,13 @@ use urd_client::Client;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_store::mirror::Phase;
 
-use super::super::{access, decode, serve};
+use super::super::access;
 use super::passing::is_for_etcd;
-use crate::api::call::Call;
-use crate::api::method::Method;
-use crate::api::node::Node;
-use crate::api::status::Status;
+use crate::api::node::{Node, Serve};
+use crate::api::v3::requests::decode;
+use crate::rpc::call::Call;
+use crate::rpc::method::Method;
+use crate::rpc::status::Status;
 
 /// How long a call that works without etcd waits for etcd's response.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves a call while authentication is disabled here. If it is enabled at etcd, the call waits for the users.
-pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call) {
+pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
     let Some(client) = migration.client().filter(|_| is_followed && !may_lag(&call)).cloned()
@@ -47,7 +48,7 @@ pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call) {
         drop(waiting);
         match outcome {
             Err(status) => call.reply.fail(status),
-            Ok(()) if working.is_auth_enabled() => access::admit(&working, call),
+            Ok(()) if working.is_auth_enabled() => access::admit(&working, call, serve),
             Ok(()) => serve(&working, call),
         }
     });

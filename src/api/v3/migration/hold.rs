@@ -17,12 +17,12 @@ use urd_proto::urdpb::Remains;
 use urd_store::command::Kind;
 use urd_store::mirror::{Release, Step};
 
+use super::common::{ASK_TIMEOUT, within};
 use super::switch::{newest, propose, refused};
-use super::{ASK_TIMEOUT, within};
-use crate::api::method::Method;
 use crate::api::node::{Leader, Log, Tasks};
-use crate::api::reply::Reply;
-use crate::api::status::Status;
+use crate::rpc::method::Method;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::Status;
 
 /// How long a client's request about a held lease waits for etcd.
 const TIMEOUT: Duration = Duration::from_secs(1);

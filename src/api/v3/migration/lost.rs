@@ -11,11 +11,11 @@ use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_store::mirror::{Failover, Step};
 
-use super::passing::NO_CLIENT;
+use super::common::NO_CLIENT;
+use super::common::{ASK_TIMEOUT, why_incomplete, within};
 use super::switch::{newest, propose, refused};
-use super::{ASK_TIMEOUT, why_incomplete, within};
 use crate::api::node::{Log, linearizable};
-use crate::api::status::{Code, Status};
+use crate::rpc::status::{Code, Status};
 
 pub(super) async fn finish<N: Log>(
     node: &Rc<N>,

@@ -15,6 +15,7 @@
 
 mod admission;
 mod alarms;
+mod common;
 mod guard;
 mod guests;
 pub(super) mod hold;
@@ -25,39 +26,32 @@ mod status;
 mod switch;
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::or;
-use urd_proto::etcdserverpb::ResponseHeader;
+use urd_base::error::Rejected;
 use urd_proto::urdpb;
+use urd_store::mirror::Phase;
+
+use self::common::{NO_CLIENT, own_header, within};
+use super::requests::decode;
+use crate::api::node::{Leader, Log, State, Upkeep};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::reply::Reply;
+use crate::rpc::status::Status;
 
 pub(super) use self::admission::admit;
 pub(in crate::api) use self::admission::is_closed;
+pub(in crate::api) use self::common::why_incomplete;
 pub use self::guard::guard;
 pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
-use urd_base::error::{Rejected, Unavailable};
-use urd_store::mirror::Phase;
+pub(super) use self::passing::{is_for_etcd, pass_on};
 
-use super::{decode, serve_here};
-use crate::api::call::Call;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
-use crate::api::node::{Leader, Log, Node, State, Tasks, Upkeep, header};
-use crate::api::reply::Reply;
-use crate::api::status::{Code, Status};
-
-/// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond, and is well below
-/// the 5 s after which `urdctl` gives up.
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time after [`ASK_TIMEOUT`] in which the client reports why each endpoint has failed.
-const REASONS_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Serves a call during a migration.
-pub(super) fn serve<N: Node>(node: &Rc<N>, call: Call) {
+/// Whether a call must fail during a migration, because the data that it needs are incomplete.
+pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
     let migration = &node.state().migration;
-    let is_refused = match call.method {
+    match method {
         Method::Range
         | Method::RangeStream
         | Method::Txn
@@ -68,13 +62,6 @@ pub(super) fn serve<N: Node>(node: &Rc<N>, call: Call) {
         // The permission depends on the lease's keys.
         Method::LeaseKeepAlive => !migration.has_copied(),
         _ => false,
-    };
-    if passing::is_for_etcd(call.method, &call.message) {
-        passing::pass_on(node, call);
-    } else if is_refused {
-        call.reply.fail(Unavailable::Incomplete.into());
-    } else {
-        serve_here(node, call);
     }
 }
 
@@ -85,23 +72,12 @@ pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'stat
         return why_incomplete(&**node);
     }
     if migration.client().is_none() {
-        return Some(passing::NO_CLIENT);
+        return Some(NO_CLIENT);
     }
     let caught_up = within(&**node, async { Ok(catch_up(node).await?) }).await;
     caught_up.err().map(|_| {
         "this member cannot catch up with the etcd that it follows: see `urdctl migrate status`"
     })
-}
-
-/// Why a migration keeps this member from serving any read.
-pub(in crate::api) fn why_incomplete<N: State>(node: &N) -> Option<&'static str> {
-    match node.state().migration.progress().phase? {
-        Phase::Copying => Some("the copy of etcd is not complete yet: see `urdctl migrate status`"),
-        Phase::Aborted => {
-            Some("the migration was aborted: start a new cluster with empty data directories")
-        }
-        Phase::Following | Phase::Switching => None,
-    }
 }
 
 /// Serves all methods of the service.
@@ -162,22 +138,4 @@ async fn abort<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status>
         }
     }
     Ok(Encoded::new(&urdpb::AbortResponse { header: Some(own_header(&**node)), problem }))
-}
-
-fn own_header<N: State>(node: &N) -> ResponseHeader {
-    let published = node.published();
-    header(&node.state().identity, &published, published.view.revision())
-}
-
-/// Limits the time of requests to etcd to little more than [`ASK_TIMEOUT`].
-async fn within<N: Tasks, T>(
-    node: &N,
-    requests: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    let late = async {
-        node.sleep(ASK_TIMEOUT + REASONS_TIMEOUT).await;
-        let endpoints = node.state().migration.client().map_or("", |client| client.endpoints());
-        Err(Status::new(Code::Unavailable, format!("etcd at {endpoints}: no response in time")))
-    };
-    or(requests, late).await
 }

@@ -23,24 +23,22 @@ use urd_store::command::Command;
 use urd_store::mirror::Phase;
 use urd_store::{self as store, View};
 
-use super::super::{decode, decode_txn, lease, serve};
+use super::super::lease;
 use super::alarms;
-use crate::api::call::Call;
-use crate::api::encoded::Encoded;
-use crate::api::method::Method;
-use crate::api::node::{Log, Node, State, Tasks, header, linearizable};
-use crate::api::status::{Code, Status};
-
-/// The error of a member without `--migrate-from`.
-pub(super) const NO_CLIENT: &str =
-    "this member was started without --migrate-from, so it has no connection to etcd";
+use super::common::NO_CLIENT;
+use crate::api::node::{Log, Node, Serve, State, Tasks, header, linearizable};
+use crate::api::v3::requests::{decode, decode_txn};
+use crate::rpc::call::Call;
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
+use crate::rpc::status::{Code, Status};
 
 /// Pause before a retry of a write that the alarms of a switch have stopped, and the number of retries.
 const STOPPED_PAUSE: Duration = Duration::from_millis(20);
 const STOPPED_PAUSES_MAX: u32 = 100;
 
 /// Whether a request goes to etcd while this cluster follows it.
-pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
+pub(in crate::api::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     match method {
         Method::Txn => decode_txn(message).is_ok_and(|request| !store::is_read_only(&request)),
         Method::Put
@@ -66,8 +64,8 @@ pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     }
 }
 
-/// Forwards a call, and sends etcd's response.
-pub(super) fn pass_on<N: Node>(node: &Rc<N>, call: Call) {
+/// Forwards a call, and sends etcd's response. If the switch ends meanwhile, the call goes to `serve`.
+pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     // Before the first complete copy, permissions cannot be checked here, and etcd sees only the user of this member.
     if !node.state().migration.has_copied() {
         return call.reply.fail(Unavailable::Incomplete.into());

@@ -6,13 +6,14 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
 use urd_store::mirror::Phase;
 
-use super::passing::NO_CLIENT;
+use super::common::NO_CLIENT;
+use super::common::{ASK_TIMEOUT, own_header, within};
 use super::switch::newest;
-use super::{ASK_TIMEOUT, alarms, hold, own_header, within};
-use crate::api::method::Method;
+use super::{alarms, hold};
 use crate::api::node::{Leader, State};
-use crate::api::status::Status;
 use crate::migrate::watchers;
+use crate::rpc::method::Method;
+use crate::rpc::status::Status;
 
 pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
     let migration = &node.state().migration;

@@ -29,15 +29,16 @@ use urd_store::command::Kind;
 use urd_store::mirror::{Finish, Phase, Request, SetPhase, Step};
 
 use super::super::maintenance;
-use super::passing::NO_CLIENT;
-use super::{alarms, why_incomplete};
-use crate::api::method::Method;
+use super::alarms;
+use super::common::NO_CLIENT;
+use super::common::why_incomplete;
 use crate::api::node::{Log, State, Tasks, Upkeep};
 use crate::api::quota;
-use crate::api::reply::response_to;
-use crate::api::status::{Code, Status};
 use crate::fair::Share;
 use crate::migrate::watchers;
+use crate::rpc::method::Method;
+use crate::rpc::reply::response_to;
+use crate::rpc::status::{Code, Status};
 
 /// Timeout of a switch. The guard of the leader undoes it later.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,12 +7,13 @@ use urd_proto::etcdserverpb::WatchResponse;
 use urd_store::View;
 use urd_store::watch::{CHANGE_COST_BYTES, Position, walk_changes};
 
-use super::deliver::STEP_BYTES;
 use super::events::Events;
 use super::groups::Member;
-use super::hub::{Hub, Sizes};
+use super::hub::Hub;
 use super::large::Large;
 use super::range::{Options, Range};
+use super::sizes::STEP_BYTES;
+use super::sizes::Sizes;
 use super::stream::Progress;
 
 /// Work of one step for a stream with many watchers that are behind, in watchers with few events. The shard does other

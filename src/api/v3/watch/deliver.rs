@@ -16,11 +16,10 @@ use urd_store::watch::{CHANGE_COST_BYTES, Change, Position, walk_changes};
 
 use super::events::{EncodedEvents, Events};
 use super::groups::{Groups, Member};
-use super::hub::{Hub, Sizes};
+use super::hub::Hub;
+use super::sizes::STEP_BYTES;
 use super::stream::Progress;
 
-/// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides.
-pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;
 /// Bytes of events that a group gets whatever the others have. Many watchers of single keys would each read a large revision.
 const GROUP_BYTES_MIN: usize = 1024;
 /// Watchers for which one step queues events.

@@ -9,8 +9,8 @@ use urd_store::View;
 use urd_store::watch::{Change, EventField};
 
 use super::range::Options;
-use crate::api::encoded::Encoded;
 use crate::fair::{Memory, counted};
+use crate::rpc::encoded::Encoded;
 
 /// Responses share events of at least this size. Fewer bytes are copied into each response, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;

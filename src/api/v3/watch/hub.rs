@@ -18,43 +18,24 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use slab::Slab;
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
+use urd_store::View;
+use urd_store::auth::Caller;
 
 use super::deliver::Delivery;
 use super::groups::{Groups, Member};
 use super::outbox::{NO_WATCH_ID, Output};
 use super::range::{Options, Range};
-pub use super::stream::Owner;
-use urd_base::error::Rejected;
-use urd_base::ids::Revision;
-use urd_store::View;
-use urd_store::auth::Caller;
-
+use super::sizes::{OUTBOX_BYTES_MAX, Sizes};
 use super::stream::{Progress, State, Stream, Watcher};
 use crate::fair::{Level, Memory};
 
-/// Bytes in an outbox. Beyond that, the watchers of the stream fall behind.
-const OUTBOX_BYTES_MAX: usize = 1 << 20;
+pub use super::stream::Owner;
+
 /// Watchers whose progress intervals end at once. The shard does other work before the next ones.
 const INTERVAL_WATCHERS: usize = 4096;
-
-/// Bytes of events that a hub handles at once. A change counts a fixed amount besides its events.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sizes {
-    /// No further revision is read after so many. This limits a response, unless a single revision is larger.
-    pub(super) read: usize,
-    /// The most that are encoded for all synced watchers.
-    pub(super) shared: usize,
-    /// The most that are encoded for one watcher that is behind.
-    pub(super) own: usize,
-    outbox: usize,
-}
-
-impl Sizes {
-    pub(super) const PLENTY: Self =
-        Self { read: 256 << 10, shared: 4 << 20, own: 512 << 10, outbox: OUTBOX_BYTES_MAX };
-    const SHORT: Self = Self { read: 32 << 10, shared: 64 << 10, own: 64 << 10, outbox: 64 << 10 };
-}
 
 /// Metrics of a hub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

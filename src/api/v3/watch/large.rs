@@ -4,28 +4,22 @@
 //! watcher that accepts fragments gets several responses, any other gets one. A slow client costs a position and a view, and one
 //! event while memory is plenty.
 
-use std::future::poll_fn;
+mod send;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures_lite::FutureExt;
 use prost::Message;
-use urd_base::error::Unavailable;
 use urd_base::ids::Revision;
-use urd_base::limits;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_store::View;
 use urd_store::watch::{CHANGE_COST_BYTES, Change, EventField, Position, walk_changes};
 
-use super::End;
-use super::deliver::STEP_BYTES;
-use super::groups::Member;
+pub(super) use self::send::send;
 use super::range::{Options, Range};
-use crate::api::node::Tasks;
-use crate::api::reply::ReplyStream;
-use crate::api::status::{Code, Status};
-use crate::fair::{Credit, Level, Memory, Share, counted};
+use super::sizes::STEP_BYTES;
+use crate::fair::{Level, Memory, counted};
 
 /// The least size of a part: under memory pressure, an event is encoded anew for each of its parts.
 const PART_BYTES_MIN: usize = 64 * 1024;
@@ -185,70 +179,4 @@ impl Large {
             messages.push(message.into());
         }
     }
-}
-
-/// Sends all responses of `large` on the stream with this key. Cancels the watcher if a response is larger than clients accept.
-pub(super) async fn send<N: Tasks>(
-    node: &N,
-    key: usize,
-    mut large: Box<Large>,
-    stream: &mut dyn ReplyStream,
-    share: &Share,
-) -> Result<(), End> {
-    let (state, mut credit) = (node.state(), Credit::default());
-    while large.unmeasured.is_some() {
-        let mut is_measured = false;
-        while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
-            room(node, stream).await?;
-            state.turns.next(share).await;
-            (is_measured, large) = node.aside(move || (large.measure(), large)).await;
-        }
-        if large.left > limits::RESPONSE_BYTES_MAX {
-            let (max, revision) = (limits::RESPONSE_BYTES_MAX, large.revision);
-            let reason = format!(
-                "etcdserver: the events of revision {} have more than {max} bytes; watch with fragment",
-                revision.0
-            );
-            let member = Member { stream: key, id: large.watch_id() };
-            state.watchers.borrow_mut().end(member, &reason, revision);
-            return Ok(());
-        }
-        if large.left == 0 {
-            break;
-        }
-        let head = large.head();
-        let bytes = u32::try_from(head.len() + large.left);
-        stream.begin_message(bytes.expect("invariant: the size of the response is limited"));
-        stream.send_part(head);
-        while large.left > 0 {
-            let wanted = room(node, stream).await?.min(limits::RANGE_SLICE_BYTES);
-            let bytes = state.turns.next_part(share, &mut credit, wanted.max(PART_BYTES_MIN)).await;
-            let part;
-            let memory = Arc::clone(state.turns.memory());
-            (part, large) = node.aside(move || (large.part(bytes, &memory), large)).await;
-            if part.is_empty() {
-                // The slice has found no event, and has used up its turn.
-                credit = Credit::default();
-            } else {
-                stream.send_part(part);
-            }
-        }
-        state.watchers.borrow_mut().count_sent(std::mem::take(&mut large.events));
-    }
-    Ok(())
-}
-
-/// Waits until the client can take a part, and returns its best size. The view keeps old files meanwhile, so the wait is limited.
-async fn room<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
-    if node.is_draining() {
-        return Err(Some(Unavailable::Stopped.into()));
-    }
-    let is_open = async { poll_fn(|context| stream.poll_room(context)).await.map_err(|_| None) };
-    let is_stalled = async {
-        node.sleep(limits::RESPONSE_STALL_MAX).await;
-        let seconds = limits::RESPONSE_STALL_MAX.as_secs();
-        tracing::warn!(seconds, "ending a watch: its client has taken no data for so long");
-        Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events")))
-    };
-    is_open.or(is_stalled).await
 }

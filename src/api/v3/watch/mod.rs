@@ -12,6 +12,7 @@ pub(crate) mod hub;
 mod large;
 mod outbox;
 mod range;
+mod sizes;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -23,24 +24,27 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-
-pub use self::events::Outgoing;
-pub use self::hub::{Hub, Owner, Watched, watched_keys};
-use urd_base::error::{Rejected, Unavailable};
 use urd_store::View;
 use urd_store::auth::Caller;
 
 use self::large::Large;
 use self::outbox::Output;
-use super::{access, decode, end_without_leader};
-use crate::api::call::Credentials;
-use crate::api::method::Method;
+use self::stream::End;
+use super::access;
+use super::requests::decode;
+use super::waits::end_without_leader;
 use crate::api::node::{Leader, Tasks, Watching, header};
-use crate::api::reply::{Reply, ReplyStream};
-use crate::api::status::{Code, Status};
 use crate::fair::Share;
+use crate::rpc::call::Credentials;
+use crate::rpc::method::Method;
+use crate::rpc::reply::{Reply, ReplyStream};
+use crate::rpc::status::{Code, Status};
+
+pub use self::events::Outgoing;
+pub use self::hub::{Hub, Owner, Watched, watched_keys};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
@@ -90,9 +94,6 @@ pub fn watch<N: Leader + Watching>(
         }
     });
 }
-
-/// The end of a stream: its status, or `None` if the client has gone.
-type End = Option<Status>;
 
 /// The requests of a stream.
 struct Requests {

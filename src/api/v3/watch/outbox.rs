@@ -13,7 +13,7 @@ use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 
 use super::events::{Outgoing, Part, SHARED_BYTES_MIN};
 use super::large::Large;
-use crate::api::encoded::{Encoded, Frames};
+use crate::rpc::encoded::{Encoded, Frames};
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;

@@ -10,6 +10,7 @@ use urd_proto::etcdserverpb::WatchResponse;
 use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
+use crate::rpc::status::Status;
 
 /// Ids of ended watchers that a stream keeps as taken.
 const RETIRED_MAX: usize = 4096;
@@ -132,3 +133,6 @@ impl Stream {
         }
     }
 }
+
+/// The end of a stream: its status, or `None` if the client has gone.
+pub(super) type End = Option<Status>;

@@ -5,8 +5,8 @@ use urd_proto::http2::hpack::put_literal;
 use super::super::guard::{Guard, Limits};
 use super::super::incoming::KEPT_BYTES;
 use super::*;
-use crate::api::Encoded;
 use crate::net::options::BODIES_BYTES_MAX;
+use crate::rpc::Encoded;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const CALL: u8 = flag::END_HEADERS;

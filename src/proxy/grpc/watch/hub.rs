@@ -24,9 +24,9 @@ use urd_proto::etcdserverpb::{
 
 use super::feed::{Arriving, Feed, Lagging, State, Topic};
 use crate::api::v3::watch::{Outgoing, watched_keys};
-use crate::api::{Encoded, Status};
 use crate::proxy::grpc::namespace::Namespace;
 use crate::proxy::grpc::users::Identity;
+use crate::rpc::{Encoded, Status};
 
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;

@@ -25,7 +25,7 @@ use self::hub::Hub;
 use super::proxy::{Proxy, is_transient};
 use super::users::Identity;
 use crate::api::v3::watch::{send, watched_keys};
-use crate::api::{Code, Method, ReplyStream, Status};
+use crate::rpc::{Code, Method, ReplyStream, Status};
 
 /// Requests that one poll of a stream handles.
 const POLL_REQUESTS: usize = 64;

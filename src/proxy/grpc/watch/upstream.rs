@@ -8,7 +8,7 @@ use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, 
 
 use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, State, WINDOW_BYTES_MAX};
 use super::hub::{Hub, NO_WATCH_ID, Watcher, make_ready};
-use crate::api::Status;
+use crate::rpc::Status;
 
 impl Hub {
     pub fn next_request(&mut self, upstream: usize) -> Option<WatchRequest> {

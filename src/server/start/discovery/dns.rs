@@ -15,7 +15,7 @@ use crate::config::discovery::Domain;
 use crate::config::{Config, InitialCluster};
 use crate::server::error::RunError;
 use crate::server::start::resolver::Resolver;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 const SERVICE: &str = "etcd-server";
 /// Time for the lookup of all names in the search list.

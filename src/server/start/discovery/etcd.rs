@@ -9,7 +9,7 @@ use urd_client::{Client, Source, Timing};
 
 use crate::config::Config;
 use crate::server::error::RunError;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 /// Short, because each first start of a new cluster may wait that long for members that do not run yet.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ use super::error::TokenError;
 use crate::config::discovery::Registry;
 use crate::config::{ClusterState, Config, InitialCluster};
 use crate::server::error::RunError;
-use crate::server::system::stop::Stop;
+use crate::system::stop::Stop;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use fastrand::Rng;
 use http::{Request, Response};
 use serde_json::Value;
-use urd::api::cors::Origins;
-use urd::api::gateway::{self, Settings};
-use urd::api::{Body, Client, Pieces, v3};
+use urd::api::v3;
+use urd::rpc::cors::Origins;
+use urd::rpc::gateway::{self, Settings};
+use urd::rpc::{Body, Client, Pieces};
 
 use super::node::Member;
 use super::{Outcome, Target, mutate};

@@ -11,10 +11,12 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd::api::{
-    Call, Cancelled, Credentials, Encoded, Method, Reply, ReplyStream, Respond, Status, v3,
-};
+use urd::api::v3;
 use urd::net::probe;
+use urd::rpc::{
+    Call, Cancelled, Credentials, Encoded, Event, Method, Proven, Reply, ReplyStream, Respond,
+    Status,
+};
 use urd_proto::etcdserverpb::WatchResponse;
 
 use super::node::Member;
@@ -229,6 +231,12 @@ impl Respond for Caller {
     fn fail(self: Box<Self>, status: Status) {
         self.received.borrow_mut().end(status);
     }
+
+    fn proven(&self) -> Option<&Proven> {
+        None
+    }
+
+    fn record(&mut self, _: Event<'_>) {}
 }
 
 impl Reply for Caller {

@@ -12,21 +12,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use urd::api::cors::Origins;
 use urd::api::limits::Limits;
 use urd::api::member_report::Reported;
 use urd::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
 use urd::api::peer_traffic::PeerTraffic;
 use urd::api::read::Read;
-use urd::api::slow::{SlowCalls, SlowLog};
 use urd::api::state::ShardState;
 use urd::api::v2;
 use urd::api::v3::watch::Hub;
-use urd::api::v3::{self, kv};
-use urd::api::{Reply, Respond};
+use urd::api::v3::{self, answers};
 use urd::auth::{Authenticator, Tokens};
 use urd::fair::Turns;
 use urd::migrate::Migration;
+use urd::rpc::cors::Origins;
+use urd::rpc::slow::{SlowCalls, SlowLog};
+use urd::rpc::{Reply, Respond};
 use urd_base::error::Error;
 use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, LeaseId, MemberId, Term};
@@ -190,7 +190,7 @@ impl Member {
         let mut outcomes = self.apply(batch);
         let outcome = outcomes.pop().expect("a request has one outcome");
         let published = self.published();
-        kv::answer(self, &published, reply, outcome);
+        answers::answer(self, &published, reply, outcome);
     }
 }
 

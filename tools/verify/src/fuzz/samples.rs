@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use urd::api::Method;
+use urd::rpc::Method;
 use urd_base::ids::{Index, Term};
 use urd_base::version::UNDERSTOOD;
 use urd_proto::authpb::Permission;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use slab::Slab;
 use urd::api::quota;
-use urd::api::status::Status;
+use urd::rpc::status::Status;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId};
 use urd_member::batches::Batches;

@@ -1,6 +1,6 @@
 //! The tools' client and the server agree on the errors after which a write may have been applied.
 
-use urd::api::status::Status;
+use urd::rpc::status::Status;
 use urd_base::error::Unavailable;
 use urd_tools::grpc::status::{Code, leaves_outcome_open};
 

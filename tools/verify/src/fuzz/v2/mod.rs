@@ -19,8 +19,8 @@ use fastrand::Rng;
 use http::Method;
 use serde_json::Value;
 use urd::api::node::{State, Tasks};
-use urd::api::{Body, Call, Scope, Service};
 use urd::net::http1_probe::{self, Client};
+use urd::rpc::{Body, Call, Scope, Service};
 use urd_store::command::Command;
 
 use self::request::Request;
@@ -215,7 +215,7 @@ impl Service for Front {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<urd::api::Client>,
+        client: &Rc<urd::rpc::Client>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         self.methods.borrow_mut().push_back(request.method().clone());

@@ -1,8 +1,8 @@
 //! The requests of the table: those for keys, watches and leases, and the list of all.
 
 use bytes::Bytes;
-use urd::api::Method;
-use urd::api::method::Streaming;
+use urd::rpc::Method;
+use urd::rpc::method::Streaming;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;

@@ -1,7 +1,7 @@
 //! The requests of the table for locks and elections. Only root's succeed, so no caller waits for another.
 
 use bytes::Bytes;
-use urd::api::Method;
+use urd::rpc::Method;
 use urd_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };

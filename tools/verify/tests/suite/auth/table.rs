@@ -4,8 +4,8 @@
 
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
-use urd::api::Method;
-use urd::api::method::Streaming;
+use urd::rpc::Method;
+use urd::rpc::method::Streaming;
 use urd_proto::etcdserverpb as pb;
 
 use super::fixture::{self, PASSWORD};

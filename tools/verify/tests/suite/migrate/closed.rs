@@ -2,7 +2,7 @@
 //! that it is ready.
 
 use tonic::Code;
-use urd::api::method::{Method, Streaming};
+use urd::rpc::method::{Method, Streaming};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{HealthCheckRequest, HealthCheckResponse};

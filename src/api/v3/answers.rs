@@ -1,0 +1,89 @@
+//! Sends the outcome of a command, and delays a response while its connection is congested.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use urd_member::published::Published;
+use urd_proto::etcdserverpb::ResponseHeader;
+use urd_store::{Outcome, Response};
+
+use crate::api::node::{State, Tasks};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::reply::{Reply, Respond};
+use crate::rpc::status::CANCELLED;
+
+/// Sends the outcome of a proposal.
+pub fn answer<N: State>(
+    node: &N,
+    published: &Published,
+    reply: Box<dyn Respond>,
+    outcome: Outcome,
+) {
+    let identity = node.state().identity;
+    let fill = |header: &mut Option<ResponseHeader>| {
+        let header = header.get_or_insert_default();
+        header.cluster_id = identity.cluster.0;
+        header.member_id = identity.member.0;
+        header.raft_term = published.term.0;
+    };
+    macro_rules! filled {
+        ($response:ident) => {{
+            fill(&mut $response.header);
+            Encoded::new(&$response)
+        }};
+    }
+    let encoded = match outcome {
+        Ok(Response::Put(mut response)) => filled!(response),
+        Ok(Response::DeleteRange(mut response)) => filled!(response),
+        Ok(Response::Txn(mut response)) => filled!(response),
+        Ok(Response::Compaction(mut response)) => filled!(response),
+        Ok(Response::LeaseGrant(mut response)) => filled!(response),
+        Ok(Response::LeaseRevoke(mut response)) => filled!(response),
+        Ok(Response::Alarm(mut response)) => filled!(response),
+        Ok(Response::MemberAdd(mut response)) => filled!(response),
+        Ok(Response::MemberRemove(mut response)) => filled!(response),
+        Ok(Response::MemberPromote(mut response)) => filled!(response),
+        Ok(Response::MemberUpdate(mut response)) => filled!(response),
+        Ok(Response::Auth(mut response)) => filled!(response),
+        Ok(Response::Downgrade(mut response)) => filled!(response),
+        // Requests of the member itself.
+        Ok(Response::MemberPublish | Response::Mirror) => Encoded::with_capacity(0),
+        Ok(
+            Response::LeaseCheckpoints
+            | Response::LeaseExpiry
+            | Response::ClusterVersion
+            | Response::V2(_)
+            | Response::V2Expiry(_),
+        ) => {
+            unreachable!("invariant: no client of v3 can ask for it")
+        }
+        Ok(Response::Draft(_)) => unreachable!("invariant: `answer_write` completes drafts"),
+        Err(rejected) => return reply.fail(rejected.into()),
+    };
+    reply.unary(encoded);
+}
+
+/// First and longest pause before a read looks again whether its client takes responses.
+const CONGESTED_PAUSES: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(100));
+
+/// Continues with `answer` once the client has taken enough of the responses that wait for it.
+#[cold]
+pub(super) fn answer_later<N: Tasks>(
+    node: &Rc<N>,
+    reply: Box<dyn Reply>,
+    answer: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
+) {
+    let working = Rc::clone(node);
+    node.spawn(async move {
+        let (mut pause, pause_max) = CONGESTED_PAUSES;
+        while reply.congested() {
+            if reply.cancelled() {
+                return reply.fail(CANCELLED);
+            }
+            working.sleep(pause).await;
+            pause = pause_max.min(2 * pause);
+        }
+        answer(&working, reply);
+    });
+}

@@ -1,0 +1,50 @@
+//! The timeouts, texts and headers that the parts of a migration share.
+
+use std::time::Duration;
+
+use futures_lite::future::or;
+use urd_proto::etcdserverpb::ResponseHeader;
+use urd_store::mirror::Phase;
+
+use crate::api::node::{State, Tasks, header};
+use crate::rpc::status::{Code, Status};
+
+/// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond, and is well below
+/// the 5 s after which `urdctl` gives up.
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time after [`ASK_TIMEOUT`] in which the client reports why each endpoint has failed.
+const REASONS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Why a migration keeps this member from serving any read.
+pub(in crate::api) fn why_incomplete<N: State>(node: &N) -> Option<&'static str> {
+    match node.state().migration.progress().phase? {
+        Phase::Copying => Some("the copy of etcd is not complete yet: see `urdctl migrate status`"),
+        Phase::Aborted => {
+            Some("the migration was aborted: start a new cluster with empty data directories")
+        }
+        Phase::Following | Phase::Switching => None,
+    }
+}
+
+pub(super) fn own_header<N: State>(node: &N) -> ResponseHeader {
+    let published = node.published();
+    header(&node.state().identity, &published, published.view.revision())
+}
+
+/// Limits the time of requests to etcd to little more than [`ASK_TIMEOUT`].
+pub(super) async fn within<N: Tasks, T>(
+    node: &N,
+    requests: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let late = async {
+        node.sleep(ASK_TIMEOUT + REASONS_TIMEOUT).await;
+        let endpoints = node.state().migration.client().map_or("", |client| client.endpoints());
+        Err(Status::new(Code::Unavailable, format!("etcd at {endpoints}: no response in time")))
+    };
+    or(requests, late).await
+}
+
+/// The error of a member without `--migrate-from`.
+pub(super) const NO_CLIENT: &str =
+    "this member was started without --migrate-from, so it has no connection to etcd";

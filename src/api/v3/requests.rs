@@ -1,0 +1,43 @@
+//! Decodes requests, and finds those that are costly to decode.
+
+use urd_proto::etcdserverpb::TxnRequest;
+use urd_proto::txn::{self, Census};
+
+use crate::rpc::method::Method;
+use crate::rpc::status::{Code, Status};
+
+/// Decodes a request other than a transaction.
+pub(in crate::api) fn decode<M: prost::Message + Default>(
+    message: &bytes::Bytes,
+) -> Result<M, Status> {
+    M::decode(message.clone()).map_err(malformed)
+}
+
+pub(super) fn decode_txn(message: &bytes::Bytes) -> Result<TxnRequest, Status> {
+    urd_proto::txn::decode(message).map_err(malformed)
+}
+
+/// The error of grpc-go for a request that cannot be decoded.
+pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
+    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
+}
+
+/// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
+pub(super) const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
+
+/// An item takes two bytes or more, so a message of this size is not heavy.
+pub(super) const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
+
+/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] items, or may have because it is malformed.
+pub fn is_heavy(method: Method, message: &[u8]) -> bool {
+    match method {
+        _ if message.len() <= LIGHT_BYTES_MAX => false,
+        Method::Txn => {
+            Census::of_request(message).is_none_or(|census| census.items > LIGHT_REQUEST_ITEMS_MAX)
+        }
+        Method::MemberAdd | Method::MemberUpdate => {
+            txn::delimited_fields(message).nth(LIGHT_REQUEST_ITEMS_MAX).is_some()
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,69 @@
+//! Waits that several services share: for the loss of the leader, and for the cluster version.
+
+use std::future::Future;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_lite::future::or;
+use urd_base::error::Unavailable;
+use urd_base::version::Feature;
+
+use crate::api::node::{Leader, Tasks};
+use crate::rpc::status::{Code, Status};
+
+/// Time between two checks of the cluster version.
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a request that needs a newer cluster version checks the version before it fails.
+const VERSION_CHECKS: u32 = 100;
+
+/// The status that ends a stream: if the leader is lost and its caller needs one, or if the migration is aborted.
+pub(super) fn end_without_leader<N: Leader>(
+    node: &Rc<N>,
+    needs_leader: bool,
+) -> impl Future<Output = Option<Status>> + 'static {
+    let lost = needs_leader.then(|| node.leader_lost());
+    let migrating = node.state().migration.is_on().then(|| Rc::clone(node));
+    async move {
+        let leaderless = async {
+            match lost {
+                Some(lost) => lost.await,
+                None => std::future::pending().await,
+            }
+            Unavailable::NoLeader
+        };
+        let aborted = async {
+            match migrating {
+                Some(node) => node.state().migration.aborted().await,
+                None => std::future::pending().await,
+            }
+            Unavailable::Incomplete
+        };
+        Some(or(leaderless, aborted).await.into())
+    }
+}
+
+/// Waits until all members understand a feature, since a new cluster agrees on its version after the first election.
+/// `what` names the feature in the error, in the plural.
+pub(super) async fn await_feature<N: Tasks>(
+    node: &Rc<N>,
+    feature: Feature,
+    what: &str,
+) -> Result<(), Status> {
+    for _ in 0..VERSION_CHECKS {
+        if node.published().view.members().version().has(feature) {
+            return Ok(());
+        }
+        node.sleep(VERSION_CHECK_INTERVAL).await;
+    }
+    let published = node.published();
+    if published.leader.is_none() {
+        return Err(Unavailable::NoLeader.into());
+    }
+    let (needed, version) = (feature.needs(), published.view.members().version());
+    let text = format!(
+        "etcdserver: {what} need cluster version {needed}, and the cluster has version {version}. It is raised some seconds \
+         after all members run a release that understands it: start or remove members that are down, and upgrade older ones"
+    );
+    Err(Status::new(Code::FailedPrecondition, text))
+}

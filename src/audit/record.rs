@@ -1,0 +1,84 @@
+//! What a shard records about a request. The writer thread makes a line of it.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+
+use crate::rpc::Method;
+
+/// Bytes of a response that are kept: its header, which comes first, and the number after it.
+const RESPONSE_BYTES: usize = 64;
+
+/// The sender of a request.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Actor {
+    /// The authenticated user.
+    pub(super) user: Option<Arc<str>>,
+    /// The common name of the client's certificate.
+    pub(super) certificate: Option<Arc<str>>,
+    /// `None` for a unix socket.
+    pub(super) address: Option<SocketAddr>,
+}
+
+#[derive(Debug)]
+pub(super) enum AuditedRequest {
+    /// A call with its message, which is decoded by the thread.
+    Call(Method, Bytes),
+    /// A call whose fields are already JSON.
+    Described(Method, String),
+    /// A request to the v2 API: method and path.
+    V2(http::Method, String),
+}
+
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// The begin of the response, and its length.
+    Done([u8; RESPONSE_BYTES], usize),
+    /// The v2 API's index after the change.
+    DoneV2(u64),
+    /// The error's text.
+    Refused(Cow<'static, str>),
+}
+
+impl Outcome {
+    pub(super) fn of_response(response: &[u8]) -> Self {
+        let mut kept = [0; RESPONSE_BYTES];
+        kept.iter_mut().zip(response).for_each(|(kept, byte)| *kept = *byte);
+        Self::Done(kept, response.len().min(RESPONSE_BYTES))
+    }
+
+    /// The begin of a gRPC response. Empty if there was none.
+    pub(super) fn response(&self) -> &[u8] {
+        match self {
+            Self::Done(kept, length) => kept.get(..*length).unwrap_or_default(),
+            Self::DoneV2(_) | Self::Refused(_) => &[],
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) time: SystemTime,
+    pub(super) actor: Actor,
+    pub(super) request: AuditedRequest,
+    pub(super) outcome: Outcome,
+}
+
+impl Record {
+    /// A request that has its outcome now.
+    pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: Outcome) -> Self {
+        Self { time: SystemTime::now(), actor, request, outcome }
+    }
+
+    /// The memory that the record takes in the queue.
+    pub(super) fn bytes(&self) -> usize {
+        let text = match &self.request {
+            AuditedRequest::Call(_, message) => message.len(),
+            AuditedRequest::Described(_, text) | AuditedRequest::V2(_, text) => text.len(),
+        };
+        size_of::<Self>() + text
+    }
+}

@@ -1,0 +1,51 @@
+//! The effect of `--feature-gates` on the configuration.
+
+use super::Config;
+use super::failure::Failure;
+use super::gates::Effect::{Fixed, Used};
+use super::gates::{
+    ALL_ALPHA, AUTO_PROMOTE, COMPACT_HASH_CHECK, GATES, INITIAL_CORRUPT_CHECK, LOCAL_ADDRESS, parse,
+};
+use super::settings::Settings;
+
+/// The value of a gate that has an effect, set by its name or by `AllAlpha`. `None` if it is not set.
+pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
+    let gates = settings.read("feature-gates", parse)?;
+    let all = gates.get(ALL_ALPHA).filter(|_| gate != AUTO_PROMOTE);
+    Ok(gates.get(gate).or(all).copied())
+}
+
+/// Whether a gate that has an effect is set to true.
+pub(super) fn is_on(settings: &Settings, gate: &str) -> Result<bool, Failure> {
+    Ok(value(settings, gate)? == Some(true))
+}
+
+/// Warns of gates that are set to a value which they cannot have here.
+pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), Failure> {
+    let (gates, from) = (settings.read("feature-gates", parse)?, settings.origin("feature-gates"));
+    for (gate, _, effect) in GATES {
+        if let (Fixed(fixed, why), Some(value)) = (effect, gates.get(gate))
+            && value != fixed
+        {
+            let from = from.suffix();
+            warnings.push(format!("--feature-gates={gate}={value}{from} has no effect: {why}"));
+        }
+    }
+    Ok(())
+}
+
+impl Config {
+    /// Each gate of a single feature with its stage, and whether this member behaves as if it is on.
+    pub fn features(&self) -> Vec<(&'static str, &'static str, bool)> {
+        let features = GATES.iter().filter(|(gate, ..)| !gate.starts_with("All"));
+        let is_on = |gate, effect| match (gate, effect) {
+            (_, Fixed(is_on, _)) => is_on,
+            (AUTO_PROMOTE, _) => self.promotes_learners,
+            (COMPACT_HASH_CHECK, _) => !self.compact_hash_check_time.is_zero(),
+            (INITIAL_CORRUPT_CHECK, _) => self.initial_corrupt_check,
+            (LOCAL_ADDRESS, _) => self.tls.peer.local_address.is_some(),
+            (_, Used(_)) => false,
+        };
+        features.map(|&(gate, stage, effect)| (gate, stage, is_on(gate, effect))).collect()
+    }
+}

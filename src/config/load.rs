@@ -1,0 +1,100 @@
+//! Loads the configuration from the command line, the environment and the configuration file.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::parse::{self, Command, Environment};
+use super::settings::Settings;
+use super::{Config, Failure, build, file, help, names};
+
+/// The task of the program.
+#[derive(Debug)]
+pub enum Loaded {
+    /// Start a member.
+    Run {
+        /// The valid configuration.
+        config: Box<Config>,
+        /// Warnings for the log, which is not set up yet.
+        warnings: Vec<String>,
+    },
+    /// Print the help and exit with 0.
+    Help(String),
+    /// Print the version and exit with 0.
+    Version(String),
+}
+
+impl Config {
+    /// Reads the arguments after the program's name, the environment and the configuration file.
+    pub fn load(
+        arguments: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Loaded, Failure> {
+        Self::load_with(arguments, environment, |path| fs::read(path))
+    }
+
+    /// Like [`Config::load`], with `read_file` for the configuration file.
+    pub fn load_with(
+        arguments: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+        read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
+    ) -> Result<Loaded, Failure> {
+        let mut settings = match parse::command_line(arguments)? {
+            Command::Help => return Ok(Loaded::Help(help::help())),
+            Command::Version => return Ok(Loaded::Version(help::version())),
+            Command::Run(settings) => settings,
+        };
+        let mut environment = Environment::read(environment)?;
+        let mut warnings = Vec::new();
+        let config_file = config_file(&settings, &mut environment);
+        if let Some(path) = &config_file {
+            warnings.extend(ignored(path, &settings, &environment));
+            settings = file::read(path, read_file, &mut warnings)?;
+        } else {
+            environment.apply(&mut settings, &mut warnings)?;
+        }
+        let config = Self::checked(&mut settings, &mut warnings)
+            .map_err(|failure| settings.with_origins(failure))?;
+        let config = Config { config_file, ..config };
+        Ok(Loaded::Run { config: Box::new(config), warnings })
+    }
+
+    fn checked(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
+        settings.apply_renames(warnings)?;
+        settings.check_support(warnings)?;
+        let config = build::config(settings, warnings)?;
+        config.validate()?;
+        config.warn_of_tls(warnings);
+        Ok(config)
+    }
+}
+
+impl Default for Config {
+    /// The configuration without any flags.
+    fn default() -> Config {
+        let config = build::config(&Settings::default(), &mut Vec::new());
+        config.expect("invariant: the defaults are valid")
+    }
+}
+
+fn config_file(settings: &Settings, environment: &mut Environment) -> Option<PathBuf> {
+    let flag = names::find("config-file").expect("invariant: the table has config-file");
+    let variable = environment.take(flag);
+    if settings.is_set("config-file") {
+        return Some(settings.text("config-file").into())
+            .filter(|path: &PathBuf| path != Path::new(""));
+    }
+    variable.map(|(_, path)| path.into())
+}
+
+/// As in etcd, a configuration file replaces all flags and variables. Returns a warning if others are set.
+fn ignored(path: &Path, settings: &Settings, environment: &Environment) -> Option<String> {
+    let flags = settings.names().filter(|name| *name != "config-file");
+    let mut ignored: Vec<String> = flags.map(|name| format!("--{name}")).collect();
+    ignored.extend(environment.names().map(str::to_owned));
+    if ignored.is_empty() {
+        return None;
+    }
+    let path = path.display();
+    Some(format!("ignoring {} because of the configuration file {path}", ignored.join(", ")))
+}

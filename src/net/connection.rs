@@ -1,0 +1,211 @@
+//! One connection of a client, from its TLS handshake to its end.
+
+use std::future::{Future, poll_fn};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+
+use urd_client::lookup;
+use urd_client::tls::{HANDSHAKE_RECORD, Identity};
+use urd_runtime::TcpStream;
+
+use super::connections::{Connections, Open};
+use super::control::{Control, Phase};
+use super::listener::ListenerOptions;
+use super::sniff::{self, Protocol};
+use super::transport::{Stream, Transport};
+use super::{http1, http2};
+use crate::rpc::{Client, Scope, Service};
+
+/// Serves one connection until it ends. Must run on the executor that created `connections`.
+pub async fn serve<S: Service>(
+    stream: TcpStream,
+    listener: ListenerOptions,
+    service: Rc<S>,
+    connections: Rc<Connections>,
+) {
+    if connections.is_draining() {
+        return;
+    }
+    // Frames are already gathered here, so the kernel need not delay them. If the socket is closed, the next read fails.
+    stream.set_nodelay(true).ok();
+    let address = stream.peer_addr().ok();
+    let open = connections.open();
+    let stream = match &listener.identity {
+        None => Stream::Plain(stream),
+        // Boxed, so that connections without TLS need no space for a handshake.
+        Some(identity) => match Box::pin(encrypt(stream, identity, &listener, &open)).await {
+            Ok(stream) => stream,
+            Err(error) => {
+                connections.handshakes().log(address, &error, connections.second());
+                return;
+            }
+        },
+    };
+    serve_open(stream, address, &listener, service, open).await;
+}
+
+/// Runs a TLS handshake, with pauses in which the shard serves other connections.
+pub async fn paced<T>(connections: &Connections, handshake: impl Future<Output = T>) -> T {
+    let mut handshake = pin!(handshake);
+    let handshakes = connections.handshakes();
+    poll_fn(|context| handshakes.poll(context, |context| handshake.as_mut().poll(context))).await
+}
+
+/// Serves a connection whose TLS handshake is over, until it ends.
+pub async fn serve_encrypted<S: Service>(
+    stream: Stream,
+    listener: ListenerOptions,
+    service: Rc<S>,
+    connections: Rc<Connections>,
+) {
+    if connections.is_draining() {
+        return;
+    }
+    stream.inner().set_nodelay(true).ok();
+    let address = stream.inner().peer_addr().ok();
+    serve_open(stream, address, &listener, service, connections.open()).await;
+}
+
+/// Serves a connection whose handshake is over.
+async fn serve_open<S: Service>(
+    stream: Stream,
+    address: Option<SocketAddr>,
+    listener: &ListenerOptions,
+    service: Rc<S>,
+    open: Open,
+) {
+    let Open { connections, control, .. } = &open;
+    let common_name = common_name(&stream, listener);
+    let client = Rc::new(Client { address, common_name, connection: connections.next_number() });
+    let transport = Transport::new(stream, Rc::clone(connections), Rc::clone(control));
+    let scope = listener.scope;
+    match recognize(&transport, control).await {
+        Ok(Protocol::Http2) => {
+            http2::serve(&transport, scope, client, service, connections, control).await;
+        }
+        Ok(Protocol::Http1) => {
+            http1::serve(&transport, scope, client, service, connections, control).await;
+        }
+        Err(_) => return,
+    }
+    linger(&transport, connections, control).await;
+}
+
+/// The user in the client's certificate. As in etcd, it is used only with `--client-cert-auth`.
+fn common_name(stream: &Stream, listener: &ListenerOptions) -> Option<Arc<str>> {
+    let identity = listener.identity.as_ref()?;
+    let name = stream.common_name().filter(|name| !name.is_empty())?;
+    identity.settings().client_cert_auth.then(|| name.into())
+}
+
+/// Checks that the peer's certificate, if there is one, is valid for the address that the peer connects from.
+///
+/// # Errors
+/// The certificate is for other hosts. `flag`, which disables this check, is part of the text.
+pub async fn check_host(stream: &Stream, identity: &Identity, flag: &str) -> Result<(), String> {
+    let (Some(names), Ok(address)) = (stream.names(), stream.inner().peer_addr()) else {
+        return Ok(());
+    };
+    if identity.settings().skip_client_san_verification {
+        return Ok(());
+    }
+    lookup::check_host(names, address.ip()).await.map_err(|cause| {
+        format!("{cause}: issue one with this address, or set --{flag} where it connects to")
+    })
+}
+
+/// Waits for the client's TLS handshake. Where TLS is optional, the client may also begin without one.
+async fn encrypt(
+    stream: TcpStream,
+    identity: &Identity,
+    listener: &ListenerOptions,
+    open: &Open,
+) -> io::Result<Stream> {
+    let Open { connections, control, .. } = open;
+    let mut accepting = pin!(async {
+        if listener.is_tls_optional && !begins_tls(&stream).await? {
+            return Ok(Stream::Plain(stream));
+        }
+        let stream = Stream::accept(stream, identity.server()).await?;
+        if listener.scope == Scope::Metrics {
+            let checked =
+                check_host(&stream, identity, "client-skip-client-san-verification").await;
+            checked.map_err(io::Error::other)?;
+        }
+        Ok(stream)
+    });
+    poll_fn(|context| {
+        control.register(context);
+        if control.close.get() || control.drain.get() {
+            let timed_out = control.close.get() && !connections.is_draining();
+            let kind = if timed_out { io::ErrorKind::TimedOut } else { io::ErrorKind::Interrupted };
+            return Poll::Ready(Err(kind.into()));
+        }
+        connections.handshakes().poll(context, |context| accepting.as_mut().poll(context))
+    })
+    .await
+}
+
+/// Whether a client's first byte begins a TLS handshake.
+async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    match stream.peek(&mut first).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(first == [HANDSHAKE_RECORD]),
+    }
+}
+
+/// Waits for the first bytes, which show the protocol.
+async fn recognize(transport: &Transport, control: &Control) -> io::Result<Protocol> {
+    poll_fn(|context| {
+        control.register(context);
+        if control.close.get() || control.drain.get() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        loop {
+            match transport.poll_peek(context, sniff::sniff) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Ok(Some(protocol))) => return Poll::Ready(Ok(protocol)),
+                Poll::Ready(Ok(None)) => {}
+            }
+        }
+    })
+    .await
+}
+
+/// Sends the remaining bytes and waits until the client closes its side. To close a socket with unread input resets the
+/// connection, and the client may then lose the last response.
+async fn linger(transport: &Transport, connections: &Connections, control: &Control) {
+    if control.close.get() {
+        return;
+    }
+    control.enter(Phase::Linger, connections.tick());
+    let mut sent = false;
+    poll_fn(|context| {
+        control.register(context);
+        transport.begin_poll();
+        if control.close.get() {
+            return Poll::Ready(());
+        }
+        if !sent {
+            match transport.poll_shutdown(context) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Err(_)) => return Poll::Ready(()),
+                Poll::Ready(Ok(())) => sent = true,
+            }
+        }
+        if transport.poll_discard(context).is_ready() {
+            return Poll::Ready(());
+        }
+        if transport.needs_poll() {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    })
+    .await;
+}

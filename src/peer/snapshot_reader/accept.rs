@@ -1,0 +1,63 @@
+//! Begins or continues a transfer on a new connection.
+
+use std::rc::Rc;
+
+use tokio::sync::mpsc;
+use urd_base::limits;
+
+use super::{Link, SnapshotReader};
+use crate::peer::connection::{Broken, Reader, Writer};
+use crate::peer::frame::{Kind, Malformed};
+use crate::peer::remote::Remote;
+use crate::peer::shared::Shared;
+use crate::peer::statistics::Transfer;
+
+/// Bytes of a snapshot's first frame, which describes it.
+const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
+
+/// Serves a connection for a snapshot: begins a transfer, or continues the newest one.
+pub(in crate::peer) async fn accept(
+    shared: &Shared,
+    peer: &Remote,
+    mut reader: Reader,
+    writer: Writer,
+) -> Result<(), Broken> {
+    reader.body_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
+    let (kind, body) = reader.frame_within(shared.options.handshake_timeout).await?;
+    reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
+    match (kind, body.split_first_chunk()) {
+        (Kind::Header, _) => {
+            let (sender, links) = mpsc::channel(1);
+            shared.resumable.0.replace(Some((peer.id, body.clone(), sender)));
+            let statistics = Rc::clone(&peer.statistics);
+            let transfer = Transfer::begin(&statistics, |counted| &counted.snapshots_received);
+            let link = Link { reader, writer, next: 0 };
+            let (received, owes_ack, is_complete) = (0, false, false);
+            let reader = SnapshotReader {
+                link,
+                links,
+                can_resume: peer.can_resume(),
+                statistics,
+                transfer,
+                received,
+                owes_ack,
+                is_complete,
+            };
+            shared.handler.snapshot(peer.id, body, reader);
+        }
+        (Kind::Resume, Some((next, header))) => {
+            let link = Link { reader, writer, next: u64::from_le_bytes(*next) };
+            let newest = shared.resumable.0.borrow().clone();
+            let refused =
+                match newest.filter(|(from, known, _)| *from == peer.id && known == header) {
+                    Some((_, _, sender)) => sender.send(link).await.err().map(|refused| refused.0),
+                    None => Some(link),
+                };
+            if let Some(link) = refused {
+                link.end(&Err("it has no transfer to continue".to_owned())).await?;
+            }
+        }
+        _ => return Err(Malformed::Body("a snapshot without a header").into()),
+    }
+    Ok(())
+}

@@ -1,0 +1,188 @@
+//! Protobuf messages in the form in which gRPC sends them.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::encoding::{WireType, encode_key, encode_varint};
+
+/// An encoded message with space for gRPC's frame head in front, so that framing it copies nothing.
+#[derive(Debug)]
+pub struct Encoded(BytesMut);
+
+impl Encoded {
+    /// gRPC's frame head: a compression flag and the length, big-endian.
+    pub const HEAD_BYTES: usize = 5;
+    /// Space for that head, and for the key and the length of a field.
+    pub const FIELD_HEAD_BYTES: usize = 24;
+
+    /// An empty message with space for `payload` bytes.
+    pub fn with_capacity(payload: usize) -> Self {
+        let mut buffer = BytesMut::with_capacity(Self::HEAD_BYTES + payload);
+        buffer.put_bytes(0, Self::HEAD_BYTES);
+        Self(buffer)
+    }
+
+    /// An empty message whose frame head has the compression flag set. The caller appends compressed bytes.
+    pub fn compressed() -> Self {
+        let mut buffer = BytesMut::new();
+        buffer.put_u8(1);
+        buffer.put_bytes(0, Self::HEAD_BYTES - 1);
+        Self(buffer)
+    }
+
+    pub fn new(message: &impl prost::Message) -> Self {
+        let mut encoded = Self::with_capacity(message.encoded_len());
+        encoded.append(message);
+        encoded
+    }
+
+    /// A message with one field, whose content is in `buffer` after [`Encoded::FIELD_HEAD_BYTES`] unused bytes.
+    pub fn of_field(mut buffer: BytesMut, field: u32) -> Self {
+        let content = buffer.len() - Self::FIELD_HEAD_BYTES;
+        let mut head = vec![0; Self::HEAD_BYTES];
+        encode_key(field, WireType::LengthDelimited, &mut head);
+        encode_varint(content as u64, &mut head);
+        let begin = Self::FIELD_HEAD_BYTES - head.len();
+        buffer[begin..Self::FIELD_HEAD_BYTES].copy_from_slice(&head);
+        buffer.advance(begin);
+        Self(buffer)
+    }
+
+    /// Appends the fields of `message`. Concatenated protobuf messages are one message.
+    pub fn append(&mut self, message: &impl prost::Message) {
+        message.encode(&mut self.0).expect("invariant: a BytesMut grows as needed");
+    }
+
+    /// The buffer, to append encoded fields.
+    pub fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.0
+    }
+
+    /// Bytes of the message, without the head.
+    pub fn payload_len(&self) -> usize {
+        self.0.len() - Self::HEAD_BYTES
+    }
+
+    /// The message without the head.
+    pub fn payload(&self) -> &[u8] {
+        self.0.get(Self::HEAD_BYTES..).unwrap_or_default()
+    }
+
+    /// The message without the head.
+    pub fn into_payload(self) -> Bytes {
+        self.0.freeze().slice(Self::HEAD_BYTES..)
+    }
+
+    /// The head of an uncompressed gRPC frame with `payload` bytes.
+    pub fn head(payload: u32) -> [u8; Self::HEAD_BYTES] {
+        let [a, b, c, d] = payload.to_be_bytes();
+        [0, a, b, c, d]
+    }
+
+    /// The message as a gRPC frame, or `None` if its length does not fit the head's four bytes.
+    pub fn frame(&mut self) -> Option<&[u8]> {
+        let length = u32::try_from(self.payload_len()).ok()?;
+        let (head, _) = self.0.split_at_mut_checked(Self::HEAD_BYTES)?;
+        let (_flag, bytes) = head.split_first_mut()?;
+        bytes.copy_from_slice(&length.to_be_bytes());
+        Some(&self.0)
+    }
+
+    /// The frame, after [`Encoded::frame`].
+    pub fn into_bytes(self) -> Bytes {
+        self.0.freeze()
+    }
+}
+
+/// Short encoded messages one after the other, each with gRPC's frame head. They are sent together.
+#[derive(Debug, Default)]
+pub struct Frames {
+    bytes: BytesMut,
+    messages: usize,
+}
+
+impl Frames {
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
+    /// Appends a message, which `write` appends to the buffer.
+    pub fn push(&mut self, write: impl FnOnce(&mut BytesMut)) {
+        let begin = self.bytes.len();
+        self.bytes.put_bytes(0, Encoded::HEAD_BYTES);
+        write(&mut self.bytes);
+        let payload = u32::try_from(self.bytes.len() - begin - Encoded::HEAD_BYTES);
+        let head = Encoded::head(payload.expect("invariant: long messages are sent in parts"));
+        self.bytes[begin..begin + Encoded::HEAD_BYTES].copy_from_slice(&head);
+        self.messages += 1;
+    }
+
+    /// Number of messages.
+    pub fn len(&self) -> usize {
+        self.messages
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.messages == 0
+    }
+
+    /// The size of each message, without its head.
+    pub fn sizes(&self) -> impl Iterator<Item = usize> {
+        let mut rest = &self.bytes[..];
+        std::iter::from_fn(move || {
+            let ([_, length @ ..], after) = rest.split_first_chunk::<{ Encoded::HEAD_BYTES }>()?;
+            let payload = u32::from_be_bytes(*length) as usize;
+            rest = after.get(payload..)?;
+            Some(payload)
+        })
+    }
+
+    /// Bytes of all messages, with their heads.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn into_bytes(self) -> Bytes {
+        self.bytes.freeze()
+    }
+
+    pub fn into_messages(mut self) -> impl Iterator<Item = Encoded> {
+        std::iter::from_fn(move || {
+            let [_, length @ ..] = *self.bytes.first_chunk::<{ Encoded::HEAD_BYTES }>()?;
+            let payload = u32::from_be_bytes(length) as usize;
+            Some(Encoded(self.bytes.split_to(Encoded::HEAD_BYTES + payload)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_is_encoded_in_place() {
+        for length in [0, 1, 127, 128, 300_000] {
+            let content = vec![7; length];
+            let mut buffer = BytesMut::zeroed(Encoded::FIELD_HEAD_BYTES);
+            buffer.put_slice(&content);
+            let encoded = Encoded::of_field(buffer, 1);
+            let mut expected = Encoded::with_capacity(0);
+            prost::encoding::bytes::encode(1, &content, expected.buffer());
+            assert_eq!(encoded.payload(), expected.payload());
+        }
+    }
+
+    #[test]
+    fn frames_are_the_messages_in_their_order() {
+        let mut frames = Frames::default();
+        for text in ["one", "", "three"] {
+            frames.push(|buffer| buffer.put_slice(text.as_bytes()));
+        }
+        assert_eq!((frames.len(), frames.bytes()), (3, 3 * Encoded::HEAD_BYTES + 8));
+        assert_eq!(frames.sizes().collect::<Vec<_>>(), [3, 0, 5]);
+        let mut messages: Vec<Encoded> = frames.into_messages().collect();
+        assert_eq!(
+            messages.iter().map(Encoded::payload).collect::<Vec<_>>(),
+            [&b"one"[..], b"", b"three"]
+        );
+        assert_eq!(messages[2].frame(), Some(&b"\0\0\0\0\x05three"[..]));
+    }
+}

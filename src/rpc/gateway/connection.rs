@@ -1,0 +1,55 @@
+//! The connection on which a request has arrived, and its limits.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::fair::Memory;
+use crate::rpc::call::Client;
+
+/// Space for names, numbers and braces in a JSON request, beyond the size of its message.
+const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
+
+/// The connection on which a request has arrived.
+pub struct Connection {
+    pub client: Rc<Client>,
+    /// The size of the largest message of a request.
+    pub message_bytes_max: usize,
+    /// The budget in which responses count until the connection has taken them.
+    pub memory: Arc<Memory>,
+    pub backlog: Rc<dyn Backlog>,
+}
+
+impl Connection {
+    /// A connection with one request at a time and unlimited memory, for tests.
+    #[must_use]
+    pub fn unlimited(client: Rc<Client>, message_bytes_max: usize) -> Self {
+        Self { client, message_bytes_max, memory: Arc::default(), backlog: Rc::new(OneAtATime) }
+    }
+}
+
+/// The size of the largest body, if the largest message has `message_bytes`. Base64 makes four bytes of three.
+#[must_use]
+pub fn body_bytes_max(message_bytes: usize) -> usize {
+    message_bytes / 3 * 4 + JSON_OVERHEAD_BYTES
+}
+
+/// The requests and responses that wait on a connection.
+pub trait Backlog {
+    /// Number of requests of the client's connection that have no response yet.
+    fn under_way(&self) -> usize;
+    /// Whether so many bytes are queued for the client's connection that a large response has to wait.
+    fn congested(&self) -> bool;
+}
+
+/// The backlog of HTTP/1.1, which reads a request after it has sent the last response.
+pub struct OneAtATime;
+
+impl Backlog for OneAtATime {
+    fn under_way(&self) -> usize {
+        1
+    }
+
+    fn congested(&self) -> bool {
+        false
+    }
+}

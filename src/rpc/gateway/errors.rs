@@ -1,0 +1,112 @@
+//! gRPC statuses as HTTP responses.
+//!
+//! The HTTP status is that of etcd 3.7. The body has the fields of all versions, so that clients of any version find
+//! theirs: etcd 3.6 and later write `code` and `message`. Older versions repeat the message as `error`, and in a stream
+//! they write `grpc_code`, `http_code` and `http_status`.
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde::Serialize;
+
+use crate::rpc::body::Body;
+use crate::rpc::responses::JSON;
+use crate::rpc::status::{Code, Status};
+
+/// The error of a response.
+#[derive(Serialize)]
+struct Refusal<'a> {
+    error: &'a str,
+    message: &'a str,
+    code: u32,
+}
+
+/// The error that ends a stream.
+#[derive(Serialize)]
+struct LastLine<'a> {
+    error: StreamError<'a>,
+}
+
+#[derive(Serialize)]
+struct StreamError<'a> {
+    grpc_code: u32,
+    http_code: u16,
+    message: &'a str,
+    http_status: &'a str,
+    code: u32,
+}
+
+/// The response of a call that failed.
+#[must_use]
+pub fn refuse(status: &Status) -> Response<Body> {
+    refusal(status).map(Body::Whole)
+}
+
+/// Like [`refuse`], with the bytes of the body.
+#[must_use]
+pub fn refusal(status: &Status) -> Response<Bytes> {
+    let error =
+        Refusal { error: &status.message, message: &status.message, code: status.code as u32 };
+    with_challenge(status, write(&error))
+}
+
+/// The response of a stream that failed before its first message.
+pub(super) fn refuse_stream(status: &Status) -> Response<Body> {
+    with_challenge(status, last_line(status)).map(Body::Whole)
+}
+
+/// The line that ends a stream with an error.
+#[must_use]
+pub fn last_line(status: &Status) -> Bytes {
+    let http = http_status(status.code);
+    let error = StreamError {
+        grpc_code: status.code as u32,
+        http_code: http.as_u16(),
+        message: &status.message,
+        http_status: http.canonical_reason().unwrap_or_default(),
+        code: status.code as u32,
+    };
+    let mut line = Vec::from(write(&LastLine { error }));
+    line.push(b'\n');
+    line.into()
+}
+
+fn write(error: &impl Serialize) -> Bytes {
+    serde_json::to_vec(error).expect("invariant: numbers and texts can be written").into()
+}
+
+fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
+    let mut response = response(http_status(status.code), body);
+    if status.code == Code::Unauthenticated
+        && let Ok(challenge) = HeaderValue::from_str(&status.message)
+    {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    response
+}
+
+/// The HTTP status for a gRPC code.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// A response with a JSON body.
+pub(super) fn response<B>(status: StatusCode, body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
+    response
+}

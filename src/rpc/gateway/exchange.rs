@@ -1,0 +1,454 @@
+//! One call of the gateway: the service writes its response at one end, and the HTTP response is read from the other.
+//!
+//! A service waits for a slow client: [`ReplyStream::poll_ready`] is not ready while [`WAITING_BYTES_MAX`] bytes are
+//! queued. When the client goes, [`ClientEnd`] is dropped, which cancels the call.
+//!
+//! A small message is converted at once, and is one piece of the response. A large one stays protobuf in the queue, and is
+//! converted as the client reads. So it is never in memory as JSON, and the calls that share its bytes keep sharing them.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use http::{Response, StatusCode};
+
+use super::connection::{Backlog, Connection};
+use super::errors::{self, response};
+use super::large::Writer;
+use super::messages::describe;
+use super::requests::Requests;
+use super::routes::Route;
+use crate::fair::{Held, Level, Memory, counted};
+use crate::rpc::body::{Body, Pieces};
+use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Streaming;
+use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+use crate::rpc::status::{Code, Status};
+
+/// Bytes that may be queued for a client before the service has to wait. Also the most that one piece converts.
+const WAITING_BYTES_MAX: usize = 64 * 1024;
+/// The largest response that is converted as a whole, with etcd's order of fields, while memory is plenty.
+const WHOLE_BYTES_MAX: usize = 1 << 20;
+/// The largest message of a stream that is converted as a whole. Some clients take each chunk of the body for a line.
+const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
+/// A message that is converted as a whole may take one in so many bytes of the memory budget.
+const WHOLE_PART_OF_BUDGET: usize = 32;
+
+/// The state of one call of the gateway, shared by the service's reply and the HTTP response.
+pub(super) struct Exchange {
+    route: &'static Route,
+    memory: Arc<Memory>,
+    state: RefCell<State>,
+}
+
+/// A part of the response that the client has not read.
+enum Waiting {
+    /// A whole message.
+    Json(Bytes),
+    /// A large message of so many bytes begins.
+    Begin(usize),
+    /// Protobuf bytes of that message.
+    Part(Bytes),
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+    /// Converts the large message that the client is reading.
+    writer: Option<Writer>,
+    end: Option<Status>,
+    has_left: bool,
+    /// Wakes the task of the HTTP response.
+    client: Option<Waker>,
+    /// Wakes the service.
+    service: Option<Waker>,
+}
+
+impl Exchange {
+    /// Both ends of a new call. `requests` is for methods that stream them.
+    pub(super) fn begin(
+        route: &'static Route,
+        requests: Option<Requests>,
+        connection: &Connection,
+    ) -> (GatewayReply, ClientEnd) {
+        let memory = Arc::clone(&connection.memory);
+        let exchange = Rc::new(Self { route, memory, state: RefCell::default() });
+        let sender = Sender { exchange: Rc::clone(&exchange) };
+        let (backlog, connection) = (Rc::clone(&connection.backlog), connection.client.connection);
+        (GatewayReply { sender, requests, connection, backlog }, ClientEnd { exchange })
+    }
+
+    /// Whether a message of this size is converted as a whole.
+    fn is_small(&self, bytes: usize) -> bool {
+        let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
+        let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_PART_OF_BUDGET);
+        bytes <= WAITING_BYTES_MAX || (bytes <= bytes_max && self.memory.level() == Level::Plenty)
+    }
+
+    /// The text before and after each message.
+    fn envelope(&self) -> (&'static [u8], &'static [u8]) {
+        if self.is_stream() { (b"{\"result\":", b"}\n") } else { (b"", b"") }
+    }
+
+    /// Converts a whole message.
+    fn convert(&self, message: Bytes) -> Result<Bytes, Status> {
+        let (before, after) = self.envelope();
+        // Base64 has four bytes for three.
+        let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
+        json.extend_from_slice(before);
+        if (self.route.codec.write)(message.clone(), &mut json).is_err() {
+            // prost does not decode the response to a transaction that nests deeply.
+            json.truncate(before.len());
+            self.writer(message.len()).write(&message, &mut json)?;
+        }
+        json.extend_from_slice(after);
+        Ok(counted(&self.memory, json.into()))
+    }
+
+    fn writer(&self, message_bytes: usize) -> Writer {
+        Writer::new(describe(self.route.method).output(), message_bytes)
+    }
+
+    /// Converts the next part of the large message.
+    fn convert_part(&self, state: &mut State, part: &[u8]) -> Result<Bytes, Status> {
+        let Some(writer) = &mut state.writer else { return Ok(Bytes::new()) };
+        let (before, after) = self.envelope();
+        let mut json = Vec::with_capacity(256 + part.len() / 3 * 4);
+        if !writer.has_begun() {
+            json.extend_from_slice(before);
+        }
+        writer.write(part, &mut json)?;
+        if writer.has_ended() {
+            json.extend_from_slice(after);
+            state.writer = None;
+        }
+        Ok(counted(&self.memory, json.into()))
+    }
+
+    /// Ready once the client has gone.
+    fn poll_cancelled(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.borrow_mut();
+        if state.has_left {
+            return Poll::Ready(());
+        }
+        state.wake_service_later(context);
+        Poll::Pending
+    }
+
+    fn is_stream(&self) -> bool {
+        self.route.method.streaming() != Streaming::Unary
+    }
+}
+
+/// The service's end. Dropping it ends the call with an internal error, unless it has ended.
+struct Sender {
+    exchange: Rc<Exchange>,
+}
+
+impl Sender {
+    fn send(&self, message: Bytes) {
+        if self.exchange.is_small(message.len()) {
+            return self.send_whole(message);
+        }
+        self.queue(Waiting::Begin(message.len()));
+        self.queue(Waiting::Part(counted(&self.exchange.memory, message)));
+    }
+
+    fn send_whole(&self, message: Bytes) {
+        match self.exchange.convert(message) {
+            Ok(json) => self.queue(Waiting::Json(json)),
+            Err(status) => self.end(status),
+        }
+    }
+
+    fn queue(&self, waiting: Waiting) {
+        let mut state = self.exchange.state.borrow_mut();
+        if state.end.is_none() && !state.has_left {
+            if let Waiting::Json(bytes) | Waiting::Part(bytes) = &waiting {
+                state.waiting_bytes += bytes.len();
+            }
+            state.waiting.push_back(waiting);
+            state.wake_client();
+        }
+    }
+
+    fn end(&self, status: Status) {
+        let mut state = self.exchange.state.borrow_mut();
+        if state.end.is_none() {
+            state.end = Some(status);
+            state.wake_client();
+        }
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.end(Status::new(Code::Internal, "the server dropped the call"));
+    }
+}
+
+impl State {
+    fn wake_client(&mut self) {
+        if let Some(waker) = self.client.take() {
+            waker.wake();
+        }
+    }
+
+    fn wake_service_later(&mut self, context: &Context<'_>) {
+        if !self.service.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            self.service = Some(context.waker().clone());
+        }
+    }
+}
+
+pub(super) struct GatewayReply {
+    sender: Sender,
+    requests: Option<Requests>,
+    connection: u64,
+    backlog: Rc<dyn Backlog>,
+}
+
+impl Respond for GatewayReply {
+    fn under_way(&self) -> usize {
+        self.backlog.under_way()
+    }
+
+    fn unary(self: Box<Self>, message: Encoded) {
+        self.sender.send(message.into_payload());
+        self.sender.end(Status::OK);
+    }
+
+    fn fail(self: Box<Self>, status: Status) {
+        self.sender.end(status);
+    }
+
+    fn proven(&self) -> Option<&Proven> {
+        None
+    }
+
+    fn record(&mut self, _: Event<'_>) {}
+}
+
+impl Reply for GatewayReply {
+    fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
+        let Self { sender, requests, .. } = *self;
+        Box::new(GatewayStream { sender, requests, collected: None })
+    }
+
+    fn cancelled(&self) -> bool {
+        self.sender.exchange.state.borrow().has_left
+    }
+
+    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.sender.exchange.poll_cancelled(context)
+    }
+
+    fn congested(&self) -> bool {
+        self.backlog.congested()
+    }
+
+    fn connection(&self) -> u64 {
+        self.connection
+    }
+}
+
+/// Several messages, or the parts of a large one.
+struct GatewayStream {
+    sender: Sender,
+    requests: Option<Requests>,
+    /// A small message whose parts are arriving.
+    collected: Option<Collected>,
+}
+
+struct Collected {
+    bytes: BytesMut,
+    missing: usize,
+    _held: Held,
+}
+
+impl GatewayStream {
+    fn state(&self) -> RefMut<'_, State> {
+        self.sender.exchange.state.borrow_mut()
+    }
+}
+
+impl ReplyStream for GatewayStream {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
+        let mut state = self.state();
+        if state.has_left || state.end.is_some() {
+            return Poll::Ready(Err(Cancelled));
+        }
+        if state.waiting_bytes < WAITING_BYTES_MAX {
+            return Poll::Ready(Ok(()));
+        }
+        state.wake_service_later(context);
+        Poll::Pending
+    }
+
+    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.sender.exchange.poll_cancelled(context)
+    }
+
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        // Wakes a service that waits for a request when the client goes.
+        if self.poll_cancelled(context).is_ready() {
+            return Poll::Ready(None);
+        }
+        match &mut self.requests {
+            Some(requests) => requests.poll_next(context),
+            None => Poll::Ready(None),
+        }
+    }
+
+    fn send(&mut self, message: Encoded) {
+        self.sender.send(message.into_payload());
+    }
+
+    fn begin_message(&mut self, bytes: u32) {
+        let (exchange, missing) = (&self.sender.exchange, bytes as usize);
+        if !exchange.is_small(missing) {
+            return self.sender.queue(Waiting::Begin(missing));
+        }
+        let mut held = Held::until_the_end(Arc::clone(&exchange.memory));
+        held.set(missing);
+        self.collected =
+            Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
+    }
+
+    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+        self.poll_ready(context).map_ok(|()| WAITING_BYTES_MAX)
+    }
+
+    fn send_part(&mut self, part: Bytes) {
+        let Some(collected) = &mut self.collected else {
+            return self.sender.queue(Waiting::Part(part));
+        };
+        collected.bytes.extend_from_slice(&part);
+        collected.missing = collected.missing.saturating_sub(part.len());
+        if let Some(collected) = self.collected.take_if(|collected| collected.missing == 0) {
+            self.sender.send_whole(collected.bytes.freeze());
+        }
+    }
+
+    fn finish(self: Box<Self>, status: Status) {
+        self.sender.end(status);
+    }
+}
+
+/// The client's end.
+pub(super) struct ClientEnd {
+    exchange: Rc<Exchange>,
+}
+
+impl ClientEnd {
+    /// The next piece of JSON. A status ends the response.
+    fn poll_next(&self, context: &Context<'_>) -> Poll<Result<Bytes, Status>> {
+        let mut state = self.exchange.state.borrow_mut();
+        while let Some(waiting) = state.waiting.pop_front() {
+            let (bytes, piece) = match waiting {
+                Waiting::Json(json) => (json.len(), json),
+                Waiting::Begin(bytes) => {
+                    state.writer = Some(self.exchange.writer(bytes));
+                    continue;
+                }
+                Waiting::Part(mut rest) => {
+                    let part = rest.split_to(rest.len().min(WAITING_BYTES_MAX));
+                    if !rest.is_empty() {
+                        state.waiting.push_front(Waiting::Part(rest));
+                    }
+                    (part.len(), self.exchange.convert_part(&mut state, &part)?)
+                }
+            };
+            state.waiting_bytes -= bytes;
+            if state.waiting_bytes < WAITING_BYTES_MAX
+                && let Some(waker) = state.service.take()
+            {
+                waker.wake();
+            }
+            if !piece.is_empty() {
+                return Poll::Ready(Ok(piece));
+            }
+        }
+        if let Some(end) = &state.end {
+            return Poll::Ready(Err(end.clone()));
+        }
+        if !state.client.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            state.client = Some(context.waker().clone());
+        }
+        Poll::Pending
+    }
+
+    /// Whether the client has read a part of a message.
+    fn is_in_message(&self) -> bool {
+        self.exchange.state.borrow().writer.as_ref().is_some_and(Writer::has_begun)
+    }
+
+    /// Waits for the first message, which decides the HTTP status.
+    pub(super) async fn into_response(self) -> Response<Body> {
+        let first = poll_fn(|context| self.poll_next(context)).await;
+        let is_stream = self.exchange.is_stream();
+        let is_in_parts = self.is_in_message();
+        match first {
+            Ok(first) if is_stream || is_in_parts => {
+                let rest = Rest { first: Some(first), client: Some(self), is_cut_off: false };
+                response(StatusCode::OK, Body::Pieces(Box::new(rest)))
+            }
+            Ok(json) => response(StatusCode::OK, Body::Whole(json)),
+            Err(status) if status.code == Code::Ok => {
+                response(StatusCode::OK, Body::Whole(Bytes::new()))
+            }
+            Err(status) if is_stream => errors::refuse_stream(&status),
+            Err(status) => errors::refuse(&status),
+        }
+    }
+}
+
+impl Drop for ClientEnd {
+    fn drop(&mut self) {
+        let mut state = self.exchange.state.borrow_mut();
+        state.has_left = true;
+        let service = state.service.take();
+        // The service may use the call when it is woken.
+        drop(state);
+        if let Some(service) = service {
+            service.wake();
+        }
+    }
+}
+
+/// The body of a stream, or of a large message.
+struct Rest {
+    first: Option<Bytes>,
+    /// `None` once it has ended.
+    client: Option<ClientEnd>,
+    is_cut_off: bool,
+}
+
+impl Pieces for Rest {
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if let Some(first) = self.first.take() {
+            return Poll::Ready(Some(first));
+        }
+        let Some(client) = &self.client else { return Poll::Ready(None) };
+        match std::task::ready!(client.poll_next(context)) {
+            Ok(piece) => Poll::Ready(Some(piece)),
+            Err(status) => {
+                // An error cannot be sent inside a JSON text.
+                self.is_cut_off = client.is_in_message();
+                let has_last_line =
+                    status.code != Code::Ok && client.exchange.is_stream() && !self.is_cut_off;
+                self.client = None;
+                Poll::Ready(has_last_line.then(|| errors::last_line(&status)))
+            }
+        }
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+}

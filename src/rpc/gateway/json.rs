@@ -1,0 +1,93 @@
+//! Converts between JSON and protobuf messages.
+//!
+//! `pbjson` generates a fast conversion for each message (`proto/build.rs`). It rejects some forms that etcd accepts:
+//! `null` for a default value, integers written as fractions (`5.0`, `1e3`), enumeration numbers without a name, loose
+//! base64. Such requests are read again by `prost-reflect`, which accepts them, and whose errors name the expected
+//! type. If it also rejects a request, `lenient` rewrites the request for a third attempt.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use urd_proto::etcdserverpb::StatusResponse;
+
+use super::messages::{describe, read, read_again};
+use crate::rpc::Method;
+use crate::rpc::body::check_json_values;
+use crate::rpc::status::{Code, Status};
+
+/// Converts the JSON of one kind of message.
+type Read = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;
+
+/// The conversions of a method's messages.
+pub(super) struct Codec {
+    /// Converts a request.
+    read: Read,
+    /// Converts a response, and appends the JSON.
+    pub(super) write: fn(Bytes, &mut Vec<u8>) -> Result<(), Status>,
+}
+
+pub(super) const fn codec<Request, Response>() -> Codec
+where
+    Request: Message + Default + DeserializeOwned,
+    Response: Message + Default + Serialize + Any,
+{
+    Codec { read: read::<Request>, write: write::<Response> }
+}
+
+impl Codec {
+    /// Reads the JSON of a request. As in etcd, an empty body is an empty message, and the text after the first value
+    /// is ignored.
+    pub(super) fn read_message(
+        &self,
+        method: Method,
+        json: &[u8],
+        message_bytes_max: usize,
+    ) -> Result<Bytes, Status> {
+        if json.iter().all(u8::is_ascii_whitespace) {
+            return Ok(Bytes::new());
+        }
+        // These are the other requests with lists.
+        if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
+            check_json_values(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
+        }
+        let message = match method {
+            Method::Txn => super::txn::read(json),
+            _ => (self.read)(json)
+                .or_else(|error| read_again(describe(method).input(), json, error))
+                .map_err(|error| error.to_string()),
+        };
+        let message = message.map_err(|error| {
+            let (service, method) = method.names();
+            let text = format!("the request is no valid JSON for {service}/{method}: {error}");
+            Status::new(Code::InvalidArgument, text)
+        })?;
+        if message.len() > message_bytes_max {
+            return Err(too_large(message.len(), message_bytes_max));
+        }
+        Ok(message.into())
+    }
+}
+
+/// The error for a request that is too large for the service, as gRPC words it.
+pub(super) fn too_large(bytes: usize, bytes_max: usize) -> Status {
+    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+    Status::new(Code::ResourceExhausted, text)
+}
+
+fn write<M: Message + Default + Serialize + Any>(
+    message: Bytes,
+    json: &mut Vec<u8>,
+) -> Result<(), Status> {
+    let mut message = M::decode(message).map_err(|error| {
+        Status::new(Code::Internal, format!("grpc: error unmarshalling response: {error}"))
+    })?;
+    // etcd does not have this field. Its gRPC clients ignore it, but its JSON clients would see it.
+    if let Some(status) = (&mut message as &mut dyn Any).downcast_mut::<StatusResponse>() {
+        status.urd_cluster_version = 0;
+    }
+    serde_json::to_writer(json, &message)
+        .map_err(|error| Status::new(Code::Internal, format!("cannot write the response: {error}")))
+}

@@ -1,0 +1,242 @@
+//! Converts a response to JSON while it is sent.
+//!
+//! The message comes in parts that may end anywhere, and only a few bytes are kept between two parts: even a long value is
+//! converted as it arrives. The fields keep the order of the message, in which the items of a list must be neighbours.
+//! Responses have no maps, no packed lists and no floating-point numbers.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+
+use crate::rpc::status::{Code, Status};
+
+/// The longest key and length of a field.
+const HEAD_BYTES_MAX: usize = 20;
+
+/// Converts one encoded response to JSON, part by part.
+pub(super) struct Writer {
+    /// The messages that have begun and not ended, the outermost first.
+    open: Vec<Object>,
+    /// Bytes of the message that are converted.
+    at: usize,
+    /// The bytes after those: an incomplete field, or less than base64 encodes at once.
+    rest: Vec<u8>,
+    /// Where the field of bytes ends that is being converted.
+    bytes_end: Option<usize>,
+    has_begun: bool,
+}
+
+struct Object {
+    message: MessageDescriptor,
+    /// Where it ends in the whole message.
+    end: usize,
+    /// The number of the last field that was written, and whether that is a list.
+    last: Option<(u32, bool)>,
+}
+
+struct Malformed;
+
+impl Writer {
+    /// A writer for an encoded message of `bytes` bytes.
+    pub(super) fn new(message: MessageDescriptor, bytes: usize) -> Self {
+        let open = vec![Object { message, end: bytes, last: None }];
+        Self { open, at: 0, rest: Vec::new(), bytes_end: None, has_begun: false }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Appends the JSON for the next part of the message.
+    pub(super) fn write(&mut self, part: &[u8], json: &mut Vec<u8>) -> Result<(), Status> {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            json.push(b'{');
+        }
+        let joined = [&self.rest[..], part].concat();
+        let mut input = &joined[..];
+        let malformed = |Malformed| Status::new(Code::Internal, "the response is malformed");
+        while let Some(taken) = self.step(input, json).map_err(malformed)? {
+            self.at += taken;
+            input = &input[taken..];
+        }
+        self.rest = input.to_vec();
+        Ok(())
+    }
+
+    /// Converts what comes next, and returns its bytes. `None` if that needs more input, and at the end.
+    fn step(&mut self, input: &[u8], json: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
+        if let Some(end) = self.bytes_end {
+            return Ok(self.write_bytes(input, end - self.at, json));
+        }
+        let Some(object) = self.open.last_mut() else { return Ok(None) };
+        if self.at == object.end {
+            object.end_list(json);
+            json.push(b'}');
+            self.open.pop();
+            return Ok(Some(0));
+        }
+        let mut content = input;
+        let head = decode_key(&mut content).and_then(|key| Ok((key, decode_varint(&mut content)?)));
+        let Ok(((number, wire_type), value)) = head else {
+            return if input.len() < HEAD_BYTES_MAX { Ok(None) } else { Err(Malformed) };
+        };
+        let head_bytes = input.len() - content.len();
+        let length = match wire_type {
+            WireType::Varint => 0,
+            WireType::LengthDelimited => usize::try_from(value).map_err(|_| Malformed)?,
+            _ => return Err(Malformed),
+        };
+        let end = (self.at + head_bytes).checked_add(length).filter(|end| *end <= object.end);
+        let end = end.ok_or(Malformed)?;
+        // A newer etcd behind the proxy may send unknown fields.
+        let Some(field) = object.message.get_field(number) else {
+            return Ok((content.len() >= length).then_some(head_bytes + length));
+        };
+        match field.kind() {
+            Kind::Message(message) => {
+                object.begin_value(&field, json);
+                json.push(b'{');
+                self.open.push(Object { message, end, last: None });
+            }
+            // Default values are left out.
+            _ if value == 0 && !field.is_list() => {}
+            Kind::Bytes => {
+                object.begin_value(&field, json);
+                json.push(b'"');
+                self.bytes_end = Some(end);
+            }
+            Kind::String => {
+                let Some(text) = content.get(..length) else { return Ok(None) };
+                object.begin_value(&field, json);
+                let text = String::from_utf8_lossy(text);
+                serde_json::to_writer(json, &text).map_err(|_| Malformed)?;
+                return Ok(Some(head_bytes + length));
+            }
+            kind => {
+                object.begin_value(&field, json);
+                write_number(&kind, value, json).map_err(|_| Malformed)?;
+            }
+        }
+        Ok(Some(head_bytes))
+    }
+
+    /// Converts some of the `missing` bytes of a field.
+    fn write_bytes(&mut self, input: &[u8], missing: usize, json: &mut Vec<u8>) -> Option<usize> {
+        let is_last = input.len() >= missing;
+        let taken = if is_last { missing } else { input.len() / 3 * 3 };
+        json.extend_from_slice(STANDARD.encode(&input[..taken]).as_bytes());
+        if is_last {
+            json.push(b'"');
+            self.bytes_end = None;
+        }
+        (is_last || taken > 0).then_some(taken)
+    }
+}
+
+impl Object {
+    /// Writes what comes before a value of this field.
+    fn begin_value(&mut self, field: &FieldDescriptor, json: &mut Vec<u8>) {
+        let now = (field.number(), field.is_list());
+        if field.is_list() && self.last == Some(now) {
+            return json.push(b',');
+        }
+        self.end_list(json);
+        if self.last.replace(now).is_some() {
+            json.push(b',');
+        }
+        json.push(b'"');
+        json.extend_from_slice(field.name().as_bytes());
+        json.extend_from_slice(if field.is_list() { b"\":[" } else { b"\":" });
+    }
+
+    fn end_list(&self, json: &mut Vec<u8>) {
+        if let Some((_, true)) = self.last {
+            json.push(b']');
+        }
+    }
+}
+
+/// Writes a varint. Numbers of 64 bits are strings in JSON.
+fn write_number(kind: &Kind, value: u64, json: &mut Vec<u8>) -> std::io::Result<()> {
+    use std::io::Write;
+    match kind {
+        Kind::Bool => write!(json, "{}", value != 0),
+        Kind::Int64 => write!(json, "\"{}\"", value.cast_signed()),
+        Kind::Uint64 => write!(json, "\"{value}\""),
+        Kind::Enum(values) => match values.get_value(value as i32) {
+            Some(known) => write!(json, "\"{}\"", known.name()),
+            None => write!(json, "{}", value as i32),
+        },
+        _ => write!(json, "{}", value.cast_signed()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use serde::Serialize;
+    use urd_proto::etcdserverpb as pb;
+    use urd_proto::etcdserverpb::response_op::Response;
+    use urd_proto::mvccpb::{Event, KeyValue};
+    use urd_proto::txn::Nesting;
+
+    use super::*;
+    use crate::rpc::Method;
+    use crate::rpc::gateway::messages::describe;
+
+    fn assert_same_json(method: Method, response: &(impl Message + Serialize)) {
+        let message = response.encode_to_vec();
+        for size in [1, 2, 3, 7, 100, message.len()] {
+            let (mut writer, mut json) =
+                (Writer::new(describe(method).output(), message.len()), Vec::new());
+            for part in message.chunks(size) {
+                assert!(!writer.has_ended() && writer.rest.len() < HEAD_BYTES_MAX);
+                writer.write(part, &mut json).unwrap();
+            }
+            assert!(writer.has_ended());
+            assert_eq!(String::from_utf8(json).unwrap(), serde_json::to_string(response).unwrap());
+        }
+    }
+
+    #[test]
+    fn parts_of_any_size_make_the_json_of_the_generated_conversion() {
+        let kv = |key: &'static str| KeyValue {
+            key: key.into(),
+            value: vec![0xfb; 200 + key.len()].into(),
+            version: 1,
+            lease: -7,
+            ..KeyValue::default()
+        };
+        let header = Some(pb::ResponseHeader { cluster_id: u64::MAX, ..Default::default() });
+        let kvs = vec![kv("a"), kv(""), KeyValue::default(), kv("cd")];
+        let range = pb::RangeResponse { header, kvs, more: true, count: 3 };
+        assert_same_json(Method::Range, &range);
+
+        let range = pb::ResponseOp { response: Some(Response::ResponseRange(range)) };
+        let inner = pb::TxnResponse { header, succeeded: true, responses: vec![range.clone()] };
+        let responses = vec![inner.into_op(), pb::TxnResponse::default().into_op(), range];
+        assert_same_json(Method::Txn, &pb::TxnResponse { header, succeeded: false, responses });
+
+        let event = Event { r#type: 1, kv: Some(kv("a")), prev_kv: Some(kv("a")) };
+        let (events, cancel_reason) = (vec![event; 2], "\"why\"\n".to_owned());
+        let watch = pb::WatchResponse { watch_id: -1, cancel_reason, events, ..Default::default() };
+        assert_same_json(Method::Watch, &watch);
+
+        let keys = vec!["a".into(), "".into()];
+        let lease = pb::LeaseTimeToLiveResponse { id: 5, keys, ..Default::default() };
+        assert_same_json(Method::LeaseTimeToLive, &lease);
+    }
+
+    #[test]
+    fn a_malformed_message_is_an_error() {
+        for message in [&[0xff; 30][..], b"\x12\x05\x0a\x09key"] {
+            let mut writer = Writer::new(describe(Method::Range).output(), message.len());
+            assert!(writer.write(message, &mut Vec::new()).is_err());
+        }
+    }
+}

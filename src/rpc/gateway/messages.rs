@@ -1,0 +1,72 @@
+//! Converts the JSON of one message to protobuf, and describes the messages of each method.
+
+use std::sync::LazyLock;
+
+use prost::Message;
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::lenient;
+use crate::rpc::Method;
+use crate::rpc::body::check_json_values;
+
+/// Descriptions of all messages and methods.
+pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET)
+        .expect("invariant: the descriptors were compiled with the messages")
+});
+
+/// Converts the JSON of a message inside a request. `name` is the full name of `M`.
+pub(super) fn read_inner<M: Message + DeserializeOwned>(
+    name: &str,
+    json: &[u8],
+) -> Result<Vec<u8>, serde_json::Error> {
+    read::<M>(json).or_else(|error| {
+        let message = DESCRIPTORS.get_message_by_name(name);
+        read_again(message.expect("invariant: all messages are described"), json, error)
+    })
+}
+
+/// Reads JSON that `pbjson` has rejected with `error`.
+#[cold]
+pub(super) fn read_again(
+    message: MessageDescriptor,
+    json: &[u8],
+    error: serde_json::Error,
+) -> Result<Vec<u8>, serde_json::Error> {
+    // `prost-reflect` would use the last value.
+    if error.to_string().starts_with("duplicate field") {
+        return Err(error);
+    }
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let parser = || serde_json::Deserializer::from_slice(json);
+    let read = DynamicMessage::deserialize_with_options(message.clone(), &mut parser(), &options);
+    let read = read.or_else(|error| {
+        let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser()));
+        let Some(Ok(mut value)) = value else { return Err(error) };
+        lenient::normalize(&message, &mut value);
+        // Only the first error has a place in the text.
+        DynamicMessage::deserialize_with_options(message, value, &options).map_err(|_| error)
+    });
+    Ok(read?.encode_to_vec())
+}
+
+pub(super) fn read<M: Message + DeserializeOwned>(
+    json: &[u8],
+) -> Result<Vec<u8>, serde_json::Error> {
+    let mut deserializer = serde_json::Deserializer::from_slice(json);
+    Ok(M::deserialize(&mut deserializer)?.encode_to_vec())
+}
+
+/// The description of a method and its messages.
+pub(super) fn describe(method: Method) -> MethodDescriptor {
+    let (service, name) = method.names();
+    let service = DESCRIPTORS.get_service_by_name(service);
+    service
+        .and_then(|service| service.methods().find(|method| method.name() == name))
+        .expect("invariant: all methods are described")
+}

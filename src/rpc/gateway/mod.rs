@@ -1,0 +1,174 @@
+//! etcd's JSON gateway: the v3 API for clients that speak HTTP and JSON.
+//!
+//! Like gRPC over HTTP/2, it is a codec: it turns an HTTP request into a [`Call`], and the response into JSON.
+//!
+//! - `routes` has the path, the method and the messages of each route, `json` and `messages` convert the messages, and
+//!   `txn` the requests of transactions.
+//! - `requests` cuts the body of a stream's request into its messages.
+//! - `exchange` is between a service, which writes the response, and the HTTP response. `large` converts large
+//!   responses while they are sent.
+//! - `errors` has the HTTP status and the body for each gRPC status.
+//!
+//! Paths, forms and headers are those of etcd 3.7.1. `/v3beta/` and `/v3alpha/`, which etcd's older versions serve,
+//! mean `/v3/`. If a message of a stream is not valid JSON, etcd ends the stream silently. This gateway sends the
+//! error.
+
+mod connection;
+mod errors;
+mod exchange;
+mod json;
+mod large;
+mod lenient;
+mod messages;
+mod requests;
+mod routes;
+mod txn;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
+
+use self::exchange::{ClientEnd, Exchange};
+use self::requests::Requests;
+use self::routes::Route;
+use super::body::Body;
+use super::call::{Call, Client, Credentials};
+use super::cors::Origins;
+use super::reply::Reply;
+use super::status::{Code, Status};
+use super::trace_parent::TraceParent;
+use crate::auth::Secret;
+
+pub use self::connection::{Backlog, Connection, OneAtATime, body_bytes_max};
+pub use self::errors::{last_line, refusal, refuse};
+
+/// The beginnings of the gateway's paths.
+const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+
+/// Settings from the service.
+pub struct Settings<'a> {
+    /// Origins that browsers may use the gateway from.
+    pub origins: &'a Origins,
+    /// Whether authentication is enabled for the v3 API.
+    pub is_auth_enabled: bool,
+}
+
+/// Whether a request is for the gateway. `OPTIONS` is not: plain HTTP answers it.
+#[must_use]
+pub fn is_ours(method: &HttpMethod, path: &str) -> bool {
+    relative(path).is_some() && method != HttpMethod::OPTIONS
+}
+
+/// Whether the body at `path` is a stream of requests, which may go on while the gateway answers.
+#[must_use]
+pub fn streams_requests(path: &str) -> bool {
+    find(path).is_some_and(|route| route.method.streams_requests())
+}
+
+/// The path after the prefix. `None` for other services' paths, and for paths that are redirected.
+fn relative(path: &str) -> Option<&str> {
+    let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
+    let is_clean = !path.contains("//") && !path.contains("/.");
+    is_clean.then_some(relative)
+}
+
+fn find(path: &str) -> Option<&'static Route> {
+    routes::find(relative(path)?)
+}
+
+/// Answers a request that [`is_ours`]. `call` starts the call.
+///
+/// Dropping the future, or the body that it returns, cancels the call. The caller adds the fields for the request's
+/// origin.
+pub async fn serve(
+    settings: &Settings<'_>,
+    connection: &Connection,
+    request: Request<Body>,
+    call: impl FnOnce(Call),
+) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    if settings.is_auth_enabled && connection.client.common_name.is_some() {
+        return names_are_ignored();
+    }
+    match begin(&parts, body, connection) {
+        Ok((made, response)) => {
+            call(made);
+            response.into_response().await
+        }
+        Err(status) => refuse(&status),
+    }
+}
+
+/// Turns a request into a call.
+fn begin(
+    parts: &http::request::Parts,
+    body: Body,
+    connection: &Connection,
+) -> Result<(Call, ClientEnd), Status> {
+    let (client, message_bytes_max) = (&connection.client, connection.message_bytes_max);
+    let route = find(parts.uri.path()).ok_or(Status::new(Code::NotFound, "Not Found"))?;
+    if parts.method != HttpMethod::POST {
+        return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
+    }
+    let (message, requests) = match body {
+        body if route.method.streams_requests() => {
+            (Bytes::new(), Some(Requests::new(route, body, connection)))
+        }
+        Body::Whole(body) => {
+            (route.codec.read_message(route.method, &body, message_bytes_max)?, None)
+        }
+        Body::Pieces(_) => {
+            return Err(Status::new(Code::Internal, "the request body has not been read"));
+        }
+    };
+    let (reply, response) = Exchange::begin(route, requests, connection);
+    let call = Call {
+        method: route.method,
+        needs_leader: metadata(&parts.headers, "hasleader")
+            .is_some_and(|value| value.as_bytes() == b"true"),
+        credentials: credentials(&parts.headers, client),
+        parent: metadata(&parts.headers, "traceparent")
+            .and_then(|value| TraceParent::parse(value.as_bytes())),
+        message,
+        reply: Box::new(reply) as Box<dyn Reply>,
+    };
+    Ok((call, response))
+}
+
+/// The value of gRPC metadata, which HTTP clients send with a prefix.
+fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
+    let mut fields = headers.iter();
+    let is_it = |field: &str| field.strip_prefix("grpc-metadata-") == Some(name);
+    fields.find_map(|(field, value)| is_it(field.as_str()).then_some(value))
+}
+
+/// The token, from the same fields as in etcd. There the gateway is a separate client, so its clients' certificates
+/// prove no user.
+fn credentials(headers: &HeaderMap, client: &Rc<Client>) -> Credentials {
+    let token = metadata(headers, "token")
+        .or_else(|| headers.get(header::AUTHORIZATION))
+        .or_else(|| metadata(headers, "authorization"));
+    let client = match client.common_name {
+        Some(_) => Rc::new(Client { common_name: None, ..(**client).clone() }),
+        None => Rc::clone(client),
+    };
+    Credentials {
+        token: token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes()))),
+        client,
+    }
+}
+
+/// Rejects a client whose certificate names a user, since the gateway ignores that user.
+fn names_are_ignored() -> Response<Body> {
+    let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+    let mut response = Response::new(Body::Whole(Bytes::from_static(text.as_bytes())));
+    *response.status_mut() = StatusCode::BAD_REQUEST;
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+//! The requests of a stream: JSON objects in an HTTP body, one after another, with or without space between them.
+//!
+//! Each object is read as soon as it is complete, while the rest of the body is still arriving.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use urd_base::error::Unavailable;
+
+use super::connection::{Connection, body_bytes_max};
+use super::json::too_large;
+use super::routes::Route;
+use crate::fair::{Held, Level, Memory};
+use crate::rpc::body::Body;
+use crate::rpc::status::Status;
+
+/// Bytes of an incomplete request that a stream may hold while memory is scarce.
+const SCARCE_BYTES_MAX: usize = 256 * 1024;
+
+/// Splits an HTTP body into the JSON objects of a request stream.
+pub(super) struct Requests {
+    route: &'static Route,
+    /// `None` once it has ended.
+    body: Option<Body>,
+    unread: BytesMut,
+    /// Counts `unread`.
+    held: Held,
+    memory: Arc<Memory>,
+    scanner: Scanner,
+    message_bytes_max: usize,
+}
+
+impl Requests {
+    pub(super) fn new(route: &'static Route, body: Body, connection: &Connection) -> Self {
+        Self {
+            route,
+            body: Some(body),
+            unread: BytesMut::new(),
+            scanner: Scanner::default(),
+            held: Held::new(Arc::clone(&connection.memory)),
+            memory: Arc::clone(&connection.memory),
+            message_bytes_max: connection.message_bytes_max,
+        }
+    }
+
+    /// The next request's message. `None` after the last one, and after an error.
+    pub(super) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Status>>> {
+        loop {
+            if let Some(object) = self.scanner.next(&mut self.unread) {
+                if object.len() > self.unread.len() {
+                    // Frees the object's memory: streams are long, and mostly silent.
+                    self.unread = self.unread[..].into();
+                }
+                self.held.set(self.unread.len());
+                return Poll::Ready(Some(self.read(&object)));
+            }
+            self.held.set(self.unread.len());
+            if self.unread.len() > SCARCE_BYTES_MAX && self.memory.level() == Level::Scarce {
+                self.memory.count_refused();
+                self.end();
+                return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));
+            }
+            let bytes_max = body_bytes_max(self.message_bytes_max);
+            if self.unread.len() > bytes_max {
+                let status = too_large(self.unread.len(), bytes_max);
+                self.end();
+                return Poll::Ready(Some(Err(status)));
+            }
+            let piece = match &mut self.body {
+                None => return Poll::Ready(None),
+                Some(Body::Pieces(pieces)) => ready!(pieces.poll_piece(context)),
+                Some(Body::Whole(bytes)) if bytes.is_empty() => None,
+                Some(Body::Whole(bytes)) => Some(std::mem::take(bytes)),
+            };
+            match piece {
+                Some(piece) => self.unread.extend_from_slice(&piece),
+                None => {
+                    self.body = None;
+                    if !self.unread.is_empty() {
+                        // The last object is incomplete. The error says where.
+                        let rest = self.unread.split();
+                        return Poll::Ready(Some(self.read(&rest)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn read(&mut self, json: &[u8]) -> Result<Bytes, Status> {
+        let message =
+            self.route.codec.read_message(self.route.method, json, self.message_bytes_max);
+        if message.is_err() {
+            self.end();
+        }
+        message
+    }
+
+    fn end(&mut self) {
+        self.body = None;
+        self.unread = BytesMut::new();
+        self.held.set(0);
+    }
+}
+
+/// Finds the end of each object.
+#[derive(Default)]
+struct Scanner {
+    /// Bytes of the object that were scanned.
+    at: usize,
+    /// Open objects and lists.
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Scanner {
+    /// Takes the next object if it is complete. Takes all bytes if they are not an object, for the error.
+    fn next(&mut self, bytes: &mut BytesMut) -> Option<BytesMut> {
+        if self.at == 0 {
+            bytes.advance(bytes.iter().take_while(|byte| byte.is_ascii_whitespace()).count());
+            if *bytes.first()? != b'{' {
+                return Some(bytes.split());
+            }
+        }
+        while let Some(&byte) = bytes.get(self.at) {
+            self.at += 1;
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' if self.is_in_string => self.is_escaped = true,
+                b'"' => self.is_in_string = !self.is_in_string,
+                _ if self.is_in_string => {}
+                b'{' | b'[' => self.depth += 1,
+                b'}' | b']' => {
+                    self.depth -= 1;
+                    if self.depth == 0 {
+                        return Some(bytes.split_to(std::mem::take(&mut self.at)));
+                    }
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cut(pieces: &[&str]) -> Vec<String> {
+        let (mut scanner, mut bytes, mut found) = (Scanner::default(), BytesMut::new(), Vec::new());
+        for piece in pieces {
+            bytes.extend_from_slice(piece.as_bytes());
+            while let Some(object) = scanner.next(&mut bytes) {
+                found.push(String::from_utf8(object.to_vec()).unwrap());
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn finds_objects_across_pieces() {
+        let text = r#" {"a":"}\"{","b":[{},{"c":"\\"}]}{} {"d":1}  {"e""#;
+        let objects = [r#"{"a":"}\"{","b":[{},{"c":"\\"}]}"#, "{}", r#"{"d":1}"#];
+        for at in 0..text.len() {
+            let (begin, rest) = text.split_at(at);
+            assert_eq!(cut(&[begin, rest]), objects, "{at}");
+        }
+        assert_eq!(cut(&["{}x", "y{}"]), ["{}", "x", "y{}"]);
+    }
+}

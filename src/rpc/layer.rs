@@ -1,0 +1,144 @@
+//! The one wrapper of a reply. It forwards every method, and shows each step of the call to a [`Layer`].
+
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+
+use super::encoded::{Encoded, Frames};
+use super::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+use super::status::Status;
+
+/// A step of a call. A layer sees it before the wrapped reply does.
+#[derive(Clone, Copy)]
+pub enum Step<'a> {
+    /// The service has called [`Respond::record`].
+    Event(Event<'a>),
+    /// A request of a stream has arrived.
+    Requested(&'a Bytes),
+    /// A whole message of a stream is sent, with this many bytes.
+    Sent(usize),
+    /// A message of this many bytes begins, which is sent in parts.
+    Begun(usize),
+    /// The call ends with one message, which goes to this reply.
+    Unary(&'a [u8], &'a dyn Reply),
+    /// The call ends with an error, or a stream with any status.
+    Status(&'a Status),
+}
+
+/// Follows a call. It is dropped after the wrapped reply has taken the response.
+pub trait Layer: Sized + 'static {
+    /// Whether it also follows a stream. Otherwise it is dropped when the stream begins.
+    const FOLLOWS_STREAM: bool;
+
+    fn observe(&mut self, step: Step<'_>);
+
+    /// The user of the call. A layer that does not know one passes on the user of `inner`.
+    fn proven<'a>(&'a self, inner: &'a dyn Reply) -> Option<&'a Proven> {
+        inner.proven()
+    }
+
+    fn wrap(self, inner: Box<dyn Reply>) -> Box<dyn Reply> {
+        Box::new(Wrapped { layer: self, inner })
+    }
+}
+
+/// A reply or a stream with a layer.
+struct Wrapped<L, R: ?Sized> {
+    layer: L,
+    inner: Box<R>,
+}
+
+impl<L: Layer> Respond for Wrapped<L, dyn Reply> {
+    fn under_way(&self) -> usize {
+        self.inner.under_way()
+    }
+
+    fn unary(mut self: Box<Self>, message: Encoded) {
+        self.layer.observe(Step::Unary(message.payload(), &*self.inner));
+        self.inner.unary(message);
+    }
+
+    fn fail(mut self: Box<Self>, status: Status) {
+        self.layer.observe(Step::Status(&status));
+        self.inner.fail(status);
+    }
+
+    fn proven(&self) -> Option<&Proven> {
+        self.layer.proven(&*self.inner)
+    }
+
+    fn record(&mut self, event: Event<'_>) {
+        self.layer.observe(Step::Event(event));
+        self.inner.record(event);
+    }
+}
+
+impl<L: Layer> Reply for Wrapped<L, dyn Reply> {
+    fn connection(&self) -> u64 {
+        self.inner.connection()
+    }
+
+    fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
+        let Self { layer, inner } = *self;
+        let inner = inner.stream();
+        if L::FOLLOWS_STREAM { Box::new(Wrapped { layer, inner }) } else { inner }
+    }
+
+    fn cancelled(&self) -> bool {
+        self.inner.cancelled()
+    }
+
+    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.inner.poll_cancelled(context)
+    }
+
+    fn congested(&self) -> bool {
+        self.inner.congested()
+    }
+}
+
+impl<L: Layer> ReplyStream for Wrapped<L, dyn ReplyStream> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.inner.poll_cancelled(context)
+    }
+
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        let request = self.inner.poll_request(context);
+        if let Poll::Ready(Some(Ok(message))) = &request {
+            self.layer.observe(Step::Requested(message));
+        }
+        request
+    }
+
+    fn send(&mut self, message: Encoded) {
+        self.layer.observe(Step::Sent(message.payload_len()));
+        self.inner.send(message);
+    }
+
+    fn send_all(&mut self, messages: Frames) {
+        messages.sizes().for_each(|bytes| self.layer.observe(Step::Sent(bytes)));
+        self.inner.send_all(messages);
+    }
+
+    fn begin_message(&mut self, bytes: u32) {
+        self.layer.observe(Step::Begun(bytes as usize));
+        self.inner.begin_message(bytes);
+    }
+
+    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+        self.inner.poll_room(context)
+    }
+
+    fn send_part(&mut self, part: Bytes) {
+        self.inner.send_part(part);
+    }
+
+    fn finish(mut self: Box<Self>, status: Status) {
+        self.layer.observe(Step::Status(&status));
+        self.inner.finish(status);
+    }
+}

@@ -1,0 +1,36 @@
+//! The interface between connections (`net`) and services (`api`, `proxy`). It knows neither sockets nor the member.
+//!
+//! - A [`Service`] takes a [`Call`] or an HTTP request. The [`Scope`] of an address decides which requests it gets.
+//! - The response to a call goes to its [`Reply`]: an [`Encoded`] message, a [`ReplyStream`], or a [`Status`].
+//! - `layer` wraps a reply, to follow the call or to add its user. `observed` is the layer of the audit log and of traces.
+//! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check where HTTP requests come from.
+//! - [`slow`] logs slow calls, and `counters` counts all calls.
+
+pub(crate) mod body;
+pub(crate) mod call;
+pub mod cors;
+pub(crate) mod counters;
+pub(crate) mod encoded;
+pub mod gateway;
+pub(crate) mod hosts;
+pub(crate) mod layer;
+pub mod method;
+pub(crate) mod observed;
+pub(crate) mod reply;
+pub(crate) mod responses;
+pub(crate) mod scope;
+pub(crate) mod service;
+pub mod slow;
+pub mod status;
+pub(crate) mod trace_parent;
+
+pub use body::{Body, Pieces};
+pub use call::{Call, Client, Credentials};
+pub use encoded::{Encoded, Frames};
+pub use method::Method;
+pub use reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+pub use scope::Scope;
+pub use service::Service;
+pub use status::{Code, Status};
+
+pub use crate::auth::Secret;

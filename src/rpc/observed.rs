@@ -1,0 +1,131 @@
+//! Lets an observer follow a call until its outcome is known: the audit log and traces.
+
+use super::layer::{Layer, Step};
+use super::reply::{Event, Reply};
+use super::status::Status;
+
+/// How a call has ended.
+#[derive(Clone, Copy, Debug)]
+pub enum End<'a> {
+    /// The call has ended with one message. Of a large response to a write, this is the beginning.
+    Message(&'a [u8]),
+    /// The call has ended with an error, or a stream with any status.
+    Status(&'a Status),
+    /// The service has dropped the call.
+    Dropped,
+}
+
+/// Follows one call.
+pub trait Observer: Sized + 'static {
+    /// Called for each step before the end.
+    fn observe(&mut self, _: Step<'_>) {}
+
+    /// Called once, before the client gets the response.
+    fn ended(self, end: End<'_>);
+
+    fn attach(self, reply: Box<dyn Reply>) -> Box<dyn Reply> {
+        Observed(Some(self)).wrap(reply)
+    }
+}
+
+/// The layer that calls [`Observer::ended`] exactly once.
+struct Observed<O: Observer>(Option<O>);
+
+impl<O: Observer> Observed<O> {
+    fn end(&mut self, end: End<'_>) {
+        if let Some(observer) = self.0.take() {
+            observer.ended(end);
+        }
+    }
+}
+
+impl<O: Observer> Drop for Observed<O> {
+    fn drop(&mut self) {
+        self.end(End::Dropped);
+    }
+}
+
+impl<O: Observer> Layer for Observed<O> {
+    const FOLLOWS_STREAM: bool = true;
+
+    fn observe(&mut self, step: Step<'_>) {
+        match step {
+            Step::Unary(message, _) | Step::Event(Event::Applied(message)) => {
+                self.end(End::Message(message));
+            }
+            Step::Status(status) => self.end(End::Status(status)),
+            step => self.0.iter_mut().for_each(|observer| observer.observe(step)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Poll};
+
+    use super::*;
+    use crate::rpc::{Encoded, Proven, ReplyStream, Respond};
+
+    /// The reply of connection 7, which has three requests.
+    struct Seventh;
+
+    impl Respond for Seventh {
+        fn under_way(&self) -> usize {
+            3
+        }
+
+        fn unary(self: Box<Self>, _: Encoded) {}
+
+        fn fail(self: Box<Self>, _: Status) {}
+
+        fn proven(&self) -> Option<&Proven> {
+            None
+        }
+
+        fn record(&mut self, _: Event<'_>) {}
+    }
+
+    impl Reply for Seventh {
+        fn connection(&self) -> u64 {
+            7
+        }
+
+        fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
+            unreachable!("the test has no streams")
+        }
+
+        fn cancelled(&self) -> bool {
+            true
+        }
+
+        fn poll_cancelled(&self, _: &mut Context<'_>) -> Poll<()> {
+            Poll::Ready(())
+        }
+
+        fn congested(&self) -> bool {
+            true
+        }
+    }
+
+    struct Ends(std::rc::Rc<std::cell::Cell<usize>>);
+
+    impl Observer for Ends {
+        fn ended(self, _: End<'_>) {
+            self.0.set(self.0.get() + 1);
+        }
+    }
+
+    #[test]
+    fn an_observed_reply_is_that_of_its_connection_and_ends_once() {
+        let ends = std::rc::Rc::default();
+        let observed = || Ends(std::rc::Rc::clone(&ends)).attach(Box::new(Seventh));
+        let reply = observed();
+        assert_eq!((reply.connection(), reply.under_way()), (7, 3));
+        assert!(reply.cancelled() && reply.congested());
+        reply.unary(Encoded::with_capacity(0));
+        assert_eq!(ends.get(), 1);
+        observed().fail(Status::OK);
+        drop(observed());
+        assert_eq!(ends.get(), 3);
+    }
+}

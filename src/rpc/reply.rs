@@ -1,0 +1,201 @@
+//! Where the services send their responses.
+//!
+//! [`Respond`] takes one response. [`Reply`] is the way back to the client of a call, which may also get a stream. Both
+//! are used once; a response to a client that has gone is dropped.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_lite::future::or;
+use tokio::sync::oneshot;
+use urd_base::error::Unavailable;
+use urd_store::auth::Caller;
+
+use super::encoded::{Encoded, Frames};
+use super::slow::Stages;
+use super::status::{CANCELLED, Status};
+use crate::fair::Share;
+
+/// A user that the credentials of a call have proven.
+pub struct Proven {
+    pub caller: Caller,
+    /// Whether the proof holds only at the caller's auth revision. A token without a revision proves its user at any.
+    pub is_at_revision: bool,
+}
+
+/// A step of a call before its response.
+#[derive(Clone, Copy)]
+pub enum Event<'a> {
+    /// The call's credentials have proven its user.
+    Identified(&'a Caller),
+    /// The call's write has passed these stages, and was published at this time.
+    Written(&'a Stages, Instant),
+    /// The call's write was applied. Its response begins with these bytes, and may still fail or break off.
+    Applied(&'a [u8]),
+}
+
+/// Takes the response to one request. Provided methods only combine required ones, so an implementor cannot forget one.
+pub trait Respond {
+    /// Requests of the client's connection that have no response yet.
+    fn under_way(&self) -> usize;
+    /// Sends a message with status OK.
+    fn unary(self: Box<Self>, message: Encoded);
+    /// Sends an error.
+    fn fail(self: Box<Self>, status: Status);
+    /// Sends a message or an error.
+    fn respond(self: Box<Self>, response: Result<Encoded, Status>) {
+        match response {
+            Ok(message) => self.unary(message),
+            Err(status) => self.fail(status),
+        }
+    }
+    /// The user that makes the request. `None` while authentication is disabled, and for requests of the member itself.
+    fn proven(&self) -> Option<&Proven>;
+    /// The user of [`Respond::proven`].
+    fn caller(&self) -> Option<&Caller> {
+        self.proven().map(|proven| &proven.caller)
+    }
+    /// Reports a step of the call to the audit log and to traces.
+    fn record(&mut self, event: Event<'_>);
+}
+
+/// The way back to the client of a call.
+pub trait Reply: Respond {
+    /// The number of the client's connection on this shard.
+    fn connection(&self) -> u64;
+    /// The user and the connection that pay for a large response.
+    fn share(&self) -> Share {
+        let user = self.caller().map(|caller| Arc::clone(&caller.user));
+        Share { user, connection: self.connection() }
+    }
+    /// Begins a stream of messages.
+    fn stream(self: Box<Self>) -> Box<dyn ReplyStream>;
+    /// Whether the client has gone, or its deadline has passed.
+    fn cancelled(&self) -> bool;
+    /// Ready once [`Reply::cancelled`].
+    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
+    /// Whether so many bytes are queued for the client's connection that a large response has to wait.
+    fn congested(&self) -> bool;
+    /// The caller, for a read at auth revision `revision`.
+    fn reader(&self, revision: u64) -> Option<Caller> {
+        let Proven { caller, is_at_revision } = self.proven()?;
+        let revision = if *is_at_revision { caller.revision } else { revision };
+        Some(Caller { revision, ..caller.clone() })
+    }
+}
+
+/// The client of a stream has gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cancelled;
+
+/// A stream of messages to a client. Dropped without [`ReplyStream::finish`], it ends the call with an internal error.
+pub trait ReplyStream {
+    /// Ready once the client has taken enough for the next message to be queued.
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>>;
+    /// Ready once the client has gone, or its deadline has passed.
+    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()>;
+    /// The next request of a call that streams them. `None` after the last one. An error ends the call.
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>>;
+    /// Queues a message, after [`ReplyStream::poll_ready`].
+    fn send(&mut self, message: Encoded);
+    /// Queues several messages, after [`ReplyStream::poll_ready`].
+    fn send_all(&mut self, messages: Frames) {
+        messages.into_messages().for_each(|message| self.send(message));
+    }
+    /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as a whole.
+    fn begin_message(&mut self, bytes: u32);
+    /// Ready once a part can be sent, with its best size: at least one byte.
+    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
+    /// Queues the next part of the message.
+    fn send_part(&mut self, part: Bytes);
+    /// Ends the stream. Within a message the stream is aborted instead, and the client does not get the status.
+    fn finish(self: Box<Self>, status: Status);
+}
+
+/// Takes the response to a request of the member itself.
+struct Callback<F>(F);
+
+impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
+    fn under_way(&self) -> usize {
+        // No connection waits for it.
+        0
+    }
+
+    fn unary(self: Box<Self>, message: Encoded) {
+        self.0(Ok(message));
+    }
+
+    fn fail(self: Box<Self>, status: Status) {
+        self.0(Err(status));
+    }
+
+    fn proven(&self) -> Option<&Proven> {
+        None
+    }
+
+    fn record(&mut self, _: Event<'_>) {}
+}
+
+/// Calls a function with the response to a request that the member makes itself.
+pub fn callback(then: impl FnOnce(Result<Encoded, Status>) + 'static) -> Box<dyn Respond> {
+    Box::new(Callback(then))
+}
+
+/// Takes the response to a request that is made for a client.
+struct CallbackFor<F> {
+    reply: Box<dyn Reply>,
+    then: F,
+}
+
+impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor<F> {
+    fn under_way(&self) -> usize {
+        self.reply.under_way()
+    }
+
+    fn unary(self: Box<Self>, message: Encoded) {
+        (self.then)(self.reply, Ok(message));
+    }
+
+    fn fail(self: Box<Self>, status: Status) {
+        (self.then)(self.reply, Err(status));
+    }
+
+    fn proven(&self) -> Option<&Proven> {
+        self.reply.proven()
+    }
+
+    fn record(&mut self, _: Event<'_>) {
+        // The events belong to the inner request, and not to the client's call.
+    }
+}
+
+/// Calls a function with `reply` and the response to a request that has the user and the connection of `reply`.
+pub fn callback_for(
+    reply: Box<dyn Reply>,
+    then: impl FnOnce(Box<dyn Reply>, Result<Encoded, Status>) + 'static,
+) -> Box<dyn Respond> {
+    Box::new(CallbackFor { reply, then })
+}
+
+/// Runs `work` until the client has gone.
+pub async fn unless_cancelled<T>(
+    reply: &dyn Reply,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let gone = async {
+        poll_fn(|context| reply.poll_cancelled(context)).await;
+        Err(CANCELLED)
+    };
+    or(gone, work).await
+}
+
+/// Makes a request of the member itself, and waits for the response.
+pub async fn response_to(request: impl FnOnce(Box<dyn Respond>)) -> Result<Encoded, Status> {
+    let (sender, receiver) = oneshot::channel();
+    // An error means that nobody waits any more.
+    request(callback(move |response| drop(sender.send(response))));
+    receiver.await.unwrap_or_else(|_| Err(Unavailable::Stopped.into()))
+}

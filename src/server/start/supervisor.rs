@@ -1,0 +1,100 @@
+//! The main thread's work while the executors run: it passes the log shard's reports on to the service manager, and ends a start
+//! after a signal.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use urd_member::End;
+
+use crate::server::error::RunError;
+use crate::server::repair::restart;
+use crate::server::shard::Shared;
+use crate::system::SystemError;
+use crate::system::service_manager::ServiceManager;
+use crate::system::stop::{POLL_INTERVAL, Stop};
+
+/// How long to wait for the next report if there is no watchdog.
+const REST: Duration = Duration::from_secs(3600);
+
+/// Reports of the log shard's thread, in this order.
+pub enum Report {
+    /// Checkpoint and log are open. From now on the log shard handles a signal.
+    Opened,
+    Ready,
+    /// The log shard is stopping, after a signal or because this member was removed from the cluster.
+    Stopping,
+    Ended(Result<End, RunError>),
+}
+
+pub struct Supervisor<'a> {
+    pub reports: Receiver<Report>,
+    pub manager: &'a ServiceManager,
+    pub shared: Arc<Shared>,
+    pub stop: &'a Stop,
+}
+
+impl Supervisor<'_> {
+    /// Handles the log shard's reports until it ends.
+    ///
+    /// # Errors
+    /// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
+    /// shard's thread still runs.
+    pub fn run(self) -> Result<End, RunError> {
+        let member = self.shared.identity.member;
+        let (mut is_open, mut is_ready) = (false, false);
+        loop {
+            let watchdog = self.manager.watchdog().filter(|_| is_ready);
+            let pause = match watchdog {
+                Some(period) => period / 4,
+                None if is_ready => REST,
+                None => POLL_INTERVAL,
+            };
+            match self.reports.recv_timeout(pause) {
+                Ok(Report::Opened) => {
+                    is_open = true;
+                    restart::HAS_OPENED.store(true, SeqCst);
+                }
+                Ok(Report::Ready) => {
+                    is_ready = true;
+                    restart::HAS_SERVED.store(true, SeqCst);
+                    let clients = &self.shared.advertised.client_ur_ls;
+                    tracing::info!(%member, ?clients, "ready to serve client requests");
+                    self.manager.ready(&format!("serving clients at {}", clients.join(",")));
+                }
+                // The service goes on in the next process.
+                Ok(Report::Stopping) if self.stop.is_set() && !self.stop.is_signalled() => {}
+                Ok(Report::Stopping) => {
+                    if !self.stop.is_set() {
+                        // The process will end successfully, so the service manager must see a successful start first.
+                        self.manager.ready("removed from the cluster");
+                    }
+                    self.manager.stopping("answering calls in flight");
+                }
+                Ok(Report::Ended(ended)) => return ended,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(SystemError::Executor {
+                        what: "the log shard's thread ended".into(),
+                    }
+                    .into());
+                }
+            }
+            if !is_ready && restart::ORIGIN.has_opened {
+                self.manager.ping_watchdog_if_set();
+            }
+            if is_open {
+                self.manager.starting("waiting for a leader: most members have to run");
+            } else {
+                self.stop.check()?;
+                self.manager.starting("reading the checkpoint and the log");
+            }
+            if let Some(period) = watchdog
+                && self.shared.progress.is_steady(Instant::now(), period / 2)
+            {
+                self.manager.ping_watchdog();
+            }
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Self-signed certificates, for `--auto-tls`.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use urd_client::tls::authority::self_signed;
+use urd_client::tls::{self, Cause, Flaw, Identity, OutOfDate, Warning};
+use urd_wal::disk::make_directory;
+
+use super::error::{FileError, SystemError};
+
+/// A self-signed certificate for `hosts`, and its key, in `directory`. The first start that needs one makes it, and a later start
+/// replaces an expired one.
+pub fn own_certificate(
+    directory: &Path,
+    purpose: &str,
+    settings: &tls::Settings,
+    hosts: &[&str],
+    years: u32,
+) -> Result<Arc<Identity>, SystemError> {
+    let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+    let settings = tls::Settings {
+        cert_file: Some(certificate.clone()),
+        key_file: Some(key.clone()),
+        // The other members' certificates are self-signed as well.
+        skip_server_verification: true,
+        ..settings.clone()
+    };
+    let is_expired = |warning: &Warning| {
+        warning.path == certificate
+            && matches!(warning.flaw, Flaw::OutOfDate(OutOfDate::Expired(_)))
+    };
+    if certificate.exists() && key.exists() {
+        match Identity::load(&settings) {
+            // A process that was killed between the two writes below leaves files that do not match.
+            Err(tls::Error::File { cause: Cause::OtherKey { .. }, .. }) => {}
+            Ok(identity) if identity.warnings().iter().any(is_expired) => {}
+            loaded => return Ok(loaded?),
+        }
+    }
+    let made = self_signed(hosts, years).map_err(|error| tls::Error::Setup(error.to_string()))?;
+    make_directory(directory)
+        .map_err(|source| FileError::new("create the directory", directory, source))?;
+    let write = |path: &Path, text: &str| {
+        write_private(path, text).map_err(|source| FileError::new("write", path, source))
+    };
+    write(&key, &made.key)?;
+    write(&certificate, &made.certificate)?;
+    tracing::warn!(purpose, ?certificate, years, "automatically generate certificates");
+    Ok(Identity::load(&settings)?)
+}
+
+/// Replaces a file by one that only its owner can read.
+fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_with_another_key_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = tls::Settings::default();
+        let load = || {
+            let identity = own_certificate(directory.path(), "client", &settings, &["::1"], 1);
+            fs::read(identity.unwrap().settings().cert_file.as_ref().unwrap()).unwrap()
+        };
+        let first = load();
+        assert_eq!(load(), first);
+        let other = self_signed(&["localhost"], 1).unwrap();
+        fs::write(directory.path().join("key.pem"), other.key).unwrap();
+        assert_ne!(load(), first);
+    }
+}

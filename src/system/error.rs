@@ -1,0 +1,55 @@
+//! Why the system does not run a member or a proxy.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use thiserror::Error;
+use urd_base::ownership;
+
+use super::cpus::CpuError;
+use super::resources::Missing;
+
+#[derive(Debug, Error)]
+pub enum SystemError {
+    /// A signal ended the start.
+    #[error("stopped during the start")]
+    Stopped,
+    #[error("handle signals: {0}")]
+    Signals(io::Error),
+    #[error(transparent)]
+    Missing(#[from] Missing),
+    #[error(transparent)]
+    Cpus(#[from] CpuError),
+    #[error("--io=uring: {0}; or use --io=auto, which then runs on epoll")]
+    NoRing(#[from] urd_runtime::NoRing),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Tls(#[from] urd_client::tls::Error),
+    /// A thread did not start, or ended unexpectedly.
+    #[error("{what}")]
+    Executor { what: String },
+}
+
+/// An operation on a file or directory has failed.
+#[derive(Debug, Error)]
+pub enum FileError {
+    #[error("{context} {path}: {source}{}", ownership::explain(path, source))]
+    Io { context: &'static str, path: PathBuf, source: io::Error },
+    #[error("{0} is not a directory: move it away, or choose another --data-dir or --wal-dir")]
+    NotADirectory(PathBuf),
+}
+
+impl FileError {
+    /// `context` is the operation, such as "write".
+    pub fn new(context: &'static str, path: &Path, source: io::Error) -> Self {
+        if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
+        // `path` itself, or the first of its parents that exists.
+        && let Some(other) = path.ancestors().find(|part| fs::symlink_metadata(part).is_ok())
+        && !other.is_dir()
+        {
+            return Self::NotADirectory(other.to_owned());
+        }
+        Self::Io { context, path: path.to_owned(), source }
+    }
+}

@@ -1,0 +1,154 @@
+//! SIGTERM and SIGINT, and waits that these signals interrupt.
+//!
+//! A start can take long: it waits for another process's lock or port, for host names, for members that do not respond, and for
+//! the replay of the log. A signal ends each of these waits. Work that cannot be interrupted runs on a separate thread
+//! ([`Stop::unless_set`]), which is abandoned after a signal.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
+use signal_hook::iterator::Signals;
+
+use super::error::SystemError;
+
+/// The longest time between a signal and the end of a wait.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Signals within this time after the first one count as the same request. `timeout` sends its signal twice: to its child, and
+/// to the process group.
+const REPEAT_TIME: Duration = Duration::from_secs(1);
+
+/// Set when a signal has arrived, or the member stops itself. The second flag is for signals only.
+#[derive(Clone, Debug, Default)]
+pub struct Stop(Arc<AtomicBool>, Arc<AtomicBool>);
+
+impl Stop {
+    /// Handles SIGTERM and SIGINT. Another signal after [`REPEAT_TIME`] ends the process at once, with exit code 1, in case the
+    /// shutdown hangs.
+    pub fn on_signals() -> io::Result<Self> {
+        let (stop, is_overdue) = (Self::default(), Arc::new(AtomicBool::new(false)));
+        let mut signals = Signals::new([SIGTERM, SIGINT])?;
+        for signal in [SIGTERM, SIGINT] {
+            flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_overdue))?;
+            flag::register(signal, Arc::clone(&stop.1))?;
+            flag::register(signal, Arc::clone(&stop.0))?;
+        }
+        let arm = move || {
+            signals.forever().next();
+            std::thread::sleep(REPEAT_TIME);
+            is_overdue.store(true, Ordering::SeqCst);
+        };
+        // If no thread can be started, the check of the resources fails next, and names the limit.
+        std::thread::Builder::new().name("urd-signals".to_owned()).spawn(arm).ok();
+        Ok(stop)
+    }
+
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub fn is_signalled(&self) -> bool {
+        self.1.load(Ordering::Relaxed)
+    }
+
+    /// Stops the member as a signal would.
+    pub fn request(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// The flag itself, for code that does not use [`Stop`].
+    pub fn flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0)
+    }
+
+    /// # Errors
+    /// [`SystemError::Stopped`] after a signal.
+    pub fn check(&self) -> Result<(), SystemError> {
+        if self.is_set() { Err(SystemError::Stopped) } else { Ok(()) }
+    }
+
+    /// Calls `attempt` until it returns a value. `None` if it does not within `patience`.
+    ///
+    /// # Errors
+    /// [`SystemError::Stopped`] after a signal.
+    pub fn retry<T>(
+        &self,
+        patience: Duration,
+        mut attempt: impl FnMut() -> Option<T>,
+    ) -> Result<Option<T>, SystemError> {
+        let give_up = Instant::now() + patience;
+        loop {
+            self.check()?;
+            if let Some(done) = attempt() {
+                return Ok(Some(done));
+            }
+            if Instant::now() >= give_up {
+                return Ok(None);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `patience`.
+    ///
+    /// # Errors
+    /// [`SystemError::Stopped`] after a signal; the system's error if the thread cannot be started.
+    pub fn unless_set<T: Send + 'static>(
+        &self,
+        patience: Duration,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<Option<T>, SystemError> {
+        let (sender, receiver) = mpsc::channel();
+        let give_up = Instant::now() + patience;
+        let waited_for = move || {
+            // The caller may have given up.
+            sender.send(work()).ok();
+        };
+        std::thread::Builder::new()
+            .name("urd-start".to_owned())
+            .spawn(waited_for)
+            .map_err(|error| SystemError::Executor { what: error.to_string() })?;
+        loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(done) => return Ok(Some(done)),
+                Err(RecvTimeoutError::Disconnected) => return Ok(None),
+                Err(RecvTimeoutError::Timeout) => self.check()?,
+            }
+            if Instant::now() >= give_up {
+                return Ok(None);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stopped() -> Stop {
+        let stop = Stop::default();
+        stop.0.store(true, Ordering::Relaxed);
+        stop
+    }
+
+    #[test]
+    fn a_wait_ends_with_a_result_or_after_its_time_or_by_a_signal() {
+        let (long, short) = (Duration::from_secs(60), Duration::from_millis(1));
+        let stop = Stop::default();
+        let mut attempts = 0..3;
+        let third = stop.retry(long, || (attempts.next() == Some(2)).then_some("third"));
+        assert_eq!(third.unwrap(), Some("third"));
+        assert_eq!(stop.retry(short, || None::<()>).unwrap(), None);
+        assert!(matches!(stopped().retry(long, || None::<()>), Err(SystemError::Stopped)));
+
+        assert_eq!(stop.unless_set(long, || 7).unwrap(), Some(7));
+        let sleeps = || std::thread::sleep(Duration::from_secs(5));
+        assert_eq!(stop.unless_set(short, sleeps).unwrap(), None);
+        assert!(matches!(stopped().unless_set(long, sleeps), Err(SystemError::Stopped)));
+    }
+}
