@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use crate::api::Method;
+use crate::rpc::Method;
 
 /// Bytes of a response that are kept: its header, which comes first, and the number after it.
 const RESPONSE_BYTES: usize = 64;

@@ -22,6 +22,7 @@
 //!
 //! Without such a majority there is no fresh snapshot, and the repair waits.
 
+mod files;
 mod findings;
 mod log;
 pub mod marker;
@@ -32,14 +33,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use urd_engine::{Failure, Replacements};
-use urd_wal::Position;
 use urd_wal::disk::Disk;
 
+use self::files::disk;
+pub use self::files::{Files, Setback};
 use self::findings::{Findings, LogState};
 use self::marker::Marker;
 pub use self::pieces::{Offer, Pieces, Wanted};
 pub(super) use self::serving::Orders;
-use urd_base::ids::{Index, MemberId};
+use urd_base::ids::MemberId;
 use urd_store::Store;
 use urd_store::storage;
 
@@ -60,37 +62,6 @@ pub trait Surroundings {
     fn receive(&self, peer: MemberId) -> impl Future<Output = Result<Arrived<Self::Disk>, String>>;
     /// Removes the record of the log's durable end, durably.
     fn forget_log_end(&self) -> Result<(), String>;
-}
-
-/// The files of a member.
-pub struct Files<D> {
-    pub store: D,
-    pub log: D,
-    pub log_options: urd_wal::Options,
-    /// A position of the log that was durable.
-    pub known_end: Position,
-    /// The entry after which the member has begun: 1 for a first member, 0 for one that has joined.
-    pub first: Index,
-}
-
-/// Why an attempt has failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Setback {
-    /// What is damaged, and what the other members do not provide. They may later.
-    #[error("{0}")]
-    Lacks(String),
-    /// The disk is full, or refuses an operation.
-    #[error("{0}")]
-    Disk(String),
-}
-
-impl From<Failure> for Setback {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Damaged(damage) => Self::Lacks(damage.to_string()),
-            failure => Self::Disk(failure.to_string()),
-        }
-    }
 }
 
 /// The findings about a member's files, and what its attempts have gathered so far.
@@ -260,8 +231,4 @@ async fn first_response(around: &impl Surroundings, wanted: Wanted) -> Option<By
         }
     }
     None
-}
-
-fn disk(error: impl std::error::Error) -> Setback {
-    Setback::Disk(error.to_string())
 }
