@@ -13,6 +13,7 @@
 
 pub mod calls;
 mod changes;
+mod fields;
 mod line;
 mod record;
 pub mod requests;

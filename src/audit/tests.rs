@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::request_op::Request as Operation;
 use super::record::{Actor, AuditedRequest, Outcome, Record};
 use super::writer::QUEUED_BYTES_MAX;
 use super::{AuditLog, Status, line};
-use crate::api::Method;
+use crate::rpc::Method;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

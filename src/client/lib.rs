@@ -16,7 +16,7 @@
 //! | modules | what they do |
 //! |---|---|
 //! | `link`, `members` | choose an endpoint, log in, fail over, and learn endpoints from the list of members |
-//! | `source`, [`call`] | the settings of a client; the metadata of a call, and what its status means |
+//! | [`call`] | the metadata of a call, and what its status means |
 //! | [`connect`] | opens connections for tonic: TCP or a unix socket, with or without TLS |
 //! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
 //! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
@@ -42,7 +42,6 @@ pub mod lookup;
 mod members;
 mod passing;
 mod raw;
-mod source;
 pub mod tls;
 
 use std::future::Future;
@@ -58,6 +57,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
+use urd_base::url::Url;
 use urd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
@@ -65,12 +65,10 @@ use urd_proto::etcdserverpb::{
 
 use self::call::AUTH_NOT_ENABLED;
 pub use self::call::Metadata;
-pub use self::link::LEARNER;
 use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
+pub use self::link::{LEARNER, StartError};
 pub use self::raw::Raw;
-pub use self::source::{Login, Password, Source, StartError, Timing};
-
-use urd_base::url::Url;
+pub use urd_base::source::{Login, Password, Source, Timing};
 
 /// Timeout of [`Client::unary`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);

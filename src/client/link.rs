@@ -7,6 +7,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
+use std::io;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,12 +24,12 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
+use urd_base::source::{Login, Password, Source, Timing};
 use urd_base::url::{Scheme, Url};
 use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
 use crate::call::{AUTH_NOT_ENABLED, LOGINS_MAX, Metadata, TOKEN_AGE_MAX, is_broken, needs_login};
-use crate::source::{Login, Source, StartError, Timing};
 use crate::tls::{Failure, Identity};
 
 /// Part of the status text if etcd may have carried out the request.
@@ -133,7 +135,7 @@ impl Endpoints {
             source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
         let login = source.login.as_ref().map(|Login { user, password }| {
-            let (name, password) = (user.clone(), password.read()?);
+            let (name, password) = (user.clone(), read_password(password)?);
             Ok::<_, StartError>(pb::AuthenticateRequest { name, password })
         });
         Ok(Endpoints {
@@ -587,4 +589,28 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
         let Some(source) = error.source() else { return error.to_string() };
         error = source;
     }
+}
+
+fn read_password(password: &Password) -> Result<String, StartError> {
+    match password {
+        Password::Text(text) => Ok(text.clone()),
+        Password::File(path) => match std::fs::read_to_string(path) {
+            Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
+            Err(error) => Err(StartError::Password { path: path.clone(), error }),
+        },
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Tls(#[from] crate::tls::Error),
+    /// The host of an endpoint is not a valid name in a certificate.
+    #[error("cannot connect to {0} with TLS: its host is not a valid name in a certificate")]
+    Name(String),
+    /// The file with the password cannot be read.
+    #[error("read the password for etcd in {path}: {error}")]
+    Password { path: PathBuf, error: io::Error },
+    #[error("start the thread of the client for etcd: {0}")]
+    Thread(#[from] io::Error),
 }

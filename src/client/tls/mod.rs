@@ -27,7 +27,6 @@ mod policies;
 mod remote;
 mod rules;
 mod server_name;
-mod settings;
 mod signature;
 mod stream;
 #[cfg(test)]
@@ -35,7 +34,6 @@ mod tests;
 mod verifier;
 mod watch;
 
-pub use self::ciphers::{CipherSuite, Version};
 pub use self::error::{Cause, Error, Flaw, Role, Warning};
 pub use self::failure::{ALERT_RECEIVED, Failure};
 pub use self::identity::Identity;
@@ -43,7 +41,8 @@ pub use self::names::Names;
 pub use self::period::{OutOfDate, Time};
 pub use self::remote::{Resolver, check_remote};
 pub use self::server_name::HANDSHAKE_RECORD;
-pub use self::settings::{ServerDomain, Settings};
 pub use self::stream::{Encrypted, Stream};
 pub use self::verifier::check_client;
 pub use self::watch::{Expiry, expiries, watch};
+pub use urd_base::tls::{CipherSuite, Version};
+pub use urd_base::tls::{ServerDomain, Settings};

@@ -9,10 +9,10 @@ use urd_store::tree::Stamp;
 use urd_wal::disk::Disk;
 use urd_wal::{Offline, OpenError, salvage};
 
+use super::files::{Files, Setback, disk};
 use super::log::Tail;
 use super::marker::Marker;
 use super::pieces::{Pieces, Wanted};
-use super::{Files, Setback, disk};
 use crate::raft::{entry, replay};
 
 pub(super) struct Findings {
