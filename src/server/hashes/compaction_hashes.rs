@@ -32,7 +32,7 @@ pub struct CompactionHashes {
 impl CompactionHashes {
     /// Checks whether `view`, which is being published and has `bytes` of data, has a new compaction. If so, a thread on one of
     /// `cpus` hashes it.
-    pub fn follow(&self, view: &View, bytes: u64, cpus: &[usize]) {
+    pub fn hash_if_compacted(&self, view: &View, bytes: u64, cpus: &[usize]) {
         let Revision(compacted) = view.compacted();
         // In a request, revision 0 means the newest one, so no hash is kept for it.
         if self.compacted.swap(compacted, Ordering::Relaxed) == compacted || compacted == 0 {

@@ -177,7 +177,7 @@ impl World for ServerWorld {
             );
         }
         let bytes = published.sizes.bytes_in_use;
-        shared.compaction_hashes.follow(view, bytes, &shared.cpus);
+        shared.compaction_hashes.hash_if_compacted(view, bytes, &shared.cpus);
         shared.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.published.store(Arc::new(published));
