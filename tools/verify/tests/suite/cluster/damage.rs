@@ -171,7 +171,8 @@ async fn a_former_leader_waits_for_the_snapshot_of_the_next() {
     cluster.kill(&hurt);
     // One other member responds, and cannot be elected.
     cluster.kill(&others[0]);
-    std::fs::remove_dir_all(cluster.data(&hurt).join("member/urd/tree")).expect("remove");
+    std::fs::remove_file(store_files(&cluster.data(&hurt), ".history").remove(0).0)
+        .expect("remove");
     cluster.launch_with(&hurt, &["--election-timeout=50000"]);
     wait_for("the warning", SETTLE_TIMEOUT, || {
         cluster.log(&hurt).contains("the repair waits").then_some(())
