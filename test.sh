@@ -158,7 +158,7 @@ else
     install_browser > "$scratch/browser" 2>&1 &
     browser=$!
     # The build runs clippy and rustdoc, too.
-    URD_DOCS=$(realpath -m "${CARGO_TARGET_DIR:-target}/doc")
+    URD_DOCS=$(realpath -m "${CARGO_TARGET_DIR:-target}/checked-docs")
     export RUSTC_WORKSPACE_WRAPPER=$PWD/tools/checking-rustc URD_DOCS
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked

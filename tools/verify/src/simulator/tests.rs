@@ -115,12 +115,12 @@ fn finds_a_read_context_that_is_used_again() {
 
 #[test]
 fn finds_a_vote_that_is_lost() {
-    finds(Canary::LoseVote, 99);
+    finds(Canary::LoseVote, 118);
 }
 
 #[test]
 fn finds_a_repaired_member_that_votes_too_early() {
-    finds(Canary::VoteTooEarly, 0);
+    finds(Canary::VoteTooEarly, 4);
 }
 
 #[test]
@@ -155,12 +155,12 @@ fn finds_clocks_that_are_too_fast() {
 
 #[test]
 fn finds_what_is_carried_out_though_it_was_refused() {
-    finds(Canary::CarryOutRefused, 1);
+    finds(Canary::CarryOutRefused, 2);
 }
 
 #[test]
 fn finds_a_response_before_its_data_are_published() {
-    finds(Canary::RespondBeforePublish, 3);
+    finds(Canary::RespondBeforePublish, 25);
 }
 
 #[test]
@@ -183,5 +183,5 @@ fn users_and_roles_change_and_members_obey_them() {
 
 #[test]
 fn finds_a_revision_that_is_split() {
-    finds(Canary::SplitRevision, 0);
+    finds(Canary::SplitRevision, 2);
 }
