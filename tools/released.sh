@@ -24,7 +24,7 @@ build() {
     git archive "$commit" | tar -x -C "$folder/source"
     # Cargo names its files for a workspace's crates by their paths in the workspace, and by this wrapper. Without the wrapper it
     # would take this tree's crates for those of the release.
-    printf '#!/bin/sh\nexec "$@"\n' > "$folder/source/rustc-$commit"
+    printf '#!/bin/sh\nexec "$@" -C debug-assertions=off\n' > "$folder/source/rustc-$commit"
     chmod +x "$folder/source/rustc-$commit"
     # There are no examples, but --examples selects the features of this tree's tests, so the dependencies are reused.
     RUSTC_WORKSPACE_WRAPPER=$folder/source/rustc-$commit CARGO_BUILD_BUILD_DIR=$target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
