@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -68,6 +69,7 @@ impl Executor {
     /// On epoll `future` itself is not in the queue of tasks, and each of its wake-ups costs a system call. So it should wait for
     /// a task if it has much to do.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
         match &self.0 {
             Kind::Uring(executor) => executor.run(future),
             Kind::Epoll(runtime, timers) => {

@@ -40,23 +40,30 @@ impl<T> Drop for Handle<T> {
 /// Starts a task, which runs at once until it waits.
 #[inline]
 pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    spawn_boxed(Box::pin(future))
+}
+
+/// With a box, the executors' tasks are compiled once for each type of output. Without it, each future would be compiled three
+/// times: twice for glommio, and once for tokio.
+fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> {
     Task(match current() {
         Io::Uring => Kind::Uring(glommio::spawn_local(future)),
-        // With tokio's budget, its channels would be pending although they have messages.
-        Io::Epoll => spawn_on_epoll(Box::pin(unconstrained(future))),
+        Io::Epoll => spawn_on_epoll(future),
     })
 }
 
-fn spawn_on_epoll<T: 'static>(mut future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
+fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
+    // With tokio's budget, its channels would be pending although they have messages.
+    let mut future = unconstrained(future);
     let relay = Arc::new(Relay::default());
     let waker = Waker::from(Arc::clone(&relay));
-    if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+    if let Poll::Ready(output) = Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
         return Kind::Done(Some(output));
     }
     let rest = poll_fn(move |context| {
         relay.task.get_or_init(|| context.waker().clone());
         match relay.is_woken.swap(false, AcqRel) {
-            true => future.as_mut().poll(&mut Context::from_waker(&waker)),
+            true => Pin::new(&mut future).poll(&mut Context::from_waker(&waker)),
             false => Poll::Pending,
         }
     });
@@ -138,12 +145,9 @@ fn output<T>(joined: Result<T, JoinError>) -> T {
 
 /// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
 pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     match current() {
         Io::Uring => glommio::executor().spawn_blocking(work).await,
-        Io::Epoll => {
-            // Boxed, so that tokio's task is compiled once for each type of output.
-            let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
-            output(tokio::task::spawn_blocking(work).await)
-        }
+        Io::Epoll => output(tokio::task::spawn_blocking(work).await),
     }
 }
