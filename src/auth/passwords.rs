@@ -20,6 +20,7 @@ const KNOWN_MAX: usize = 1024;
 const KNOWN_SECONDS: u64 = 300;
 
 /// Passwords that a shard has verified, for one set of users.
+#[derive(Default)]
 pub struct Passwords {
     /// Two keys of 64 bits, so that clients cannot find another password with the same digest.
     keys: [RandomState; 2],
@@ -36,17 +37,6 @@ struct Known {
     hash: Bytes,
     digest: [u64; 2],
     until: u64,
-}
-
-impl Default for Passwords {
-    fn default() -> Self {
-        Self {
-            keys: [RandomState::new(), RandomState::new()],
-            known: RefCell::default(),
-            attempts: RefCell::default(),
-            waiting: Rc::default(),
-        }
-    }
 }
 
 /// Hides the passwords.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use urd_base::limits;
-use urd_base::url::Url;
+use urd_base::url::{Url, texts};
 
 use super::failure::Failure;
 use super::{ClusterState, Config, InitialCluster, ListenAddress, ListenUrl};
@@ -228,7 +228,7 @@ fn has_duplicate_url(cluster: &InitialCluster) -> bool {
 }
 
 fn joined(urls: &[Url]) -> String {
-    urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")
+    texts(urls).join(",")
 }
 
 fn named(name: &str, urls: &[Url]) -> String {

@@ -17,6 +17,7 @@ const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// All shards share it.
+#[derive(Default)]
 pub struct Migration {
     /// `None` without `--migrate-from`.
     client: Option<Client>,
@@ -49,7 +50,7 @@ impl Drop for Waiting<'_> {
 }
 
 /// Progress of the migration in the newest view.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// `None`: there is no migration, and the cluster accepts writes.
     pub phase: Option<Phase>,
@@ -71,18 +72,8 @@ impl Migration {
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
         let phase = client.is_some().then_some(Phase::Copying);
-        let progress = Progress { phase, revision: 0, is_settled: false };
-        Migration {
-            is_on: AtomicBool::new(phase.is_some()),
-            cluster: AtomicU64::new(0),
-            has_copied: AtomicBool::new(false),
-            has_users: AtomicBool::new(false),
-            failure: watch::Sender::new(None),
-            waiting: AtomicUsize::new(0),
-            progress: watch::Sender::new(progress),
-            is_aborted: watch::Sender::new(false),
-            client,
-        }
+        let progress = watch::Sender::new(Progress { phase, ..Progress::default() });
+        Migration { is_on: phase.is_some().into(), progress, client, ..Migration::default() }
     }
 
     /// Whether there is a migration: about to begin, in progress, or aborted.

@@ -56,5 +56,5 @@ pub use self::executor::Executor;
 pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
 pub use self::threads::{Pool, make_background, place, unpinned};
-pub use self::timer::{Timer, sleep};
+pub use self::timer::{Timer, sleep, within};
 pub use self::usage::Usage;

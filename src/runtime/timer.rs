@@ -48,6 +48,15 @@ pub async fn sleep(duration: Duration) {
     Timer::new(duration).await;
 }
 
+/// Runs `work` for at most `duration`. Returns `None` if it takes longer.
+pub async fn within<T>(duration: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let late = async {
+        sleep(duration).await;
+        None
+    };
+    futures_lite::future::or(async { Some(work.await) }, late).await
+}
+
 /// Completes at a time, and stays ready from then on.
 pub struct Timer(Kind);
 

@@ -166,17 +166,13 @@ fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
     let (revision, sub) = change.revision;
     let sub = u32::try_from(sub)
         .map_err(|_| refused(buckets::KEY, key, "too many changes in a revision"))?;
-    let deletion = Change { revision, sub, key: copied(change.key), ..Change::default() };
+    let deletion = Change { revision, sub, key: change.key.to_vec().into(), ..Change::default() };
     Ok(Some(match change.put {
         None => deletion,
         Some(Record { create_revision: Revision(create_revision), version, lease, value }) => {
             Change { value: value.to_bytes(), create_revision, version, lease, ..deletion }
         }
     }))
-}
-
-fn copied(bytes: &[u8]) -> prost::bytes::Bytes {
-    prost::bytes::Bytes::copy_from_slice(bytes)
 }
 
 fn leases(database: &Database) -> Result<Vec<Lease>, Error> {

@@ -17,7 +17,7 @@ const CHANGE_BYTES: usize = 48;
 /// A larger change is cut into pieces. The rest of a request is for the other fields of [`Changes`].
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Entries {
     after: i64,
     /// The revision of the last change that was added.
@@ -36,16 +36,7 @@ pub struct Entries {
 impl Entries {
     /// Collects the changes of revisions after `after`.
     pub fn new(after: i64) -> Self {
-        Self {
-            after,
-            last: after,
-            source_revision: after,
-            changes: Vec::new(),
-            bytes: 0,
-            whole: (0, 0),
-            part: 0,
-            ready: VecDeque::new(),
-        }
+        Self { after, last: after, source_revision: after, ..Self::default() }
     }
 
     /// Sets the newest revision that etcd has reported.

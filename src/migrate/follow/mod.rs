@@ -105,12 +105,6 @@ enum Interruption {
     File { path: PathBuf, error: std::io::Error },
 }
 
-impl From<std::convert::Infallible> for Interruption {
-    fn from(never: std::convert::Infallible) -> Self {
-        match never {}
-    }
-}
-
 /// Follows etcd until the migration and the hold on its leases have ended, or the member stops. `directory` is for a temporary
 /// snapshot of etcd.
 pub async fn run(member: impl Member, client: Client, directory: PathBuf) {

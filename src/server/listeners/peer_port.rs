@@ -8,7 +8,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_lite::future::or;
 use urd_base::limits;
 use urd_client::tls::Identity;
 use urd_runtime::{self as runtime, Task, TcpStream};
@@ -128,11 +127,7 @@ impl PeerPort {
 
 /// The output of `work`, or `None` if it takes longer than a handshake may.
 async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
-    let timeout = async {
-        runtime::sleep(limits::PEER_HANDSHAKE_TIMEOUT).await;
-        None
-    };
-    or(async { Some(work.await) }, timeout).await
+    runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
 }
 
 /// The protocol of a connection; `None` if it ends before its fourth byte.

@@ -40,11 +40,7 @@ fn with_urls<'a>(
     mut members: impl Iterator<Item = &'a Member>,
     urls: &[Url],
 ) -> Option<&'a Member> {
-    members.find(|member| {
-        let known: Vec<Url> =
-            member.peer_ur_ls.iter().filter_map(|it| Url::parse(it).ok()).collect();
-        url::are_equivalent(&known, urls)
-    })
+    members.find(|member| url::are_equivalent(&member_list::peer_urls(member), urls))
 }
 
 /// Returns the cluster and the id with which a first start joins it. `None` if the cluster has no former self of this member, or
@@ -71,8 +67,8 @@ pub fn ask(
             }
             _ => return Ok(None),
         }
-        let addresses = list.members.iter().flat_map(|member| &member.peer_ur_ls);
-        let others = addresses.filter_map(|it| Url::parse(it).ok()).filter(|it| !urls.contains(it));
+        let addresses = list.members.iter().flat_map(member_list::peer_urls);
+        let others = addresses.filter(|it| !urls.contains(it));
         let addresses = others.map(|url| member_list::address(&url)).collect();
         let request = (Kind::Rejoin, own.encode_to_vec().into());
         match discovery::ask_each(addresses, request, certificate, stop)? {
@@ -107,7 +103,7 @@ impl Rejoins {
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _turn = self.turn.try_lock().map_err(|_| "it replaces a member now")?;
         let new = Member::decode(body).map_err(|error| error.to_string())?;
-        let urls: Vec<Url> = new.peer_ur_ls.iter().filter_map(|it| Url::parse(it).ok()).collect();
+        let urls = member_list::peer_urls(&new);
         let (view, state) = (self.shard.published().view.clone(), self.shard.state());
         let mut peer_urls = url::texts(&urls);
         peer_urls.sort_unstable();

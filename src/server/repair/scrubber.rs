@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -136,15 +136,17 @@ impl Scrubber {
             let (path, is_manifest) =
                 (self.config.tree_dir().join(&file.name), file.name == CHECKPOINT_FILE);
             let expected = (!is_manifest).then_some(file.fingerprint);
-            let verified = self.read(path, bytes, move |name, reader| {
-                let last = reader.last().map_err(|error| format!("{name}: {error}"))?;
-                let found = urd_engine::verify_file(name, &last, |out| reader.read(out));
-                match found.map_err(|damage| damage.to_string())? {
-                    found if expected.is_none_or(|it| it == found) => Ok(()),
-                    _ => Err(format!("{name}: it is not the file that the checkpoint lists")),
-                }
+            let verified = self.pool.run(move || {
+                read(&path, |name, reader| {
+                    let last = reader.last().map_err(|error| format!("{name}: {error}"))?;
+                    let found = urd_engine::verify_file(name, &last, |out| reader.read(out));
+                    match found.map_err(|damage| damage.to_string())? {
+                        found if expected.is_none_or(|it| it == found) => Ok(()),
+                        _ => Err(format!("{name}: it is not the file that the checkpoint lists")),
+                    }
+                })
             });
-            if let Err(damage) = verified.await {
+            if let Err(damage) = verified.await.map(|read| *bytes += read) {
                 // An installed snapshot deletes the files before it is published.
                 runtime::sleep(STOP_INTERVAL).await;
                 if is_manifest || files().contains(&file) {
@@ -160,10 +162,12 @@ impl Scrubber {
         let parts = || self.inbox.log_parts.borrow().clone();
         for end in parts() {
             let path = self.config.log_dir().join(salvage::file_name(end.segment));
-            let verified = self.read(path, bytes, move |name, reader| {
-                salvage::verify(name, end, |out| reader.read(out)).map_err(|it| it.to_string())
+            let verified = self.pool.run(move || {
+                read(&path, |name, reader| {
+                    salvage::verify(name, end, |out| reader.read(out)).map_err(|it| it.to_string())
+                })
             });
-            if let Err(damage) = verified.await {
+            if let Err(damage) = verified.await.map(|read| *bytes += read) {
                 // The list is of the last heartbeat.
                 runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
                 if parts().iter().any(|part| part.segment == end.segment) {
@@ -171,17 +175,6 @@ impl Scrubber {
                 }
             }
         }
-        Ok(())
-    }
-
-    /// Runs `verify` for a file on another thread, and counts the bytes that it reads.
-    async fn read(
-        &self,
-        path: PathBuf,
-        bytes: &mut u64,
-        verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String> + Send + 'static,
-    ) -> Result<(), String> {
-        *bytes += self.pool.run(move || read(&path, verify)).await?;
         Ok(())
     }
 

@@ -9,13 +9,13 @@
 
 use urd_base::identity::InitialMember;
 use urd_base::ids::Index;
-use urd_base::url::{self, Url};
+use urd_base::url;
 use urd_proto::etcdserverpb::Member;
 use urd_store::Store;
 use urd_wal::Entries;
 use urd_wal::disk::ReadDisk;
 
-use super::member_list::MemberList;
+use super::member_list::{MemberList, peer_urls};
 use super::resolver::Resolver;
 use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
@@ -69,8 +69,7 @@ pub fn join(
     }
     let mut own = None;
     for member in &running.members {
-        let known: Vec<Url> =
-            member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let known = peer_urls(member);
         let mut reason = String::new();
         // Names are resolved only if no URLs match as text: the name of a member that is down may not resolve.
         let equal = local.iter().find(|(_, urls)| url::are_equivalent(&known, urls));

@@ -8,6 +8,7 @@ use urd_base::ids::MemberId;
 use urd_base::url::{Url, are_equivalent, texts};
 use urd_proto::etcdserverpb::Member;
 
+use super::member_list::peer_urls;
 use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 
@@ -61,12 +62,9 @@ impl FirstFlags {
     /// For a member that was in a quorum, and so has the list of members.
     pub fn warnings(&self, own: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
-        let urls = |member: &Member| -> Vec<Url> {
-            member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect()
-        };
         if let Some(own) = members.iter().find(|member| member.id == own.0) {
             let (known, given) = (own.peer_ur_ls.join(","), texts(&self.advertised).join(","));
-            if !given.is_empty() && !are_equivalent(&urls(own), &self.advertised) {
+            if !given.is_empty() && !are_equivalent(&peer_urls(own), &self.advertised) {
                 warnings.push(format!(
                     "--initial-advertise-peer-urls is {given}, and counts for a first start only: the other members reach \
                      this one at {known}, until `etcdctl member update {:x} --peer-urls={given}`",
@@ -80,7 +78,7 @@ impl FirstFlags {
                 ));
             }
         }
-        let all: Vec<Url> = members.iter().flat_map(urls).collect();
+        let all: Vec<Url> = members.iter().flat_map(peer_urls).collect();
         if let Some(difference) = &self.difference
             // No warning if the flag has the present members.
             && (*difference == Difference::Token || !are_equivalent(&all, &self.cluster))

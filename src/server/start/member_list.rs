@@ -110,12 +110,11 @@ pub fn has_run(member: &Member) -> bool {
 
 /// The peers of member `own`.
 pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own: MemberId) -> Vec<Peer> {
-    let parsed = |url: &String| Url::parse(url).ok().map(|url| address(&url));
     members
         .filter(|member| member.id != own.0)
         .map(|member| Peer {
             id: MemberId(member.id),
-            addresses: member.peer_ur_ls.iter().filter_map(parsed).collect(),
+            addresses: peer_urls(member).iter().map(address).collect(),
         })
         .collect()
 }
@@ -129,4 +128,9 @@ pub fn address(url: &Url) -> Address {
         Scheme::Unix | Scheme::Unixs => Endpoint::Unix(PathBuf::from(url.host())),
     };
     Address { endpoint, is_encrypted: url.is_encrypted() }
+}
+
+/// The peer URLs of a member, without invalid ones.
+pub fn peer_urls(member: &Member) -> Vec<Url> {
+    member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect()
 }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::{MEMBER, state_dir};
 use crate::server::data_dir::{
-    DataDirError, etcd_paths, io_error, log_owner, make_private, names, sync,
+    DataDirError, etcd_paths, flat, io_error, log_owner, make_private, names, sync,
 };
 
 const BUILDING: &str = ".takeover";
@@ -125,8 +125,7 @@ impl Files {
         etcd_paths::block_etcd(&self.data_dir)
             .map_err(|source| io_error("create a directory in", &self.snap(), source))?;
         let default = self.default_log();
-        let is_given = |log: &PathBuf| is_within(log, &default);
-        if etcd_paths::has_log(&default) && !self.wal_dir.as_ref().is_some_and(is_given) {
+        if etcd_paths::has_log(&default) && !flat::contains(&default, self.wal_dir.as_deref()) {
             // A mount point cannot be renamed. Then its files move within it.
             rename(&default, &self.kept().join("wal")).ok();
         }
@@ -190,11 +189,6 @@ impl Files {
         };
         give().map_err(|source| io_error("change the owner of", path, source))
     }
-}
-
-fn is_within(path: &Path, directory: &Path) -> bool {
-    let resolved = fs::canonicalize(path).and_then(|path| Ok((path, fs::canonicalize(directory)?)));
-    resolved.is_ok_and(|(path, directory)| path.starts_with(directory))
 }
 
 /// Whether this is the name of a file of etcd's log, or of the next one, which etcd allocates ahead.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use urd_base::url::Url;
+use urd_base::url::{Url, texts};
 use urd_client::dns::{self, Server};
 
 use super::error::DnsError;
@@ -51,8 +51,8 @@ pub fn members(
         return Err(DnsError::NotListed {
             name: config.name.clone(),
             domain,
-            listed: joined(&urls),
-            advertised: joined(advertised),
+            listed: texts(&urls).join(", "),
+            advertised: texts(advertised).join(", "),
             reason,
         }
         .into());
@@ -69,10 +69,6 @@ fn urls(servers: &[Server]) -> Result<Vec<Url>, String> {
     urls.sort_by_cached_key(|url| (url.host().to_owned(), url.port(), url.scheme()));
     urls.dedup();
     Ok(urls)
-}
-
-fn joined(urls: &[Url]) -> String {
-    urls.iter().map(Url::as_str).collect::<Vec<_>>().join(", ")
 }
 
 /// The member `name` has the URLs `own`.
