@@ -14,7 +14,6 @@ pub mod limits;
 pub mod member_report;
 pub mod node;
 pub(crate) mod operations;
-pub mod peer_traffic;
 pub mod quota;
 pub mod read;
 pub mod samples;

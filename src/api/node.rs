@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_lite::FutureExt;
 use tokio::sync::oneshot;
 use urd_base::error::{Error, Unavailable};
-use urd_base::identity::Identity;
 use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_base::traffic::PeerTraffic;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
@@ -24,7 +24,6 @@ use super::read::Read;
 use super::samples::Sample;
 use super::state::ShardState;
 use crate::api::member_report::Reported;
-use crate::api::peer_traffic::PeerTraffic;
 use crate::fair::Share;
 use crate::rpc::Call;
 use crate::rpc::reply::{Reply, Respond};
@@ -45,6 +44,20 @@ pub trait State: Sized + 'static {
     fn is_leaderless(&self) -> bool;
     /// Bytes of the data that are kept.
     fn bytes_in_use(&self) -> u64;
+    /// The header of a response, with the newest revision of `published`.
+    fn header(&self, published: &Published) -> ResponseHeader {
+        self.header_at(published, published.view.revision())
+    }
+    /// The header of a response at `revision`.
+    fn header_at(&self, published: &Published, revision: Revision) -> ResponseHeader {
+        let identity = &self.state().identity;
+        ResponseHeader {
+            cluster_id: identity.cluster.0,
+            member_id: identity.member.0,
+            revision: revision.0,
+            raft_term: published.term.0,
+        }
+    }
 }
 
 /// Tasks, threads and the clock.
@@ -167,16 +180,6 @@ pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
 
 impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
 
-/// The header of a response.
-pub fn header(identity: &Identity, published: &Published, revision: Revision) -> ResponseHeader {
-    ResponseHeader {
-        cluster_id: identity.cluster.0,
-        member_id: identity.member.0,
-        revision: revision.0,
-        raft_term: published.term.0,
-    }
-}
-
 /// Waits for a turn to do the next slice of a large read. A read that builds its response as a whole holds memory while it
 /// waits, so it fails after the time that a request may take.
 pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
@@ -185,10 +188,8 @@ pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavaila
         state.turns.next(share).await;
         Ok(())
     };
-    let timeout = async {
-        node.sleep(state.limits.request_timeout()).await;
-        Err(Unavailable::TooManyRequests)
-    };
+    let timeout =
+        after(node.sleep(state.limits.request_timeout()), Err(Unavailable::TooManyRequests));
     turn.or(timeout).await
 }
 
@@ -197,4 +198,18 @@ pub async fn linearizable<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
     let (sender, receiver) = oneshot::channel();
     node.read(Read::Wake(sender));
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
+}
+
+/// Waits for `event`, and returns `value`. It gives a timeout or a stop the type of the work that it races with.
+pub async fn after<T>(event: impl Future<Output = ()>, value: T) -> T {
+    event.await;
+    value
+}
+
+/// Makes a job for [`Tasks::aside`] or [`Tasks::compute`]. The job lends `state` to `work`, and returns `state` with the result.
+pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce() -> (S, T) {
+    move || {
+        let result = work(&mut state);
+        (state, result)
+    }
 }

@@ -2,7 +2,6 @@
 
 use urd_proto::etcdserverpb::{TxnResponse, response_op};
 use urd_store::Response;
-use urd_store::lease::LeaseChange;
 
 /// Numbers of operations by kind, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,11 +14,6 @@ pub struct Operations {
     pub txns: u64,
     /// Ranges in transactions. Other ranges are not counted here.
     pub ranges: u64,
-    pub leases_granted: u64,
-    /// Revoked leases, including expired ones.
-    pub leases_revoked: u64,
-    pub leases_expired: u64,
-    pub leases_renewed: u64,
 }
 
 impl Operations {
@@ -46,17 +40,6 @@ impl Operations {
             | Response::V2Expiry(_)
             | Response::Mirror
             | Response::Downgrade(_) => {}
-        }
-    }
-
-    pub fn add_lease(&mut self, change: &LeaseChange) {
-        match change {
-            LeaseChange::Granted { .. } => self.leases_granted += 1,
-            LeaseChange::Revoked { expired, .. } => {
-                self.leases_revoked += 1;
-                self.leases_expired += u64::from(*expired);
-            }
-            LeaseChange::Replaced | LeaseChange::Released { .. } | LeaseChange::HoldEnded => {}
         }
     }
 

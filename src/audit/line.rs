@@ -51,24 +51,18 @@ pub(super) fn write(lines: &mut String, record: &Record) {
             fields.text("error", error);
         }
     }
-    end(lines, &fields);
+    lines.extend(["{", &fields.0, "}\n"]);
 }
 
-/// Appends the line that reports lost lines. `error` is that of the file.
-pub(super) fn write_lost(lines: &mut String, lost: u64, error: Option<&io::Error>) {
+/// Returns the line that reports lost lines. `error` is that of the file.
+pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::default();
     fields.text("ts", &time(SystemTime::now())).plain("lost", lost);
     match error {
         Some(error) => fields.text("error", &error.to_string()),
         None => fields.text("error", "the file was written too slowly"),
     };
-    end(lines, &fields);
-}
-
-fn end(lines: &mut String, fields: &Fields) {
-    lines.push('{');
-    lines.push_str(&fields.0);
-    lines.push_str("}\n");
+    format!("{{{}}}\n", fields.0)
 }
 
 fn called(path: &str, rest: &str) -> String {

@@ -31,7 +31,7 @@ use urd_base::ownership;
 use self::record::Record;
 pub use self::writer::Status;
 use self::writer::{QUEUED_BYTES_MAX, Writer};
-use crate::logging::{FileSink, Queue, Rotation};
+use crate::logging::{Queue, Rotation, Sink};
 
 /// How long the end of the process waits until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ impl AuditLog {
         begin: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Self>, OpenError> {
         let failed = |error| OpenError { path: path.to_owned(), error };
-        let sink = FileSink::open(path, rotation).map_err(failed)?;
+        let sink = Sink::open(path, rotation).map_err(failed)?;
         let writer = Writer::new(path.to_owned(), sink, status);
         let queue = Queue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
             begin();

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -138,7 +139,7 @@ fn lines_are_appended_to_the_file() {
     log.flush();
     let text = fs::read_to_string(&path).unwrap();
     assert!(text.starts_with("before\n{") && text.lines().count() == 101, "{text}");
-    assert_eq!((status.written(), status.lost()), (100, 0));
+    assert_eq!((status.written.load(Relaxed), status.lost.load(Relaxed)), (100, 0));
 }
 
 #[test]
@@ -146,10 +147,10 @@ fn a_full_disk_costs_lines_and_no_time() {
     let (log, status) = start(Path::new("/dev/full"));
     let begun = Instant::now();
     (0..1000).for_each(|_| push(&log, 1));
-    while status.lost() < 1000 && begun.elapsed() < TIMEOUT {
+    while status.lost.load(Relaxed) < 1000 && begun.elapsed() < TIMEOUT {
         std::thread::sleep(Duration::from_millis(1));
     }
-    assert_eq!((status.written(), status.lost()), (0, 1000));
+    assert_eq!((status.written.load(Relaxed), status.lost.load(Relaxed)), (0, 1000));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::line;
 use super::record::Record;
-use crate::logging::{FileSink, Queue};
+use crate::logging::{Queue, Sink};
 
 /// Memory for records that are not written yet: tens of thousands.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
@@ -22,26 +22,16 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Counters for the metrics.
 #[derive(Debug, Default)]
 pub struct Status {
-    written: AtomicU64,
-    lost: AtomicU64,
-}
-
-impl Status {
     /// Lines written to the file.
-    pub fn written(&self) -> u64 {
-        self.written.load(Relaxed)
-    }
-
+    pub written: AtomicU64,
     /// Lines that are missing in the file.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Relaxed)
-    }
+    pub lost: AtomicU64,
 }
 
 /// The state of the thread that writes the audit log.
 pub(super) struct Writer {
     path: PathBuf,
-    sink: FileSink,
+    sink: Sink,
     status: Arc<Status>,
     /// When the last warning was logged.
     warned: Option<Instant>,
@@ -50,7 +40,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(path: PathBuf, sink: FileSink, status: Arc<Status>) -> Self {
+    pub(super) fn new(path: PathBuf, sink: Sink, status: Arc<Status>) -> Self {
         Self { path, sink, status, warned: None, text: String::new() }
     }
 
@@ -67,7 +57,7 @@ impl Writer {
                 }
             }
             if lost > 0 {
-                line::write_lost(&mut self.text, lost, None);
+                self.text.push_str(&line::of_lost_lines(lost, None));
                 self.record_lost(lost, "it is written too slowly");
             }
             self.write();
@@ -80,11 +70,7 @@ impl Writer {
             return;
         }
         let lines = self.text.bytes().filter(|byte| *byte == b'\n').count() as u64;
-        let lost = self.sink.write(self.text.as_bytes(), |lost, error| {
-            let mut text = String::new();
-            line::write_lost(&mut text, lost, Some(error));
-            text
-        });
+        let lost = self.sink.write(self.text.as_bytes(), &line::of_lost_lines);
         self.text.clear();
         self.status.written.fetch_add(lines.saturating_sub(lost), Relaxed);
         if lost > 0 {

@@ -8,7 +8,7 @@
 //! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
-//! | [`durations`], [`random`], [`scripts`] | histograms, random numbers, the scripts of tests |
+//! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
 //!
 //! # What it may know
 //!
@@ -34,6 +34,7 @@ pub mod rfc3339;
 pub mod scripts;
 pub mod source;
 pub mod tls;
+pub mod traffic;
 pub mod url;
 pub mod values;
 pub mod version;

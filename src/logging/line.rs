@@ -1,6 +1,7 @@
 //! Formats log lines as etcd does.
 
 use std::fmt;
+use std::io;
 use std::panic::PanicHookInfo;
 use std::path::Path;
 
@@ -12,19 +13,18 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::Context;
 
 use super::options::Format;
-use super::sink::Loss;
 use super::writer::LogQueue;
 
 /// Returns the line that reports `lost` missing lines.
-pub(super) fn of_lost_lines(format: Format, lost: u64, loss: &Loss) -> String {
+pub(super) fn of_lost_lines(format: Format, lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::new(format);
-    fields.message = match loss {
-        Loss::TooSlow => "log lines were lost, because the outputs are too slow",
-        Loss::Refused(_) => "log lines were lost, because they could not be written",
+    fields.message = match error {
+        None => "log lines were lost, because the outputs are too slow",
+        Some(_) => "log lines were lost, because they could not be written",
     }
     .to_owned();
     fields.add("lost", &lost.to_string());
-    if let Loss::Refused(error) = loss {
+    if let Some(error) = error {
         fields.add("error", &quoted(&error.to_string()));
     }
     fields.line("warn", None)

@@ -39,7 +39,7 @@ use self::file::LogFile;
 use self::line::Lines;
 pub use self::options::{Format, Level, Options, Output, Rotation};
 pub use self::queue::Queue;
-pub use self::sink::FileSink;
+pub use self::sink::Sink;
 use self::writer::LogQueue;
 use urd_base::ownership;
 
@@ -93,8 +93,9 @@ pub fn init(options: &Options) -> Result<Guard, LogError> {
     }
     let outputs = options.outputs.iter().map(|output| open(output, options.rotation.as_ref()));
     let outputs = outputs.collect::<Result<Vec<_>, _>>()?;
-    let queue = LogQueue::start(outputs, move |lost, loss| line::of_lost_lines(format, lost, loss))
-        .map_err(LogError::Thread)?;
+    let queue =
+        LogQueue::start(outputs, move |lost, error| line::of_lost_lines(format, lost, error))
+            .map_err(LogError::Thread)?;
     let (filter, handle) = reload::Layer::new(filter(options.level));
     let lines = Lines { queue: queue.clone(), format };
     tracing_subscriber::registry()

@@ -6,53 +6,35 @@ use std::path::Path;
 use super::file::{LogFile, PRIVATE};
 use super::options::Rotation;
 
-/// Why lines are missing.
-#[derive(Debug)]
-pub(super) enum Loss {
-    /// The buffer was full, because the outputs are slower than the logging threads.
-    TooSlow,
-    /// An output returned an error.
-    Refused(io::Error),
-}
-
-/// Appends lines that are not part of the log, such as those of the audit log, to a file that is rotated like log files.
-pub struct FileSink(Sink);
-
-impl FileSink {
-    /// Opens the file. If it is missing, creates it so that only its owner may read it.
-    pub fn open(path: &Path, rotation: Option<&Rotation>) -> io::Result<Self> {
-        Ok(Self(Sink::new(Box::new(LogFile::open(path, rotation, PRIVATE)?))))
-    }
-
-    /// Writes whole lines, and returns how many of them are lost. `lost_line` makes the line that reports earlier losses.
-    pub fn write(&mut self, lines: &[u8], lost_line: impl Fn(u64, &io::Error) -> String) -> u64 {
-        self.0.write(lines, &|lost, loss: &Loss| match loss {
-            Loss::Refused(error) => lost_line(lost, error),
-            Loss::TooSlow => lost_line(lost, &io::ErrorKind::TimedOut.into()),
-        })
-    }
-}
+/// Makes the line that reports a number of lost lines. It gets the output's error, or `None` if the outputs were too slow.
+pub type LostLine = dyn Fn(u64, Option<&io::Error>) -> String + Send;
 
 /// An output, and the lines that it misses.
-pub(super) struct Sink {
+pub struct Sink {
     output: Box<dyn Write + Send>,
     /// Lines that could not be written since the last successful write.
     lost: u64,
-    reason: Loss,
+    error: Option<io::Error>,
     /// Whether the last line was only written in part.
     is_in_line: bool,
 }
 
 impl Sink {
     pub(super) fn new(output: Box<dyn Write + Send>) -> Self {
-        Self { output, lost: 0, reason: Loss::TooSlow, is_in_line: false }
+        Self { output, lost: 0, error: None, is_in_line: false }
+    }
+
+    /// Opens a file for lines that are not part of the log, such as those of the audit log. It is rotated like log files. If it
+    /// is missing, it is created so that only its owner may read it.
+    pub fn open(path: &Path, rotation: Option<&Rotation>) -> io::Result<Self> {
+        Ok(Self::new(Box::new(LogFile::open(path, rotation, PRIVATE)?)))
     }
 
     /// Writes `lines`. If lines are missing before them, it first writes a line that reports their number. Returns how many of
     /// `lines` are lost.
-    pub(super) fn write(&mut self, lines: &[u8], lost_line: &impl Fn(u64, &Loss) -> String) -> u64 {
+    pub fn write(&mut self, lines: &[u8], lost_line: &LostLine) -> u64 {
         if self.lost > 0 {
-            let mut line = lost_line(self.lost, &self.reason);
+            let mut line = lost_line(self.lost, self.error.as_ref());
             if self.is_in_line {
                 line.insert(0, '\n');
             }
@@ -82,7 +64,7 @@ impl Sink {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.reason = Loss::Refused(error);
+                    self.error = Some(error);
                     return bytes;
                 }
             }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Queue;
-use super::sink::{Loss, Sink};
+use super::sink::Sink;
 
 /// Most bytes that wait while the thread writes earlier ones: about five thousand lines.
 pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
@@ -22,7 +22,7 @@ impl LogQueue {
     /// Starts the thread that writes to the outputs. `lost_line` returns the line that reports missing lines.
     pub(super) fn start(
         outputs: Vec<Box<dyn Write + Send>>,
-        lost_line: impl Fn(u64, &Loss) -> String + Send + 'static,
+        lost_line: impl Fn(u64, Option<&io::Error>) -> String + Send + 'static,
     ) -> io::Result<Self> {
         let mut outputs: Vec<_> = outputs.into_iter().map(Sink::new).collect();
         let mut batch = Vec::new();
@@ -30,7 +30,7 @@ impl LogQueue {
             let lost = queue.take(&mut batch, Duration::ZERO);
             queue.release(batch.len());
             if lost > 0 {
-                batch.extend_from_slice(lost_line(lost, &Loss::TooSlow).as_bytes());
+                batch.extend_from_slice(lost_line(lost, None).as_bytes());
             }
             for output in &mut outputs {
                 output.write(&batch, &lost_line);

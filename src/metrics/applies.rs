@@ -8,7 +8,6 @@ use urd_base::durations::{Histogram, doubling};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_store::{Outcome, Response};
 
-use super::Metrics;
 use super::page::Page;
 
 /// etcd's bounds.
@@ -70,9 +69,13 @@ impl Default for Applies {
     }
 }
 
-impl Metrics {
-    /// Counts the requests of a batch by their outcomes. `took` is the duration of the batch.
-    pub fn applied<'a>(&self, outcomes: impl Iterator<Item = &'a Outcome>, took: Duration) {
+impl Applies {
+    /// Counts the requests of a batch by their outcomes. `took` is the duration of the batch. Returns their number.
+    pub(super) fn count<'a>(
+        &self,
+        outcomes: impl Iterator<Item = &'a Outcome>,
+        took: Duration,
+    ) -> u64 {
         let mut counts = [0; OPERATIONS.len()];
         let mut requests = 0;
         for outcome in outcomes {
@@ -81,15 +84,12 @@ impl Metrics {
                 *count += 1;
             }
         }
-        self.server.requests_applied(requests);
-        for (histogram, count) in self.applies.0.iter().zip(counts).filter(|(_, count)| *count > 0)
-        {
+        for (histogram, count) in self.0.iter().zip(counts).filter(|(_, count)| *count > 0) {
             histogram.observe_many(took, count);
         }
+        requests
     }
-}
 
-impl Applies {
     pub(super) fn show(&self, page: &mut Page) {
         let name = "etcd_server_apply_duration_seconds";
         page.head(name, "Durations of applying the batch of each request.", "histogram");

@@ -1,20 +1,10 @@
 //! Metrics of the archive for point-in-time restores. They are missing without an archive.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use urd_formats::archive::Status;
 
-use super::Metrics;
 use super::page::Page;
-
-impl Metrics {
-    /// Returns the counters for the archiver, and adds them to the page.
-    pub fn archive(&self) -> Arc<Status> {
-        self.archive.is_on.store(true, Relaxed);
-        Arc::clone(&self.archive)
-    }
-}
 
 pub(super) fn show(page: &mut Page, status: &Status) {
     if !status.is_on.load(Relaxed) {

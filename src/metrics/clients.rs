@@ -8,7 +8,7 @@ use super::calls;
 use super::page::Page;
 use crate::rpc::counters::Calls;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Clients {
     connections: AtomicU64,
     bytes_received: AtomicU64,
@@ -17,14 +17,12 @@ pub(super) struct Clients {
     calls: Vec<OnceLock<Arc<Calls>>>,
 }
 
-/// Changes of a shard's network counters since its last report.
+/// The counters of a shard's connections.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct NetworkChange {
-    /// Connections opened minus connections closed.
-    pub connections: i64,
-    /// Bytes read.
+pub struct Network {
+    /// Open connections.
+    pub connections: u64,
     pub bytes_received: u64,
-    /// Bytes written.
     pub bytes_sent: u64,
 }
 
@@ -44,23 +42,18 @@ impl Metrics {
         shards.map(|calls| calls.started_in_all()).sum()
     }
 
-    /// Adds a shard's report to the totals.
-    pub fn network(&self, change: &NetworkChange) {
+    /// Adds the change of a shard's counters to the totals.
+    pub fn network(&self, before: Network, now: Network) {
         let clients = &self.clients;
-        clients.connections.fetch_add(change.connections.cast_unsigned(), Relaxed);
-        clients.bytes_received.fetch_add(change.bytes_received, Relaxed);
-        clients.bytes_sent.fetch_add(change.bytes_sent, Relaxed);
+        clients.connections.fetch_add(now.connections.wrapping_sub(before.connections), Relaxed);
+        clients.bytes_received.fetch_add(now.bytes_received - before.bytes_received, Relaxed);
+        clients.bytes_sent.fetch_add(now.bytes_sent - before.bytes_sent, Relaxed);
     }
 }
 
 impl Clients {
     pub(super) fn new(shards: usize) -> Self {
-        Self {
-            connections: AtomicU64::new(0),
-            bytes_received: AtomicU64::new(0),
-            bytes_sent: AtomicU64::new(0),
-            calls: (0..shards).map(|_| OnceLock::new()).collect(),
-        }
+        Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
     }
 
     pub(super) fn show(&self, page: &mut Page) {

@@ -7,7 +7,6 @@ use urd_base::durations::{Histogram, doubling};
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 
-use super::Metrics;
 use super::page::Page;
 
 /// etcd's bounds, which begin at 1 ms, and smaller ones for fast disks.
@@ -16,15 +15,17 @@ const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));
 const TREE_BOUNDS: [Duration; 13] = doubling(Duration::from_millis(100));
 
 #[derive(Debug)]
-pub(super) struct Disk {
-    log_writes: Histogram<17>,
-    log_bytes: AtomicU64,
-    commits: Histogram<17>,
-    checkpoints: Histogram<13>,
-    checkpoint_writes: Histogram<17>,
-    defragmentations: Histogram<13>,
-    defragmentations_under_way: AtomicU64,
-    transfers: AtomicU64,
+pub struct Disk {
+    pub(super) log_writes: Histogram<17>,
+    pub(super) log_bytes: AtomicU64,
+    /// From entries being durable in the log until they are applied and published.
+    pub(super) commits: Histogram<17>,
+    pub(super) checkpoints: Histogram<13>,
+    pub(super) checkpoint_writes: Histogram<17>,
+    pub(super) defragmentations: Histogram<13>,
+    pub(super) defragmentations_under_way: AtomicU64,
+    /// Transfers of leadership by this member because its disk was slow.
+    pub transfers: AtomicU64,
 }
 
 impl Default for Disk {
@@ -39,43 +40,6 @@ impl Default for Disk {
             defragmentations_under_way: AtomicU64::new(0),
             transfers: AtomicU64::new(0),
         }
-    }
-}
-
-impl Metrics {
-    /// Counts a durable write of the log.
-    pub fn wal_write(&self, duration: Duration, bytes: u64) {
-        self.disk.log_writes.observe(duration);
-        self.disk.log_bytes.fetch_add(bytes, Relaxed);
-    }
-
-    /// Counts a commit: entries were applied and published, `duration` after they were durable in the log. The commit is
-    /// slow if that is more than `slow_after`.
-    pub fn commit(&self, duration: Duration, slow_after: Duration) {
-        self.disk.commits.observe(duration);
-        self.server.commit(duration > slow_after);
-    }
-
-    /// Sets how often this member has transferred leadership because of its disk.
-    pub fn disk_transfers(&self, transfers: u64) {
-        self.disk.transfers.store(transfers, Relaxed);
-    }
-
-    /// Counts a durable checkpoint. `writing` is its duration without pauses.
-    pub fn checkpoint(&self, duration: Duration, writing: Duration) {
-        self.disk.checkpoint_writes.observe(writing);
-        self.disk.checkpoints.observe(duration);
-    }
-
-    /// Counts the begin of a defragmentation.
-    pub fn defragmentation_begun(&self) {
-        self.disk.defragmentations_under_way.store(1, Relaxed);
-    }
-
-    /// Counts the end of a defragmentation.
-    pub fn defragmentation_ended(&self, duration: Duration) {
-        self.disk.defragmentations_under_way.store(0, Relaxed);
-        self.disk.defragmentations.observe(duration);
     }
 }
 

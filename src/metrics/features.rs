@@ -1,18 +1,9 @@
 //! The feature gates: `etcd_server_feature_enabled`.
 
-use super::Metrics;
 use super::page::Page;
 
 /// A feature gate: its name, its stage in etcd, and whether this member behaves as if it is on.
 pub type Feature = (&'static str, &'static str, bool);
-
-impl Metrics {
-    /// Sets the feature gates.
-    #[must_use]
-    pub fn with_features(self, features: Vec<Feature>) -> Self {
-        Self { features, ..self }
-    }
-}
 
 pub(super) fn show(page: &mut Page, features: &[Feature]) {
     let metric = "etcd_server_feature_enabled";

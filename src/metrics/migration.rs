@@ -1,48 +1,20 @@
 //! Metrics of a migration from etcd. They are missing unless the cluster copies an etcd, or holds its leases.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use urd_member::published::Published;
 
-use super::Metrics;
 use super::page::Page;
 
 #[derive(Debug, Default)]
-pub(super) struct Migration {
-    failures: AtomicU64,
-    /// Seconds of Unix time.
-    caught_up: AtomicU64,
-    held_leases: AtomicU64,
-    watchers: AtomicU64,
-}
-
-impl Metrics {
-    /// Counts an error that interrupted the copying.
-    pub fn migration_failed(&self) {
-        self.migration.failures.fetch_add(1, Relaxed);
-    }
-
-    /// Sets the time up to which all changes of the source are copied.
-    pub fn migration_caught_up(&self, time: SystemTime) {
-        let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        self.migration.caught_up.store(seconds, Relaxed);
-    }
-
-    /// The time of [`Metrics::migration_caught_up`], in seconds of Unix time; 0 before the first call.
-    pub fn migration_caught_up_time(&self) -> u64 {
-        self.migration.caught_up.load(Relaxed)
-    }
-
-    /// Sets the number of held leases.
-    pub fn migration_holds(&self, leases: u64) {
-        self.migration.held_leases.store(leases, Relaxed);
-    }
-
-    /// Sets the number of watchers that are left at etcd.
-    pub fn migration_left_watchers(&self, watchers: u64) {
-        self.migration.watchers.store(watchers, Relaxed);
-    }
+pub struct Migration {
+    /// Errors that interrupted the copying.
+    pub failures: AtomicU64,
+    /// Seconds of Unix time up to which all changes of the source are copied; 0 before that is known.
+    pub caught_up: AtomicU64,
+    pub held_leases: AtomicU64,
+    /// Watchers that are left at etcd.
+    pub watchers: AtomicU64,
 }
 
 impl Migration {

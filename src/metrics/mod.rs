@@ -14,6 +14,7 @@ mod certificates;
 mod clients;
 mod disk;
 mod features;
+mod measurements;
 mod memory;
 mod migration;
 mod observers;
@@ -31,8 +32,10 @@ mod v2;
 
 use std::sync::Arc;
 
-pub use self::clients::NetworkChange;
+pub use self::clients::Network;
+use arc_swap::ArcSwap;
 use urd_base::identity::Identity;
+use urd_base::traffic::PeerTraffic;
 use urd_formats::archive::Status;
 use urd_member::published::Published;
 
@@ -41,22 +44,22 @@ use crate::api::limits::Limits;
 use crate::api::scrubs::Scrubs;
 use crate::api::v2::Tally;
 use crate::fair::Memory;
-use crate::{audit, traces};
 
 /// The member's counters.
 #[derive(Debug)]
 pub struct Metrics {
     applies: applies::Applies,
-    archive: Arc<Status>,
+    pub archive: Arc<Status>,
     clients: clients::Clients,
-    disk: disk::Disk,
+    pub disk: disk::Disk,
     features: Vec<features::Feature>,
-    migration: migration::Migration,
-    observers: observers::Observers,
-    peers: peers::Peers,
+    pub migration: migration::Migration,
+    pub observers: observers::Observers,
+    /// Updated every [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
+    pub peers: ArcSwap<Vec<PeerTraffic>>,
     reads: reads::Reads,
     pub scrubs: Arc<Scrubs>,
-    server: server::Server,
+    pub server: server::Server,
     snapshots: snapshots::Snapshots,
     stages: stages::Stages,
     store: store::Store,
@@ -64,16 +67,16 @@ pub struct Metrics {
 
 impl Metrics {
     /// Creates the counters of a member with `shards` shards.
-    pub fn new(shards: usize) -> Self {
+    pub fn new(shards: usize, features: Vec<features::Feature>) -> Self {
         Self {
             applies: applies::Applies::default(),
             archive: Arc::default(),
             clients: clients::Clients::new(shards),
             disk: disk::Disk::default(),
-            features: Vec::new(),
+            features,
             migration: migration::Migration::default(),
             observers: observers::Observers::default(),
-            peers: peers::Peers::default(),
+            peers: ArcSwap::default(),
             reads: reads::Reads::new(shards),
             scrubs: Arc::default(),
             server: server::Server::default(),
@@ -81,21 +84,6 @@ impl Metrics {
             stages: stages::Stages::default(),
             store: store::Store::new(shards),
         }
-    }
-
-    /// The state of the archive, which may be off.
-    pub fn archive_status(&self) -> &Status {
-        &self.archive
-    }
-
-    /// The counters of the audit log.
-    pub fn audit(&self) -> Arc<audit::Status> {
-        Arc::clone(&self.observers.audit)
-    }
-
-    /// The counters of traces.
-    pub fn traces(&self) -> Arc<traces::Status> {
-        Arc::clone(&self.observers.traces)
     }
 
     /// Renders the page of `/metrics`. `v2` has the counters of the v2 API.
@@ -123,7 +111,7 @@ impl Metrics {
         v2::show(&mut page, v2, published);
         self.clients.show(&mut page);
         memory::show(&mut page, memory);
-        self.peers.show(&mut page, identity.member, published);
+        peers::show(&mut page, &self.peers.load(), identity.member, published);
         certificates::show(&mut page);
         process::show(&mut page);
         page.0

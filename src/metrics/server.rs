@@ -14,19 +14,20 @@ use super::page::Page;
 use crate::api::limits::Limits;
 
 #[derive(Debug, Default)]
-pub(super) struct Server {
-    requests_applied: AtomicU64,
-    commits_slow: AtomicU64,
-    proposals_pending: AtomicU64,
-    proposals_failed: AtomicU64,
-    entries_prefetched: AtomicU64,
-    leader_changes: AtomicU64,
-    heartbeats_late: AtomicU64,
-    reads_failed: AtomicU64,
-    reads_slow: AtomicU64,
-    snapshot_being_installed: AtomicU64,
-    learners_promoted: AtomicU64,
-    quota_nearly_used: AtomicU64,
+pub struct Server {
+    pub requests_applied: AtomicU64,
+    pub(super) commits_slow: AtomicU64,
+    pub(super) proposals_pending: AtomicU64,
+    pub(super) proposals_failed: AtomicU64,
+    pub(super) entries_prefetched: AtomicU64,
+    /// As in etcd, a change counts only if the new leader is known.
+    pub leader_changes: AtomicU64,
+    pub heartbeats_late: AtomicU64,
+    pub(super) reads_failed: AtomicU64,
+    pub(super) reads_slow: AtomicU64,
+    pub(super) is_installing: AtomicU64,
+    pub learners_promoted: AtomicU64,
+    pub(super) quota_nearly_used: AtomicU64,
     /// By endpoint and check. Checks are few and rare, so each change copies the map.
     checks: ArcSwap<BTreeMap<(&'static str, &'static str), Checks>>,
 }
@@ -41,61 +42,6 @@ struct Checks {
 }
 
 impl Metrics {
-    /// The number of requests that this member has applied since its start.
-    pub fn requests_applied_so_far(&self) -> u64 {
-        self.server.requests_applied.load(Relaxed)
-    }
-
-    /// Sets the number of proposals that are not applied yet.
-    pub fn pending(&self, proposals: usize) {
-        self.server.proposals_pending.store(proposals as u64, Relaxed);
-    }
-
-    /// Counts an entry whose pages are prefetched because memory is short.
-    pub fn prefetched(&self) {
-        self.server.entries_prefetched.fetch_add(1, Relaxed);
-    }
-
-    /// Counts proposals that failed.
-    pub fn failed(&self, requests: usize) {
-        self.server.proposals_failed.fetch_add(requests as u64, Relaxed);
-    }
-
-    /// Counts a change of the leader. As in etcd, it only counts if the new leader is known.
-    pub fn leader_changed(&self, is_known: bool) {
-        self.server.leader_changes.fetch_add(u64::from(is_known), Relaxed);
-    }
-
-    /// Counts heartbeats that this member sent much too late as the leader.
-    pub fn heartbeat_late(&self) {
-        self.server.heartbeats_late.fetch_add(1, Relaxed);
-    }
-
-    /// Counts read index requests that were repeated because no response arrived in time.
-    pub fn reads_slow(&self, reads: usize) {
-        self.server.reads_slow.fetch_add(reads as u64, Relaxed);
-    }
-
-    /// Counts read index requests that failed.
-    pub fn reads_failed(&self, reads: usize) {
-        self.server.reads_failed.fetch_add(reads as u64, Relaxed);
-    }
-
-    /// Sets whether a snapshot from another member is being installed.
-    pub fn installing(&self, is_installing: bool) {
-        self.server.snapshot_being_installed.store(u64::from(is_installing), Relaxed);
-    }
-
-    /// Sets whether the space quota is nearly used up.
-    pub fn quota_nearly_used(&self, is_so: bool) {
-        self.server.quota_nearly_used.store(u64::from(is_so), Relaxed);
-    }
-
-    /// Counts learners that this member promoted as the leader.
-    pub fn learners_promoted(&self, learners: usize) {
-        self.server.learners_promoted.fetch_add(learners as u64, Relaxed);
-    }
-
     /// Counts a health check: one of `/livez` or `/readyz`, or the whole of `/health`.
     pub fn health_checked(&self, endpoint: &'static str, check: &'static str, passes: bool) {
         self.server.checks.rcu(|checks| {
@@ -110,14 +56,6 @@ impl Metrics {
 }
 
 impl Server {
-    pub(super) fn requests_applied(&self, requests: u64) {
-        self.requests_applied.fetch_add(requests, Relaxed);
-    }
-
-    pub(super) fn commit(&self, is_slow: bool) {
-        self.commits_slow.fetch_add(u64::from(is_slow), Relaxed);
-    }
-
     pub(super) fn show(
         &self,
         page: &mut Page,
@@ -136,22 +74,15 @@ impl Server {
         let help = "Whether 80 % of the space quota are used.";
         let nearly_used = self.quota_nearly_used.load(Relaxed);
         page.gauge("urd_server_quota_nearly_used", help, nearly_used);
-        page.fact(
-            "etcd_server_version",
-            "Version of etcd whose API this member has.",
-            ("server_version", &ETCD_VERSION),
-        );
-        let cluster = published
-            .view
-            .members()
-            .etcd_version()
-            .rsplit_once('.')
-            .map_or("", |(version, _)| version);
+        let help = "Version of etcd whose API this member has.";
+        page.fact("etcd_server_version", help, ("server_version", &ETCD_VERSION));
+        let members = published.view.members();
+        let cluster = members.etcd_version().rsplit_once('.').map_or("", |(version, _)| version);
         let help = "Cluster version of etcd's API.";
         page.fact("etcd_cluster_version", help, ("cluster_version", &cluster));
         let help =
             "Protocol version that all members understand. It is raised at the end of an upgrade.";
-        page.gauge("urd_cluster_version", help, published.view.members().version());
+        page.gauge("urd_cluster_version", help, members.version());
         page.fact("etcd_server_id", "This member's id.", ("server_id", &identity.member));
         self.show_proposals(page, published);
         self.show_events(page);
@@ -217,7 +148,7 @@ impl Server {
             ),
         ];
         page.counters(&counters);
-        let installing = self.snapshot_being_installed.load(Relaxed);
+        let installing = self.is_installing.load(Relaxed);
         let help = "Whether a snapshot from another member is being installed.";
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);
     }

@@ -68,7 +68,7 @@ impl Metrics {
     }
 
     /// Counts an entry that was applied and published. `took`: how long it spent in each stage but the last.
-    pub fn put(&self, took: [Duration; 4], requests: u64) {
+    pub(super) fn put(&self, took: [Duration; 4], requests: u64) {
         for (stage, took) in self.stages.0.iter().zip(took) {
             stage.observe_many(took, requests);
         }
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn percentiles_are_of_the_requests_between_two_readings() {
-        let metrics = Metrics::new(1);
+        let metrics = Metrics::new(1, Vec::new());
         metrics.put([Duration::from_secs(1); 4], 1000);
         let before = metrics.stage_counts();
         metrics.put([Duration::from_micros(100); 4], 80);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn each_request_of_an_entry_counts() {
-        let metrics = Metrics::new(1);
+        let metrics = Metrics::new(1, Vec::new());
         let millis = Duration::from_millis;
         metrics.put([1, 2, 3, 4].map(millis), 7);
         metrics.answered(millis(5), 3);

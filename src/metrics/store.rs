@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use urd_base::durations::{Histogram, doubling};
+use urd_member::Applied;
 use urd_member::published::Published;
+use urd_store::lease::LeaseChange;
 
 use super::Metrics;
 use super::page::Page;
@@ -21,27 +23,29 @@ const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
 
 #[derive(Debug)]
 pub(super) struct Store {
+    pub(super) counts: Counts,
+    lease_ttls: Histogram<24>,
+    /// How long each slice of a compaction blocked the log shard.
+    pub(super) compaction_slices: Histogram<13>,
+    pub(super) compactions: Histogram<14>,
+    /// By shard.
+    watchers: Vec<Watchers>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Counts {
     puts: AtomicU64,
     deletes: AtomicU64,
     txns: AtomicU64,
     ranges: AtomicU64,
     leases_granted: AtomicU64,
+    /// Revoked leases, including expired ones.
     leases_revoked: AtomicU64,
     leases_expired: AtomicU64,
-    leases_renewed: AtomicU64,
-    lease_ttls: Histogram<24>,
-    compaction: Compaction,
-    /// By shard.
-    watchers: Vec<Watchers>,
-}
-
-#[derive(Debug)]
-struct Compaction {
-    slices: Histogram<13>,
-    totals: Histogram<14>,
-    changes_removed: AtomicU64,
+    pub(super) leases_renewed: AtomicU64,
+    pub(super) changes_compacted: AtomicU64,
     /// Unix time in seconds.
-    last: AtomicU64,
+    pub(super) last_compaction: AtomicU64,
 }
 
 /// See [`Watched`].
@@ -55,39 +59,9 @@ struct Watchers {
 }
 
 impl Metrics {
-    /// Adds operations to the totals.
-    pub fn operations(&self, operations: &Operations) {
-        let store = &self.store;
-        store.puts.fetch_add(operations.puts, Relaxed);
-        store.deletes.fetch_add(operations.deletes, Relaxed);
-        store.txns.fetch_add(operations.txns, Relaxed);
-        store.ranges.fetch_add(operations.ranges, Relaxed);
-        store.leases_granted.fetch_add(operations.leases_granted, Relaxed);
-        store.leases_revoked.fetch_add(operations.leases_revoked, Relaxed);
-        store.leases_expired.fetch_add(operations.leases_expired, Relaxed);
-        store.leases_renewed.fetch_add(operations.leases_renewed, Relaxed);
-    }
-
-    /// Counts a granted lease.
-    pub fn lease_granted(&self, ttl: Duration) {
-        self.store.lease_ttls.observe(ttl);
-    }
-
     /// Counts served ranges.
     pub fn ranges(&self, ranges: u64) {
-        self.store.ranges.fetch_add(ranges, Relaxed);
-    }
-
-    /// Counts a slice of a compaction: it removed `changes` and blocked the log shard for `took`.
-    pub fn compacted(&self, took: Duration, changes: u64) {
-        self.store.compaction.slices.observe(took * 1000);
-        self.store.compaction.changes_removed.fetch_add(changes, Relaxed);
-    }
-
-    /// Counts a compaction that ended at the Unix time `now`, in seconds.
-    pub fn compaction_ended(&self, took: Duration, now: u64) {
-        self.store.compaction.totals.observe(took * 1000);
-        self.store.compaction.last.store(now, Relaxed);
+        self.store.counts.ranges.fetch_add(ranges, Relaxed);
     }
 
     /// Replaces the counters of a shard's watchers.
@@ -104,27 +78,41 @@ impl Metrics {
 impl Store {
     pub(super) fn new(shards: usize) -> Self {
         Self {
-            puts: AtomicU64::new(0),
-            deletes: AtomicU64::new(0),
-            txns: AtomicU64::new(0),
-            ranges: AtomicU64::new(0),
-            leases_granted: AtomicU64::new(0),
-            leases_revoked: AtomicU64::new(0),
-            leases_expired: AtomicU64::new(0),
-            leases_renewed: AtomicU64::new(0),
+            counts: Counts::default(),
             lease_ttls: Histogram::new(&TTL_BOUNDS),
-            compaction: Compaction {
-                slices: Histogram::new(&PAUSE_BOUNDS),
-                totals: Histogram::new(&COMPACTION_BOUNDS),
-                changes_removed: AtomicU64::new(0),
-                last: AtomicU64::new(0),
-            },
+            compaction_slices: Histogram::new(&PAUSE_BOUNDS),
+            compactions: Histogram::new(&COMPACTION_BOUNDS),
             watchers: (0..shards).map(|_| Watchers::default()).collect(),
         }
     }
 
+    /// Counts the operations and the changes of leases in applied entries.
+    pub(super) fn count(&self, applied: &Applied) {
+        let counts = &self.counts;
+        for change in applied.leases() {
+            match change {
+                LeaseChange::Granted { ttl, .. } => {
+                    counts.leases_granted.fetch_add(1, Relaxed);
+                    let seconds = u64::try_from(*ttl).unwrap_or_default();
+                    self.lease_ttls.observe(Duration::from_secs(seconds));
+                }
+                LeaseChange::Revoked { expired, .. } => {
+                    counts.leases_revoked.fetch_add(1, Relaxed);
+                    counts.leases_expired.fetch_add(u64::from(*expired), Relaxed);
+                }
+                LeaseChange::Replaced | LeaseChange::Released { .. } | LeaseChange::HoldEnded => {}
+            }
+        }
+        let mut operations = Operations::default();
+        applied.outcomes().flatten().flatten().for_each(|response| operations.add(response));
+        counts.puts.fetch_add(operations.puts, Relaxed);
+        counts.deletes.fetch_add(operations.deletes, Relaxed);
+        counts.txns.fetch_add(operations.txns, Relaxed);
+        counts.ranges.fetch_add(operations.ranges, Relaxed);
+    }
+
     pub(super) fn show(&self, page: &mut Page, published: &Published) {
-        let (sizes, view) = (&published.sizes, &published.view);
+        let (sizes, view, counts) = (&published.sizes, &published.view, &self.counts);
         page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", sizes.bytes);
         let used = sizes.bytes_in_use;
         page.gauge(
@@ -148,27 +136,36 @@ impl Store {
         let auth = view.auth().revision();
         page.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", auth);
         let counters = [
-            ("etcd_mvcc_put_total", "Puts applied.", &self.puts),
-            ("etcd_mvcc_delete_total", "Deletions applied.", &self.deletes),
-            ("etcd_mvcc_txn_total", "Transactions applied.", &self.txns),
-            ("etcd_mvcc_range_total", "Ranges served.", &self.ranges),
+            ("etcd_mvcc_put_total", "Puts applied.", &counts.puts),
+            ("etcd_mvcc_delete_total", "Deletions applied.", &counts.deletes),
+            ("etcd_mvcc_txn_total", "Transactions applied.", &counts.txns),
+            ("etcd_mvcc_range_total", "Ranges served.", &counts.ranges),
         ];
         page.counters(&counters);
         self.show_leases(page);
         self.show_watchers(page);
-        self.compaction.show(page);
+        self.show_compactions(page);
     }
 
     fn show_leases(&self, page: &mut Page) {
+        let counts = &self.counts;
         let counters = [
-            ("etcd_debugging_server_lease_expired_total", "Expired leases.", &self.leases_expired),
-            ("etcd_debugging_lease_granted_total", "Leases granted.", &self.leases_granted),
+            (
+                "etcd_debugging_server_lease_expired_total",
+                "Expired leases.",
+                &counts.leases_expired,
+            ),
+            ("etcd_debugging_lease_granted_total", "Leases granted.", &counts.leases_granted),
             (
                 "etcd_debugging_lease_revoked_total",
                 "Revoked and expired leases.",
-                &self.leases_revoked,
+                &counts.leases_revoked,
             ),
-            ("etcd_debugging_lease_renewed_total", "Keep-alives of leases.", &self.leases_renewed),
+            (
+                "etcd_debugging_lease_renewed_total",
+                "Keep-alives of leases.",
+                &counts.leases_renewed,
+            ),
         ];
         page.counters(&counters);
         let help = "TTLs of granted leases, in seconds.";
@@ -191,18 +188,21 @@ impl Store {
         let sent = sum(|shard| &shard.events_sent);
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }
-}
 
-impl Compaction {
-    fn show(&self, page: &mut Page) {
+    fn show_compactions(&self, page: &mut Page) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
-        page.durations(&self.slices, name, "Pauses of all other work by slices of compactions.");
+        page.durations(
+            &self.compaction_slices,
+            name,
+            "Pauses of all other work by slices of compactions.",
+        );
         let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
-        page.durations(&self.totals, name, "Durations of compactions.");
-        let removed = self.changes_removed.load(Relaxed);
+        page.durations(&self.compactions, name, "Durations of compactions.");
+        let removed = self.counts.changes_compacted.load(Relaxed);
         let name = "etcd_debugging_mvcc_db_compaction_keys_total";
         page.counter(name, "Old versions of keys removed by compactions.", removed);
         let name = "etcd_debugging_mvcc_db_compaction_last";
-        page.gauge(name, "Unix time of the end of the last compaction.", self.last.load(Relaxed));
+        let last = self.counts.last_compaction.load(Relaxed);
+        page.gauge(name, "Unix time of the end of the last compaction.", last);
     }
 }

@@ -34,11 +34,6 @@ pub enum Endpoint {
 }
 
 impl Address {
-    /// A TCP port without TLS.
-    pub fn plain(host: &str, port: u16) -> Self {
-        Self { endpoint: Endpoint::Tcp { host: host.to_owned(), port }, is_encrypted: false }
-    }
-
     /// The host name that the member's certificate must have. For a unix socket it is the file's name, as in etcd.
     pub(super) fn server_name(&self) -> &str {
         match &self.endpoint {

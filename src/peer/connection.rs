@@ -11,7 +11,6 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::or;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
@@ -22,7 +21,7 @@ use urd_runtime::tcp;
 use urd_runtime::{self as runtime, TcpStream};
 
 use super::address::{Address, Endpoint};
-use super::frame::{Deframer, Hello, Kind, Malformed};
+use super::frame::{self, Deframer, Hello, Kind, Malformed};
 use super::refused;
 
 pub type Stream = tls::Stream<TcpStream>;
@@ -120,6 +119,18 @@ impl Reader {
 }
 
 impl Writer {
+    /// Writes one frame, whose body `fill` appends. Returns the bytes of the whole frame.
+    pub(super) async fn frame(
+        &self,
+        kind: Kind,
+        stall_max: Duration,
+        fill: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<usize, Broken> {
+        let mut out = Vec::new();
+        frame::put(&mut out, kind, fill);
+        self.write(&out, stall_max).await.map(|()| out.len())
+    }
+
     /// Writes all of `bytes`. Fails if the peer reads nothing for `stall_max`.
     pub(super) async fn write(&self, bytes: &[u8], stall_max: Duration) -> Result<(), Broken> {
         let mut left = bytes;
@@ -163,11 +174,7 @@ pub(super) async fn within<T, E>(
     late: E,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
-    let timer = async {
-        runtime::sleep(time).await;
-        Err(late)
-    };
-    or(work, timer).await
+    runtime::within(time, work).await.unwrap_or(Err(late))
 }
 
 /// Connects to `address`, with TLS if the address requires it. TLS needs `identity`.

@@ -19,7 +19,6 @@ use super::frame::{self, Hello, Kind, Malformed, Numbered, Purpose};
 use super::remote::{Peers, Remote};
 use super::shared::Shared;
 use super::snapshot_reader;
-use super::statistics::add;
 
 /// Connections to the peer port whose other side is not identified yet, or is not a member.
 const UNKNOWN_PEERS_MAX: usize = 64;
@@ -75,13 +74,11 @@ impl Shared {
         mut reader: Reader,
         writer: Writer,
     ) -> Result<(), Broken> {
-        let mut out = Vec::new();
-        let understood = self.options.understood;
-        frame::put(&mut out, Kind::Welcome, |out| {
-            frame::put_welcome(out, understood);
+        let welcome = |out: &mut Vec<u8>| {
+            frame::put_welcome(out, self.options.understood);
             out.extend_from_slice(&self.options.priority.to_le_bytes());
-        });
-        writer.write(&out, self.options.handshake_timeout).await?;
+        };
+        writer.frame(Kind::Welcome, self.options.handshake_timeout, welcome).await?;
         let peer = peers.get(hello.from);
         let _counted = ConnectionGuard::new(self, peer.as_ref(), &hello);
         if let Some(peer) = &peer {
@@ -152,10 +149,9 @@ impl Shared {
         if self.logged.is_new(text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
-        let mut out = Vec::new();
-        frame::put(&mut out, Kind::Refusal, |out| frame::put_refusal(out, reason, text));
+        let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);
         // If the refusal is lost, the other side dials again and gets the next one.
-        writer.write(&out, self.options.handshake_timeout).await.ok();
+        writer.frame(Kind::Refusal, self.options.handshake_timeout, refusal).await.ok();
         writer.close().await;
     }
 }
@@ -211,15 +207,14 @@ async fn take_messages(
     let mut out = Vec::new();
     loop {
         let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
-        add(&peer.statistics.received_bytes, (frame::HEAD_BYTES + body.len()) as u64);
+        peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
         match kind {
             Kind::Message => {
                 let message = message::decode(&body, peer.id, shared.options.member)
                     .map_err(frame::Malformed::from)?;
                 let Some(message) = message else { continue };
-                add(&peer.statistics.received_messages, 1);
                 let is_append = message.get_msg_type() == MessageType::MsgAppend;
-                add(&peer.statistics.received_appends, u64::from(is_append));
+                peer.traffic.borrow_mut().received_appends += u64::from(is_append);
                 shared.handler.message(message);
             }
             Kind::Ping => {

@@ -28,9 +28,9 @@ mod remote;
 mod shared;
 mod snapshot_reader;
 mod snapshot_sender;
-mod statistics;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod transport;
 
 pub use self::address::{Address, Endpoint, Peer};
@@ -38,5 +38,4 @@ pub use self::connection::{PROTOCOL, Stream, accept_tls};
 pub use self::error::{Refusal, RefusalReason, RequestError, SnapshotError};
 pub use self::shared::{Handler, Options, ResponseFuture};
 pub use self::snapshot_reader::SnapshotReader;
-pub use self::statistics::{RoundTrips, Statistics};
 pub use self::transport::{Transport, request_once};

@@ -9,7 +9,7 @@ use protobuf::Message as _;
 use urd_base::limits;
 use urd_base::version::Range;
 use urd_client::tls::Identity;
-use urd_runtime as runtime;
+use urd_runtime::{self as runtime, sleep};
 
 use super::address::Address;
 use super::connection::{Broken, Reader, Writer, connect, halves};
@@ -18,7 +18,6 @@ use super::frame::{self, Hello, Kind, Numbered, Purpose};
 use super::queue::MessageQueue;
 use super::remote::Remote;
 use super::shared::Shared;
-use super::statistics::add;
 
 /// Bytes of messages that are combined into one write.
 const PEER_GATHER_BYTES: usize = 256 * 1024;
@@ -106,15 +105,15 @@ impl Remote {
                 Err(ended) => Some(ended),
             };
             if purpose == Purpose::Control && self.outgoing_since.take().is_some() {
-                add(&self.statistics.disconnects, 1);
+                self.traffic.borrow_mut().disconnects += 1;
             }
             if self.may_end(purpose) {
                 return;
             }
-            add(&self.statistics.failures, 1);
+            self.traffic.borrow_mut().failures += 1;
             self.lose_connection(shared, purpose, ended);
             let jitter = self.random.borrow_mut().draw() % 100;
-            runtime::sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0)).await;
+            sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0)).await;
             retry = (retry * 2).min(limits::PEER_RETRY_MAX);
         }
     }
@@ -165,7 +164,7 @@ impl Remote {
             false => {}
         }
         let dropped = self.queue(purpose).map_or(0, MessageQueue::clear);
-        add(&self.statistics.dropped_messages, dropped);
+        self.traffic.borrow_mut().dropped_messages += dropped;
         if purpose == Purpose::Bulk {
             shared.handler.unreachable(self.id);
         }
@@ -216,12 +215,12 @@ impl Remote {
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
         loop {
             let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
-            add(&self.statistics.received_bytes, (frame::HEAD_BYTES + body.len()) as u64);
+            self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 Kind::Pong => {
                     let Some(sent) = body.first_chunk::<8>() else { continue };
                     let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
-                    self.statistics.record_round_trip(Duration::from_nanos(took));
+                    self.traffic.borrow_mut().record_round_trip(Duration::from_nanos(took));
                 }
                 Kind::Response => {
                     let response = Numbered::decode(body)?;
@@ -245,7 +244,6 @@ impl Remote {
         loop {
             self.check_version(shared)?;
             out.clear();
-            let mut messages = 0;
             while out.len() < PEER_GATHER_BYTES
                 && let Some(message) = queue.pop()
             {
@@ -255,7 +253,6 @@ impl Remote {
                         .write_to_vec(out)
                         .expect("invariant: a message whose fields are set is written to a Vec");
                 });
-                messages += 1;
             }
             let now = Instant::now();
             if now >= ping_at {
@@ -272,8 +269,7 @@ impl Remote {
             }
             writer.write(&out, shared.options.stall_max).await?;
             queue.is_writing.set(false);
-            add(&self.statistics.sent_bytes, out.len() as u64);
-            add(&self.statistics.sent_messages, messages);
+            self.traffic.borrow_mut().sent_bytes += out.len() as u64;
             if out.capacity() > 4 * PEER_GATHER_BYTES {
                 out = Vec::new();
             }
@@ -293,15 +289,11 @@ impl Remote {
                 shared.put_ping(&mut out);
             }
             writer.write(&out, shared.options.stall_max).await?;
-            add(&self.statistics.sent_bytes, out.len() as u64);
+            self.traffic.borrow_mut().sent_bytes += out.len() as u64;
             if self.is_leaving.get() {
                 return Ok(());
             }
             or(self.requests.wake.notified(), sleep(shared.options.ping_interval)).await;
         }
     }
-}
-
-async fn sleep(time: Duration) {
-    runtime::sleep(time).await;
 }

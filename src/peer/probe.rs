@@ -12,8 +12,6 @@ use super::frame::{self, Deframer, Hello, Kind, Malformed, Numbered};
 pub const MESSAGE: u8 = Kind::Message as u8;
 pub const REQUEST: u8 = Kind::Request as u8;
 pub const PING: u8 = Kind::Ping as u8;
-/// The kind of a connection's first frame.
-pub const HELLO: u8 = Kind::Hello as u8;
 /// The kind of the frame that begins a snapshot transfer.
 pub const SNAPSHOT: u8 = Kind::Header as u8;
 pub const HEAD_BYTES: usize = frame::HEAD_BYTES;

@@ -9,6 +9,7 @@ use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::random::SplitMix64;
+use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, Range};
 
 use super::address::Address;
@@ -17,7 +18,6 @@ use super::frame::Purpose;
 use super::queue::{MessageQueue, Requests};
 use super::refused::Logged;
 use super::shared::Shared;
-use super::statistics::{Statistics, add};
 
 pub(super) struct Remote {
     pub(super) id: MemberId,
@@ -27,7 +27,7 @@ pub(super) struct Remote {
     /// Messages with entries, and others that must not overtake them.
     pub(super) bulk: MessageQueue,
     pub(super) requests: Requests,
-    pub(super) statistics: Rc<Statistics>,
+    pub(super) traffic: Rc<RefCell<PeerTraffic>>,
     /// When the current control connection to the peer was made.
     pub(super) outgoing_since: Cell<Option<Instant>>,
     /// When the current control connection from the peer was made.
@@ -52,7 +52,7 @@ impl Remote {
             control: MessageQueue::default(),
             bulk: MessageQueue::default(),
             requests: Requests::default(),
-            statistics: Rc::default(),
+            traffic: Rc::new(RefCell::new(PeerTraffic::new(id))),
             outgoing_since: Cell::new(None),
             incoming_since: Cell::new(None),
             understood: Cell::new(None),
@@ -77,10 +77,10 @@ impl Remote {
         let queue = if is_bulk { &self.bulk } else { &self.control };
         let options = &shared.options;
         if queue.push(message, options.queue_messages_max, options.queue_bytes_max) {
-            add(&self.statistics.sent_appends, u64::from(is_append));
+            self.traffic.borrow_mut().sent_appends += u64::from(is_append);
             return true;
         }
-        add(&self.statistics.dropped_messages, 1);
+        self.traffic.borrow_mut().dropped_messages += 1;
         !is_append
     }
 

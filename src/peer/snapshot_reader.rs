@@ -12,12 +12,13 @@ use futures_lite::future::or;
 use tokio::sync::mpsc;
 use urd_base::ids::MemberId;
 use urd_base::limits;
+use urd_base::traffic::PeerTraffic;
 
 pub(super) use self::accept::accept;
 use super::connection::{Broken, Reader, Writer, within};
 use super::error::SnapshotError;
 use super::frame::{self, Kind};
-use super::statistics::{Statistics, Transfer, add};
+use super::transfer::Transfer;
 
 /// A connection for a snapshot.
 struct Link {
@@ -35,17 +36,15 @@ impl Link {
     /// Sends an acknowledgement if one is due, and reads the next frame.
     async fn frame(&mut self, owes_ack: bool) -> Result<(Kind, Bytes), Broken> {
         if owes_ack {
-            let mut out = Vec::new();
-            frame::put(&mut out, Kind::ChunkAck, |_| {});
-            self.writer.write(&out, limits::PEER_STALL_MAX).await?;
+            self.writer.frame(Kind::ChunkAck, limits::PEER_STALL_MAX, |_| {}).await?;
         }
         self.reader.frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
     }
 
     async fn end(self, outcome: &Result<(), String>) -> Result<(), Broken> {
-        let mut out = Vec::new();
-        frame::put(&mut out, Kind::Outcome, |out| frame::put_outcome(out, outcome));
-        let written = self.writer.write(&out, limits::PEER_STALL_MAX).await;
+        let body = |out: &mut Vec<u8>| frame::put_outcome(out, outcome);
+        let written =
+            self.writer.frame(Kind::Outcome, limits::PEER_STALL_MAX, body).await.map(drop);
         self.writer.close().await;
         written
     }
@@ -57,7 +56,7 @@ pub struct SnapshotReader {
     /// Later connections of the sender. The channel is closed when another transfer begins.
     links: mpsc::Receiver<Link>,
     can_resume: bool,
-    statistics: Rc<Statistics>,
+    traffic: Rc<RefCell<PeerTraffic>>,
     transfer: Transfer,
     /// The number of chunks that [`next`](Self::next) has returned.
     received: u64,
@@ -74,7 +73,7 @@ impl SnapshotReader {
     pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         while !self.is_complete {
             let (kind, body) = self.frame().await?;
-            add(&self.statistics.received_bytes, (frame::HEAD_BYTES + body.len()) as u64);
+            self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 Kind::Chunk if self.link.next <= self.received => {
                     (self.link.next, self.owes_ack) = (self.link.next + 1, true);

@@ -16,7 +16,7 @@ use super::outgoing::Ended;
 use super::remote::Remote;
 use super::shared::Shared;
 use super::snapshot_reader::not_resumed;
-use super::statistics::{Transfer, add};
+use super::transfer::Transfer;
 
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,10 +34,8 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     async fn write(&self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> Result<(), Broken> {
-        let mut out = Vec::new();
-        frame::put(&mut out, kind, body);
-        self.writer.write(&out, limits::PEER_SNAPSHOT_STALL_MAX).await?;
-        add(&self.peer.statistics.sent_bytes, out.len() as u64);
+        let bytes = self.writer.frame(kind, limits::PEER_SNAPSHOT_STALL_MAX, body).await?;
+        self.peer.traffic.borrow_mut().sent_bytes += bytes as u64;
         Ok(())
     }
 
@@ -93,7 +91,7 @@ impl Sender<'_> {
             out.extend_from_slice(&self.acknowledged.to_le_bytes());
             out.extend_from_slice(&self.header);
         };
-        self.write(Kind::Resume, body).await.map_err(|broken| Ended::Broken(broken.to_string()))
+        self.write(Kind::Resume, body).await.map_err(Ended::from)
     }
 }
 
@@ -108,7 +106,7 @@ pub(super) async fn send(
     header: Bytes,
     mut next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
 ) -> Result<(), SnapshotError> {
-    let transfer = Transfer::begin(&peer.statistics, |counted| &counted.snapshots_sent);
+    let transfer = Transfer::begin(&peer.traffic, |counted| &mut counted.snapshots_sent);
     let (reader, writer) = connect(shared, peer).await?;
     let mut sender = Sender { shared, peer, header, reader, writer, acknowledged: 0 };
     sender.write(Kind::Header, |out| out.extend_from_slice(&sender.header)).await?;

@@ -16,8 +16,8 @@ use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 use super::connection::{Broken, Reader, Writer, connect, halves};
 use super::frame::{self, Hello, Kind, Purpose};
 use super::{
-    Address, Handler, Options, Peer, Refusal, RefusalReason, RequestError, ResponseFuture,
-    SnapshotError, SnapshotReader, Stream, Transport, accept_tls, request_once,
+    Address, Endpoint, Handler, Options, Peer, Refusal, RefusalReason, RequestError,
+    ResponseFuture, SnapshotError, SnapshotReader, Stream, Transport, accept_tls, request_once,
 };
 
 /// The longest time that anything here takes, on a slow machine.
@@ -221,9 +221,9 @@ fn messages_arrive_in_order_both_ways() {
         };
         assert!(of(MessageType::MsgAppend).map(|message| message.index).eq(0..50));
         assert!(of(MessageType::MsgHeartbeat).map(|message| message.commit).eq(0..50));
-        let statistics = one.transport.statistics(MemberId(2)).unwrap();
-        assert_eq!(statistics.sent_messages.get(), 100);
-        until("a round trip", || statistics.round_trips.get().count > 0).await;
+        let traffic = || one.transport.traffic(MemberId(2)).unwrap();
+        assert_eq!(traffic().sent_appends, 50);
+        until("a round trip", || traffic().round_trips.count > 0).await;
     });
 }
 
@@ -281,7 +281,7 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
             *heartbeats.borrow() > before
         })
         .await;
-        assert!(one.transport.statistics(MemberId(2)).unwrap().dropped_messages.get() > 0);
+        assert!(one.transport.traffic(MemberId(2)).unwrap().dropped_messages > 0);
         drop(serving);
     });
 }
@@ -415,7 +415,7 @@ fn connections_are_made_again() {
         let address = Address::plain("127.0.0.1", port);
         let one = Member::new(options(9, 1));
         one.transport.set_peers(&[Peer { id: MemberId(2), addresses: vec![address] }]);
-        let failures = || one.transport.statistics(MemberId(2)).unwrap().failures.get();
+        let failures = || one.transport.traffic(MemberId(2)).unwrap().failures;
         until("it fails to connect", || failures() > 2).await;
         let two = Member::new(options(9, 2));
         two.transport.set_peers(&[one.peer(1)]);
@@ -591,4 +591,11 @@ fn damaged_frames_end_the_connection() {
         }
         assert!(one.recorder.messages.borrow().is_empty());
     });
+}
+
+impl Address {
+    /// A TCP port without TLS.
+    fn plain(host: &str, port: u16) -> Self {
+        Self { endpoint: Endpoint::Tcp { host: host.to_owned(), port }, is_encrypted: false }
+    }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
+use urd_base::traffic::PeerTraffic;
 use urd_base::version::{UNDERSTOOD, Version};
 use urd_client::tls::Identity;
 use urd_runtime as runtime;
@@ -16,11 +17,10 @@ use urd_runtime as runtime;
 use super::address::{Address, Peer};
 use super::connection::{Broken, Stream, within};
 use super::error::{RequestError, SnapshotError};
-use super::frame::{self, Hello, Kind, Numbered, Purpose};
+use super::frame::{Hello, Kind, Numbered, Purpose};
 use super::outgoing::{Ended, dial};
 use super::remote::{Peers, Remote};
 use super::shared::{Handler, Options, Shared};
-use super::statistics::Statistics;
 use super::{incoming, refused, snapshot_sender};
 
 /// This member's connections with its peers. Everything runs on the executor on which it was started.
@@ -167,8 +167,11 @@ impl Transport {
         self.peers.get(peer).map_or(0, |peer| peer.priority.get())
     }
 
-    pub fn statistics(&self, peer: MemberId) -> Option<Rc<Statistics>> {
-        Some(Rc::clone(&self.peers.get(peer)?.statistics))
+    /// A copy of the counters of the traffic with a peer. `None` for this member and for unknown ones.
+    pub fn traffic(&self, peer: MemberId) -> Option<PeerTraffic> {
+        let peer = self.peers.get(peer)?;
+        let counted = peer.traffic.borrow().clone();
+        Some(PeerTraffic { is_active: peer.connected_since().is_some(), ..counted })
     }
 
     /// Refuses new connections, and waits until queued messages are written, for the flush timeout at most. The connections
@@ -214,10 +217,8 @@ pub async fn request_once(
     };
     let responded = async {
         let (mut reader, writer, _) = dial(address, identity, hello, timeout).await?;
-        let mut out = Vec::new();
         let request = Numbered { number: 1, kind, body };
-        frame::put(&mut out, Kind::Request, |out| request.encode(out));
-        writer.write(&out, timeout).await?;
+        writer.frame(Kind::Request, timeout, |out| request.encode(out)).await?;
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
         match reader.frame().await? {
             (Kind::Response, body) => Numbered::decode(body).map_err(Broken::from)?.into_result(),

@@ -85,7 +85,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Err(error) => return failed(&error),
     };
     if let Command::GrpcProxy(GrpcProxy::Start(options)) = &command {
-        for warning in options.warnings() {
+        for warning in options.idle.warnings() {
             tracing::warn!("{warning}");
         }
     }

@@ -127,7 +127,7 @@ pub struct GrpcOptions {
     #[command(flatten)]
     connections: ConnectionOptions,
     #[command(flatten)]
-    idle: IdleOptions,
+    pub(super) idle: IdleOptions,
 }
 
 /// How the proxy connects to the cluster.
@@ -221,7 +221,7 @@ struct ConnectionOptions {
 /// Flags of etcd that have no effect.
 #[derive(Args)]
 #[command(next_help_heading = "Flags of etcd that have no effect (the proxy logs a warning)")]
-struct IdleOptions {
+pub(super) struct IdleOptions {
     /// The proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_time: Option<String>,
@@ -244,7 +244,7 @@ struct IdleOptions {
 
 impl IdleOptions {
     /// A warning for each flag with a value that would have an effect in etcd.
-    fn warnings(&self) -> Vec<String> {
+    pub(super) fn warnings(&self) -> Vec<String> {
         let given = [
             ("dial-keepalive-time", &self.dial_keepalive_time),
             ("dial-keepalive-timeout", &self.dial_keepalive_timeout),
@@ -263,11 +263,6 @@ impl IdleOptions {
 }
 
 impl GrpcOptions {
-    /// Warnings for the log.
-    pub fn warnings(&self) -> Vec<String> {
-        self.idle.warnings()
-    }
-
     pub fn check(&self) -> Result<GrpcProxy, String> {
         let tls = self.tls.check()?;
         let is_encrypted = tls.has_certificate() || self.tls.auto_tls;
@@ -323,9 +318,7 @@ impl GrpcOptions {
             },
         })
     }
-}
 
-impl GrpcOptions {
     fn resolver(&self) -> Result<Option<Resolver>, String> {
         let (prefix, ttl) = (self.resolver_prefix.clone(), self.resolver_ttl);
         match (prefix.is_empty(), ttl) {

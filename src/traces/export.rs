@@ -206,18 +206,8 @@ pub struct Options {
 /// Counters for the metrics.
 #[derive(Debug, Default)]
 pub struct Status {
-    exported: AtomicU64,
-    lost: AtomicU64,
-}
-
-impl Status {
     /// Spans that a collector has accepted.
-    pub fn exported(&self) -> u64 {
-        self.exported.load(Relaxed)
-    }
-
+    pub exported: AtomicU64,
     /// Spans that no collector has accepted.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Relaxed)
-    }
+    pub lost: AtomicU64,
 }

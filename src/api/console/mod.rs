@@ -16,6 +16,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::node::{Log, Upkeep};
+use crate::api::http::paths::below;
 use crate::rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 
 /// The address of the page. Its files are below it.
@@ -71,7 +72,7 @@ const FILES: &[(&str, &str, &str)] = &[
 
 /// Whether a path belongs to the console.
 pub(super) fn is_ours(path: &str) -> bool {
-    path.strip_prefix(PAGE).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    below(path, PAGE).is_some()
 }
 
 /// Answers a request for a path that [`is_ours`].

@@ -58,6 +58,11 @@ fn escape(path: &str) -> String {
     escaped
 }
 
+/// The rest of `path` after `root`: empty, or beginning with a slash. `None` unless `path` is `root` or below it.
+pub fn below<'a>(path: &'a str, root: &str) -> Option<&'a str> {
+    path.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 
 use super::command_line;
+use super::paths::below;
 use crate::profile;
 use crate::rpc::responses::{text, with_type};
 
@@ -20,7 +21,7 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
 
 /// Whether a path belongs to these routes.
 pub(super) fn is_ours(path: &str) -> bool {
-    path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    below(path, ROOT).is_some()
 }
 
 pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {

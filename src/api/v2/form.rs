@@ -53,8 +53,8 @@ impl Form {
             return Err("invalid semicolon separator in query".to_owned());
         }
         let mut halves = field.splitn(2, |byte| *byte == b'=');
-        let name = unescape(halves.next().unwrap_or_default())?;
-        let value = unescape(halves.next().unwrap_or_default())?;
+        let name = unescape(halves.next().unwrap_or_default(), b' ')?;
+        let value = unescape(halves.next().unwrap_or_default(), b' ')?;
         self.0.push((name, value));
         Ok(())
     }
@@ -65,8 +65,8 @@ impl Form {
     }
 }
 
-/// Replaces `+` by a space and `%XX` by its byte.
-fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
+/// Replaces `+` by `plus` and `%XX` by its byte.
+pub(super) fn unescape(text: &[u8], plus: u8) -> Result<Vec<u8>, String> {
     let mut plain = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&byte, tail)) = rest.split_first() {
@@ -78,12 +78,8 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
                 })?);
                 tail.get(2..).unwrap_or_default()
             }
-            b'+' => {
-                plain.push(b' ');
-                tail
-            }
             byte => {
-                plain.push(byte);
+                plain.push(if byte == b'+' { plus } else { byte });
                 tail
             }
         };
@@ -92,7 +88,7 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// The byte of the first two hexadecimal digits.
-pub(super) fn escaped(digits: &[u8]) -> Option<u8> {
+fn escaped(digits: &[u8]) -> Option<u8> {
     let digit = |nth| digits.get(nth).and_then(|byte| char::from(*byte).to_digit(16));
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()
 }

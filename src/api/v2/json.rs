@@ -120,6 +120,18 @@ pub(super) fn string(text: &mut String, bytes: &[u8]) {
     text.push('"');
 }
 
+/// Appends a list of strings.
+pub(super) fn strings(text: &mut String, list: &[String]) {
+    text.push('[');
+    for (nth, item) in list.iter().enumerate() {
+        if nth > 0 {
+            text.push(',');
+        }
+        string(text, item.as_bytes());
+    }
+    text.push(']');
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

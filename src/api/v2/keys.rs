@@ -14,10 +14,10 @@ use urd_store::v2::{Action, Error, ErrorCode, Event, Listing, Path, Request as C
 use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
 use super::json;
-use super::parameters::Parameters;
+use super::parameters::{Parameters, error_of};
 use super::refusal::INSUFFICIENT;
 use super::watch::Watch;
-use crate::api::node::{Log, Tasks, Watching, linearizable, next_turn};
+use crate::api::node::{Log, Tasks, Watching, lend, linearizable, next_turn};
 use crate::api::quota;
 use crate::fair::{Held, Share};
 use crate::rpc::Status;
@@ -50,14 +50,12 @@ pub(super) async fn serve<N: Log + Watching>(
     let outcome = match asked {
         Err(error) => Err(error),
         Ok((path, ..)) if path.is_too_long() => {
-            let cause = "the key is too long".to_owned();
-            Err(Error { code: ErrorCode::InvalidField, cause, index: 0 })
+            Err(error_of(ErrorCode::InvalidField, "the key is too long"))
         }
         Ok((_, parameters, _))
             if !access::is_permitted(node, request, named, parameters.recursive).await =>
         {
-            let cause = INSUFFICIENT.to_owned();
-            Err(Error { code: ErrorCode::Unauthorized, cause, index: 0 })
+            Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT))
         }
         Ok((path, parameters, admission)) => match request.method() {
             &Method::GET if parameters.wait && !parameters.quorum => {
@@ -118,12 +116,7 @@ async fn list<N: Tasks>(
     let mut listing = node.aside(move || Listing::new(view, &path, recursive, now)).await?;
     loop {
         let found;
-        (listing, found) = node
-            .aside(move || {
-                let found = listing.step(V2_NODES_PER_SLICE);
-                (listing, found)
-            })
-            .await;
+        (listing, found) = node.aside(lend(listing, |it| it.step(V2_NODES_PER_SLICE))).await;
         if listing.bytes() > limits::RESPONSE_BYTES_MAX {
             return Err(too_large());
         }
@@ -239,9 +232,7 @@ fn refusal(error: &Error) -> Response<Bytes> {
 
 fn denial(denied: Denied) -> Error {
     match denied {
-        Denied::NotRoot => {
-            Error { code: ErrorCode::Unauthorized, cause: NEEDS_ROOT.to_owned(), index: 0 }
-        }
+        Denied::NotRoot => error_of(ErrorCode::Unauthorized, NEEDS_ROOT),
         Denied::Unavailable(status) => internal(&status),
     }
 }
@@ -249,19 +240,18 @@ fn denial(denied: Denied) -> Error {
 /// etcd has no such limit.
 fn too_large() -> Error {
     let max = limits::RESPONSE_BYTES_MAX;
-    let cause = format!("etcdserver: the answer is larger than {max} bytes");
-    Error { code: ErrorCode::RaftInternal, cause, index: 0 }
+    error_of(ErrorCode::RaftInternal, format!("etcdserver: the answer is larger than {max} bytes"))
 }
 
 fn no_memory() -> Error {
     let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
                  list a smaller directory";
-    Error { code: ErrorCode::RaftInternal, cause: cause.to_owned(), index: 0 }
+    error_of(ErrorCode::RaftInternal, cause)
 }
 
 /// etcd reports failures of the server as errors of raft.
 fn internal(status: &Status) -> Error {
-    Error { code: ErrorCode::RaftInternal, cause: status.message.clone().into_owned(), index: 0 }
+    error_of(ErrorCode::RaftInternal, &*status.message)
 }
 
 #[cfg(test)]

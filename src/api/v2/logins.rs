@@ -10,12 +10,6 @@ pub struct Logins {
     pub(super) cost: u32,
 }
 
-impl Default for Logins {
-    fn default() -> Self {
-        Self::with_cost(Passwords::COST_DEFAULT)
-    }
-}
-
 impl Logins {
     #[must_use]
     pub fn with_cost(cost: u32) -> Self {

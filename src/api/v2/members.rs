@@ -236,14 +236,8 @@ fn member(member: &Member) -> String {
     let mut text = format!("{{\"id\":\"{:x}\",\"name\":", member.id);
     json::string(&mut text, member.name.as_bytes());
     for (name, urls) in [("peerURLs", &member.peer_ur_ls), ("clientURLs", &member.client_ur_ls)] {
-        text.push_str(&format!(",\"{name}\":["));
-        for (nth, url) in urls.iter().enumerate() {
-            if nth > 0 {
-                text.push(',');
-            }
-            json::string(&mut text, url.as_bytes());
-        }
-        text.push(']');
+        text.push_str(&format!(",\"{name}\":"));
+        json::strings(&mut text, urls);
     }
     text.push('}');
     text

@@ -37,6 +37,7 @@ use self::guard::Part;
 use self::refusal::Refusal;
 use super::http::paths::{clean, redirect_to};
 use super::node::Node;
+use crate::api::http::paths::below;
 use crate::rpc::body::Body;
 use crate::rpc::call::Client;
 use crate::rpc::responses;
@@ -44,7 +45,7 @@ use crate::rpc::responses;
 /// Whether a path is for [`serve`].
 #[must_use]
 pub fn is_ours(path: &str) -> bool {
-    path.strip_prefix("/v2").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    below(path, "/v2").is_some()
 }
 
 /// Answers a request if its path [`is_ours`].
@@ -62,28 +63,30 @@ pub async fn serve<N: Node>(
     if clean != path {
         return redirect_to(request, &clean, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
     }
-    let below = |root: &str| {
-        path.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    if let Some(key) = below("/v2/keys") {
+    if let Some(key) = below(&path, "/v2/keys") {
         let admitted = guard::admit(node, client, request, Part::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
-    let part = if below("/v2/auth").is_some() { Part::Auth } else { Part::Other };
+    let part = if below(&path, "/v2/auth").is_some() { Part::Auth } else { Part::Other };
     let admission = match guard::admit(node, client, request, part).await {
         Ok(admission) => admission,
         Err(denied) => return Refusal::from(denied).into_response().map(Body::Whole),
     };
-    let response = if let Some(member) = below("/v2/members") {
+    let response = if let Some(member) = below(&path, "/v2/members") {
         members::serve(node, request, member, &admission).await
-    } else if let Some(rest) = below("/v2/auth") {
+    } else if let Some(rest) = below(&path, "/v2/auth") {
         auth::serve(node, request, rest).await
     } else {
         match path.as_str() {
             "/v2/machines" => members::machines(&**node, request.method()),
-            "/v2/stats/self" => stats::own(&**node, request.method()),
-            "/v2/stats/store" => stats::store(&**node, request.method()),
-            "/v2/stats/leader" => stats::leader(&**node, request.method()),
+            "/v2/stats/self" | "/v2/stats/store" | "/v2/stats/leader"
+                if request.method() != http::Method::GET =>
+            {
+                responses::method_not_allowed("GET")
+            }
+            "/v2/stats/self" => stats::own(&**node),
+            "/v2/stats/store" => stats::store(&**node),
+            "/v2/stats/leader" => stats::leader(&**node),
             _ => responses::not_found(),
         }
     };
@@ -96,17 +99,7 @@ fn unescape(path: &str) -> Option<String> {
     if !path.contains('%') {
         return Some(path.to_owned());
     }
-    let mut plain = Vec::with_capacity(path.len());
-    let mut rest = path.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        if byte == b'%' {
-            plain.push(form::escaped(tail)?);
-            rest = tail.get(2..)?;
-        } else {
-            plain.push(byte);
-        }
-    }
+    let plain = form::unescape(path.as_bytes(), b'+').ok()?;
     let mut text = String::with_capacity(plain.len());
     for chunk in plain.utf8_chunks() {
         text.push_str(chunk.valid());

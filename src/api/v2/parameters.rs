@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{Method, Request};
+use urd_base::values;
 use urd_store::v2::{Error, ErrorCode};
 
 use super::form::Form;
@@ -32,7 +33,7 @@ pub(super) struct Parameters {
 impl Parameters {
     /// An error has index 0, since the store is not involved.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, Error> {
-        let form = Form::read(request).map_err(|text| invalid(ErrorCode::InvalidForm, text))?;
+        let form = Form::read(request).map_err(|text| error_of(ErrorCode::InvalidForm, text))?;
         let mut read = Self {
             prev_index: number(&form, "prevIndex")?,
             wait_index: number(&form, "waitIndex")?,
@@ -46,11 +47,11 @@ impl Parameters {
         };
         if read.wait && request.method() != Method::GET {
             let text = r#""wait" can only be used with GET requests"#;
-            return Err(invalid(ErrorCode::InvalidField, text));
+            return Err(error_of(ErrorCode::InvalidField, text));
         }
         let prev_value = form.get("prevValue");
         if prev_value.is_some_and(<[u8]>::is_empty) {
-            return Err(invalid(ErrorCode::PrevValueRequired, r#""prevValue" cannot be empty"#));
+            return Err(error_of(ErrorCode::PrevValueRequired, r#""prevValue" cannot be empty"#));
         }
         read.prev_value = bytes(prev_value);
         read.no_value_on_success = flag(&form, "noValueOnSuccess")?;
@@ -58,17 +59,17 @@ impl Parameters {
             b"" => None,
             text => Some(
                 unsigned(text)
-                    .ok_or_else(|| invalid(ErrorCode::TtlNaN, invalid_value("\"ttl\"")))?,
+                    .ok_or_else(|| error_of(ErrorCode::TtlNaN, invalid_value("\"ttl\"")))?,
             ),
         };
         read.prev_exist = optional_flag(&form, "prevExist")?;
         read.refresh = optional_flag(&form, "refresh")?.unwrap_or_default();
         read.value = bytes(form.get("value"));
         if read.refresh && !read.value.is_empty() {
-            return Err(invalid(ErrorCode::RefreshValue, "A value was provided on a refresh"));
+            return Err(error_of(ErrorCode::RefreshValue, "A value was provided on a refresh"));
         }
         if read.refresh && read.ttl.is_none() {
-            return Err(invalid(ErrorCode::RefreshTtlRequired, "No TTL value set"));
+            return Err(error_of(ErrorCode::RefreshTtlRequired, "No TTL value set"));
         }
         Ok(read)
     }
@@ -83,7 +84,8 @@ fn bytes(field: Option<&[u8]>) -> Bytes {
     Bytes::copy_from_slice(field.unwrap_or_default())
 }
 
-fn invalid(code: ErrorCode, cause: impl Into<String>) -> Error {
+/// An error that does not come from the store, and so has no index.
+pub(super) fn error_of(code: ErrorCode, cause: impl Into<String>) -> Error {
     Error { code, cause: cause.into(), index: 0 }
 }
 
@@ -93,7 +95,7 @@ fn invalid_value(name: &str) -> String {
 
 fn number(form: &Form, name: &str) -> Result<u64, Error> {
     let Some(text) = form.get(name) else { return Ok(0) };
-    let error = || invalid(ErrorCode::IndexNaN, invalid_value(&format!("{name:?}")));
+    let error = || error_of(ErrorCode::IndexNaN, invalid_value(&format!("{name:?}")));
     unsigned(text).ok_or_else(error)
 }
 
@@ -107,24 +109,20 @@ fn unsigned(text: &[u8]) -> Option<u64> {
 
 fn flag(form: &Form, name: &str) -> Result<bool, Error> {
     let Some(text) = form.get(name) else { return Ok(false) };
-    let error = || invalid(ErrorCode::InvalidField, invalid_value(&format!("{name:?}")));
+    let error = || error_of(ErrorCode::InvalidField, invalid_value(&format!("{name:?}")));
     boolean(text).ok_or_else(error)
 }
 
 /// `None` if the field is missing. etcd names these fields without quotes.
 fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Error> {
     let Some(text) = form.get(name) else { return Ok(None) };
-    let error = || invalid(ErrorCode::InvalidField, invalid_value(name));
+    let error = || error_of(ErrorCode::InvalidField, invalid_value(name));
     boolean(text).map(Some).ok_or_else(error)
 }
 
 /// Go's `ParseBool`.
 fn boolean(text: &[u8]) -> Option<bool> {
-    match text {
-        b"1" | b"t" | b"T" | b"true" | b"TRUE" | b"True" => Some(true),
-        b"0" | b"f" | b"F" | b"false" | b"FALSE" | b"False" => Some(false),
-        _ => None,
-    }
+    values::boolean(std::str::from_utf8(text).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -8,21 +8,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 use urd_base::go::GoDuration;
 use urd_base::rfc3339::Time;
+use urd_base::traffic::RoundTrips;
 use urd_store::v2::Counts;
 
 use super::json;
 use crate::api::node::{Leader, State, Upkeep};
-use crate::api::peer_traffic::RoundTrips;
 use crate::rpc::responses;
 
 /// `/v2/stats/self`.
-pub(super) fn own<N: Leader + Upkeep>(node: &N, method: &Method) -> Response<Bytes> {
-    if method != Method::GET {
-        return responses::method_not_allowed("GET");
-    }
+pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own = node.state().identity.member;
     let name = published.view.members().get(own).map_or("", |member| &member.name);
@@ -48,10 +45,7 @@ pub(super) fn own<N: Leader + Upkeep>(node: &N, method: &Method) -> Response<Byt
 }
 
 /// `/v2/stats/store`.
-pub(super) fn store<N: State>(node: &N, method: &Method) -> Response<Bytes> {
-    if method != Method::GET {
-        return responses::method_not_allowed("GET");
-    }
+pub(super) fn store<N: State>(node: &N) -> Response<Bytes> {
     let tally = &node.state().v2_tally;
     let gets = (tally.gets.load(Relaxed), tally.gets_failed.load(Relaxed));
     let counts = node.published().view.v2_statistics();
@@ -75,10 +69,7 @@ fn counted((gets, gets_failed): (u64, u64), counts: &Counts, watchers: u64) -> S
 }
 
 /// `/v2/stats/leader`: the followers, as the leader sees them.
-pub(super) fn leader<N: Upkeep>(node: &N, method: &Method) -> Response<Bytes> {
-    if method != Method::GET {
-        return responses::method_not_allowed("GET");
-    }
+pub(super) fn leader<N: Upkeep>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own = node.state().identity.member;
     if published.leader != Some(own) {
@@ -106,7 +97,7 @@ fn follower(trips: &RoundTrips, failures: u64) -> String {
         "{{\"latency\":{{\"current\":{},\"average\":{average},\"standardDeviation\":{},\"minimum\":{},\"maximum\":{}}},\
          \"counts\":{{\"fail\":{failures},\"success\":{}}}}}",
         milliseconds(trips.last),
-        milliseconds(trips.deviation),
+        milliseconds(trips.deviation()),
         milliseconds(trips.shortest),
         milliseconds(trips.longest),
         trips.count,
@@ -122,7 +113,7 @@ mod tests {
         let trips = RoundTrips {
             count: 4,
             total: Duration::from_micros(2_000),
-            deviation: Duration::from_micros(250),
+            squares: 1.25e-6,
             last: Duration::from_micros(750),
             shortest: Duration::from_micros(125),
             longest: Duration::from_millis(1),

@@ -20,7 +20,7 @@ use urd_store::auth::Caller;
 
 use super::access;
 use super::requests::decode;
-use crate::api::node::Node;
+use crate::api::node::{Node, after};
 use crate::rpc::call::{Call, Credentials};
 use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
@@ -108,10 +108,7 @@ impl<N: Node> Agent<N> {
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let drained = self.node.drained();
-        let stopped = async {
-            drained.await;
-            Err(Unavailable::Stopped.into())
-        };
+        let stopped = after(drained, Err(Unavailable::Stopped.into()));
         unless_cancelled(reply, or(stopped, work)).await
     }
 

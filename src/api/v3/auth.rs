@@ -25,7 +25,7 @@ use urd_store::command::Kind;
 use super::access;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::api::node::{Log, Tasks, header, linearizable};
+use crate::api::node::{Log, Tasks, linearizable};
 use crate::auth::{Passwords, Secret, Tokens, new_token};
 use crate::rpc::call::Credentials;
 use crate::rpc::encoded::Encoded;
@@ -40,11 +40,11 @@ const LOGIN_ATTEMPTS: usize = 16;
 pub fn call<N: Log>(
     node: &Rc<N>,
     method: Method,
-    message: &Bytes,
-    credentials: &Credentials,
+    message: Bytes,
+    credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let (working, message, credentials) = (Rc::clone(node), message.clone(), credentials.clone());
+    let working = Rc::clone(node);
     node.spawn(async move {
         let answered = match method {
             Method::Authenticate => {
@@ -101,7 +101,7 @@ async fn read<N: Log>(
     linearizable(node).await?;
     let published = node.published();
     let auth = published.view.auth();
-    let header = Some(header(&node.state().identity, &published, published.view.revision()));
+    let header = Some(node.header(&published));
     let caller = reply.caller();
     Ok(match method {
         Method::AuthUserGet => user(auth, caller, header, &decode(message)?)?,
@@ -255,8 +255,7 @@ async fn login<N: Log>(
             if node.published().view.auth().revision() != revision {
                 return Err(Rejected::AuthOldRevision.into());
             }
-            let header =
-                Some(header(&node.state().identity, &published, published.view.revision()));
+            let header = Some(node.header(&published));
             Ok(Encoded::new(&AuthenticateResponse { header, token }))
         }
         Tokens::Simple { .. } => {

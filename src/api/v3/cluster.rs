@@ -23,7 +23,7 @@ use urd_store::members::Members;
 use super::kv::check_size;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::api::node::{Log, State, header};
+use crate::api::node::{Log, State};
 use crate::api::read::Read;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::Reply;
@@ -130,7 +130,7 @@ pub fn member_list<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
 
 pub fn answer<N: State>(node: &Rc<N>, reply: Box<dyn Reply>) {
     let published = node.published();
-    let header = header(&node.state().identity, &published, Revision(0));
+    let header = node.header_at(&published, Revision(0));
     let members = published.view.members().to_vec();
     reply.unary(Encoded::new(&MemberListResponse { header: Some(header), members }));
 }

@@ -16,34 +16,26 @@ use urd_store::command::{Downgrade, Kind};
 
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::api::node::{Log, header, linearizable};
+use crate::api::node::{Log, linearizable};
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
 
 pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let request: DowngradeRequest = match decode(message) {
-        Ok(request) => request,
-        Err(status) => return reply.fail(status),
-    };
-    let working = Rc::clone(node);
+    let (working, message) = (Rc::clone(node), message.clone());
     node.spawn(async move {
-        match judge(&working, &request).await {
+        match judge(&working, &message).await {
             Ok(Next::Propose(change)) => {
-                let feature = Feature::Downgrade;
-                match await_feature(&working, feature, "downgrades").await {
+                match await_feature(&working, Feature::Downgrade, "downgrades").await {
                     Ok(()) => {
-                        let message = change.encode_to_vec().into();
-                        working.propose(Kind::Downgrade, &message, reply);
+                        working.propose(Kind::Downgrade, &change.encode_to_vec().into(), reply)
                     }
                     Err(status) => reply.fail(status),
                 }
             }
             Ok(Next::Answer(version)) => {
-                let published = working.published();
-                let header =
-                    header(&working.state().identity, &published, published.view.revision());
-                reply.unary(Encoded::new(&DowngradeResponse { header: Some(header), version }));
+                let header = Some(working.header(&working.published()));
+                reply.unary(Encoded::new(&DowngradeResponse { header, version }));
             }
             Err(status) => reply.fail(status),
         }
@@ -56,7 +48,8 @@ enum Next {
     Answer(String),
 }
 
-async fn judge<N: Log>(node: &Rc<N>, request: &DowngradeRequest) -> Result<Next, Status> {
+async fn judge<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
+    let request: DowngradeRequest = decode(message)?;
     let action = DowngradeAction::try_from(request.action)
         .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
     let target = match action {

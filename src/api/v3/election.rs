@@ -21,28 +21,30 @@ use urd_proto::v3electionpb::{
 };
 
 use super::agent::{Agent, Watching};
+use super::lock::{lock, unlock};
 use super::queue::{
     Lease, QueueKey, deletion, end_of, first_in, is_created_at, operation, prefix_of,
 };
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::api::node::Node;
+use crate::api::node::{Node, after};
 use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{Code, Status};
 
-/// Serves all methods except [`observe`].
+/// Serves the methods of locks, and those of elections except [`observe`].
 pub(super) fn call<N: Node>(
     agent: Agent<N>,
     method: Method,
-    message: &Bytes,
+    message: Bytes,
     reply: Box<dyn Reply>,
 ) {
     let node = Rc::clone(&agent.node);
-    let message = message.clone();
     node.spawn(async move {
         let response = match method {
+            Method::Lock => lock(&agent, &message, &*reply).await,
+            Method::Unlock => unlock(&agent, &message).await,
             Method::Campaign => campaign(&agent, &message, &*reply).await,
             Method::Proclaim => proclaim(&agent, &message).await,
             Method::Leader => leader(&agent, &message).await,
@@ -149,18 +151,12 @@ pub(super) fn observe<N: Node>(
     let drained = node.drained();
     let mut stream = reply.stream();
     node.spawn(async move {
-        let stopped = async {
-            drained.await;
-            Some(Unavailable::Stopped.into())
-        };
+        let stopped = after(drained, Some(Unavailable::Stopped.into()));
         let mut over = pin!(or(leaderless, stopped));
         let mut leaders =
             Leaders { prefix: prefix_of(&name), watching: None, found: VecDeque::new() };
         loop {
-            let gone = async {
-                poll_fn(|context| stream.poll_cancelled(context)).await;
-                Err(None)
-            };
+            let gone = after(poll_fn(|context| stream.poll_cancelled(context)), Err(None));
             let over = async { Err(over.as_mut().await) };
             // As in etcd, the client does not get the reason of a failed request.
             let next = async { leaders.next(&agent).await.map_err(|_| Some(Status::OK)) };

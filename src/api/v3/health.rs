@@ -12,7 +12,7 @@ use urd_proto::grpc_health_v1::{
 };
 
 use super::requests::decode;
-use crate::api::node::{State, Tasks};
+use crate::api::node::{State, Tasks, after};
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{Code, Status};
@@ -25,25 +25,18 @@ fn response(is_incomplete: bool) -> HealthCheckResponse {
 }
 
 /// `Check` of the server (an empty service name).
-pub fn check<N: State>(node: &N, message: &Bytes, reply: Box<dyn Reply>) {
-    let now = response(node.state().migration.is_incomplete());
-    match decode::<HealthCheckRequest>(message) {
-        Ok(request) if request.service.is_empty() => reply.unary(Encoded::new(&now)),
-        Ok(_) => reply.fail(Status::new(Code::NotFound, "unknown service")),
-        Err(status) => reply.fail(status),
+pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+    if !decode::<HealthCheckRequest>(message)?.service.is_empty() {
+        return Err(Status::new(Code::NotFound, "unknown service"));
     }
+    Ok(Encoded::new(&response(node.state().migration.is_incomplete())))
 }
 
 /// `List`: the only service with a status is the server.
-pub fn list<N: State>(node: &N, message: &Bytes, reply: Box<dyn Reply>) {
-    match decode::<HealthListRequest>(message) {
-        Ok(_) => {
-            let statuses =
-                [(String::new(), response(node.state().migration.is_incomplete()))].into();
-            reply.unary(Encoded::new(&HealthListResponse { statuses }));
-        }
-        Err(status) => reply.fail(status),
-    }
+pub fn list<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+    let HealthListRequest {} = decode(message)?;
+    let statuses = [(String::new(), response(node.state().migration.is_incomplete()))].into();
+    Ok(Encoded::new(&HealthListResponse { statuses }))
 }
 
 /// `Watch`: sends the status and each change of it, and stays open until either side ends the stream.
@@ -64,14 +57,9 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
                 migration.wait_for(|now| is_known && now.is_incomplete() != is_incomplete).await;
                 Event::Changed
             };
-            let stopped = async {
-                working.drained().await;
-                Event::Stopped
-            };
-            let cancelled = async {
-                poll_fn(|context| stream.poll_cancelled(context)).await;
-                Event::Cancelled
-            };
+            let stopped = after(working.drained(), Event::Stopped);
+            let cancelled =
+                after(poll_fn(|context| stream.poll_cancelled(context)), Event::Cancelled);
             match or(cancelled, or(stopped, changed)).await {
                 Event::Cancelled => return,
                 Event::Stopped => return stream.finish(Unavailable::Stopped.into()),

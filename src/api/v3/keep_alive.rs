@@ -22,7 +22,7 @@ use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::api::node::{Leader, header};
+use crate::api::node::{Leader, after};
 use crate::rpc::call::Credentials;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
@@ -48,10 +48,7 @@ pub fn keep_alive<N: Leader>(
     };
     let drained = node.drained();
     node.spawn(async move {
-        let stop = async {
-            drained.await;
-            Some(Unavailable::Stopped.into())
-        };
+        let stop = after(drained, Some(Unavailable::Stopped.into()));
         let passes = or(leaderless, poll_fn(|context| stream.pass(context)));
         let end = or(stop, passes).await;
         if let Some(status) = end {
@@ -122,7 +119,7 @@ impl<N: Leader> KeepAlives<N> {
         let permitted = self.permit(&published.view, id);
         let answer = permitted.map(|()| renewal::renew(&self.node, id));
         // As in etcd, the revision is that before the renewal.
-        let header = header(&self.node.state().identity, &published, published.view.revision());
+        let header = self.node.header(&published);
         let response = LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl: 0 };
         self.waiting.push_back((response, answer));
     }

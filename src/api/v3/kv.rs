@@ -16,9 +16,7 @@ use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_base::version::Feature;
 use urd_member::published::Published;
-use urd_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
-};
+use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
 use urd_store::command::Kind;
 use urd_store::{
     self as store, Begun, LargeRead, RangeScan, RangeTail, Step, View, compressed, validate,
@@ -26,8 +24,8 @@ use urd_store::{
 
 use super::answers::answer_later;
 use super::large::{self, Origin};
-use super::requests::{decode, decode_txn};
-use crate::api::node::{Log, Measured, State, Tasks, Upkeep, header};
+use super::requests::{decode, decode_txn, decode_valid};
+use crate::api::node::{Log, Measured, State, Tasks, Upkeep, lend};
 use crate::api::quota;
 use crate::api::read::Read;
 use crate::fair::{Credit, Held, Level};
@@ -44,7 +42,7 @@ const RANGE_FIRST_BYTES: usize = 512;
 /// The checks of a request that come before those of its credentials.
 pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Result<(), Status> {
     match method {
-        Method::Range => checked_range(message).map(drop),
+        Method::Range => decode_valid(message, validate::range).map(drop),
         Method::RangeStream => Ok(validate::range_stream(&decode(message)?)?),
         Method::Put => Ok(validate::put(&decode(message)?)?),
         Method::DeleteRange => Ok(validate::delete_range(&decode(message)?)?),
@@ -64,11 +62,7 @@ fn permit_range(view: &View, reply: &dyn Reply, request: &RangeRequest) -> Resul
 }
 
 pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<PutRequest>(message)
-        .and_then(|request| {
-            validate::put(&request)?;
-            Ok(request)
-        })
+    let checked = decode_valid(message, validate::put)
         .and_then(|request| check_size(node, message).map(|()| request));
     match checked {
         Ok(request) if quota::is_exceeded(node, quota::put_cost(&request)) => {
@@ -83,10 +77,7 @@ pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
 }
 
 pub fn delete_range<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<DeleteRangeRequest>(message)
-        .and_then(|request| Ok(validate::delete_range(&request)?))
-        .and_then(|()| check_size(node, message));
-    match checked {
+    match decode_valid(message, validate::delete_range).and_then(|_| check_size(node, message)) {
         Ok(()) => node.propose_write(Kind::DeleteRange, message, reply),
         Err(status) => reply.fail(status),
     }
@@ -162,7 +153,7 @@ pub fn compact<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
 }
 
 pub fn range<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    match checked_range(message) {
+    match decode_valid(message, validate::range) {
         Ok(request) if request.serializable => answer_range(node, request, reply),
         Ok(request) => node.read(Read::Range(request, reply)),
         Err(status) => reply.fail(status),
@@ -171,11 +162,7 @@ pub fn range<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Repl
 
 /// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and `count`.
 pub fn range_stream<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<RangeRequest>(message).and_then(|request| {
-        validate::range_stream(&request)?;
-        Ok(request)
-    });
-    match checked {
+    match decode_valid(message, validate::range_stream) {
         Ok(request) if request.serializable => answer_stream(node, request, reply),
         Ok(request) => node.read(Read::RangeStream(request, reply)),
         Err(status) => reply.fail(status),
@@ -262,7 +249,7 @@ fn read_on_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: RangeRequest,
-    (mut scan, mut encoded): (RangeScan, Encoded),
+    (scan, encoded): (RangeScan, Encoded),
     reply: Box<dyn Reply>,
 ) {
     let share = reply.share();
@@ -279,13 +266,10 @@ fn read_on_in_turn<N: Tasks>(
     node.spawn(async move {
         working.state().turns.next(&share).await;
         drop(held);
-        let step;
-        (scan, encoded, step) = working
-            .aside(move || {
-                let step = scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer());
-                (scan, encoded, step)
-            })
-            .await;
+        let slice = lend((scan, encoded), |(scan, encoded)| {
+            scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
+        });
+        let ((scan, mut encoded), step) = working.aside(slice).await;
         if let Step::Done(tail) = &step {
             encoded.append(&range_tail(&*working, &published, tail));
             let details = || Details::of_range(&request, Some(tail.count));
@@ -311,7 +295,7 @@ fn read_in_parts<N: Tasks>(
             Err(rejected) => return reply.fail(rejected.into()),
         },
     };
-    let header = header(&node.state().identity, published, published.view.revision());
+    let header = node.header(published);
     let details = move || Details::of_range(&request, None);
     large::answer(node, (read, Origin::Read), header, reply, details);
 }
@@ -368,17 +352,11 @@ const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;
 /// The fields of a `RangeResponse` that follow its keys.
 fn range_tail<N: State>(node: &N, published: &Published, tail: &RangeTail) -> RangeResponse {
     RangeResponse {
-        header: Some(header(&node.state().identity, published, tail.revision)),
+        header: Some(node.header_at(published, tail.revision)),
         kvs: Vec::new(),
         more: tail.more,
         count: tail.count,
     }
-}
-
-fn checked_range(message: &Bytes) -> Result<RangeRequest, Status> {
-    let request = decode::<RangeRequest>(message)?;
-    validate::range(&request)?;
-    Ok(request)
 }
 
 pub(super) fn check_size<N: State>(node: &Rc<N>, message: &Bytes) -> Result<(), Status> {

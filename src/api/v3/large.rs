@@ -14,7 +14,7 @@ use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_store::{LargeRead, Message};
 
-use crate::api::node::Tasks;
+use crate::api::node::{Tasks, lend};
 use crate::fair::{Credit, Held, Share};
 use crate::rpc::reply::{Reply, ReplyStream};
 use crate::rpc::slow::Details;
@@ -119,12 +119,7 @@ async fn measure<N: Tasks>(
     loop {
         node.state().turns.next(share).await;
         let is_measured;
-        (read, is_measured) = node
-            .aside(move || {
-                let is_measured = read.measure(MEASURE_BYTES);
-                (read, is_measured)
-            })
-            .await;
+        (read, is_measured) = node.aside(lend(read, |read| read.measure(MEASURE_BYTES))).await;
         let measured = if reply.cancelled() {
             Err(Unsent::Cancelled)
         } else if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
@@ -171,12 +166,7 @@ async fn send<N: Tasks>(
         let Some(room) = room(node, stream).await else { break };
         let room = room.min(granted);
         let part;
-        (message, part) = node
-            .aside(move || {
-                let part = message.part(room);
-                (message, part)
-            })
-            .await;
+        (message, part) = node.aside(lend(message, move |message| message.part(room))).await;
         if !part.is_empty() {
             stream.send_part(part);
         }

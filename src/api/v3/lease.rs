@@ -19,8 +19,8 @@ use urd_store::lease::Lease;
 use urd_store::{View, validate};
 
 use super::migration::hold;
-use super::requests::decode;
-use crate::api::node::{Leader, State, Tasks, header, linearizable, next_turn};
+use super::requests::{decode, decode_valid};
+use crate::api::node::{Leader, State, Tasks, lend, linearizable, next_turn};
 use crate::api::quota;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::{Reply, callback_for};
@@ -35,11 +35,7 @@ const LEASES_PER_CHECK: usize = 1024;
 
 /// `LeaseGrant`.
 pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode::<LeaseGrantRequest>(message).and_then(|request| {
-        validate::lease_grant(&request)?;
-        Ok(request)
-    });
-    let mut request = match checked {
+    let mut request = match decode_valid(message, validate::lease_grant) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
@@ -118,7 +114,7 @@ async fn answer_time_to_live<N: Tasks>(
     let found = remaining.zip(node.aside(move || view.lease(id)).await);
     let (ttl, granted_ttl) = found.map_or((NO_TTL, 0), |(ttl, lease)| (ttl, lease.ttl));
     let encoded = Encoded::new(&LeaseTimeToLiveResponse {
-        header: Some(header(&node.state().identity, &published, published.view.revision())),
+        header: Some(node.header(&published)),
         id: request.id,
         ttl,
         granted_ttl,
@@ -157,7 +153,7 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     node.spawn(async move {
         let published = working.published();
-        let header = header(&working.state().identity, &published, published.view.revision());
+        let header = working.header(&published);
         if let Err(rejected) = permit_list(&*working, &published.view, &*reply).await {
             return reply.fail(rejected.into());
         }
@@ -207,15 +203,22 @@ pub(super) async fn permit_list<N: Tasks>(
 }
 
 /// Sends a message that `slice` extends from position to position. The shard does other work between the slices.
-async fn in_slices<N: Tasks, P: Send + 'static>(
+async fn in_slices<
+    N: Tasks,
+    P: Send + 'static,
+    S: FnMut(P, &mut Encoded) -> Option<P> + Send + 'static,
+>(
     node: &N,
     reply: Box<dyn Reply>,
     mut encoded: Encoded,
     begin: P,
-    mut slice: impl FnMut(P, &mut Encoded) -> Option<P> + Send + 'static,
+    mut slice: S,
 ) {
+    let one_slice = |state: (S, Encoded), place: P| {
+        node.aside(lend(state, move |(slice, encoded)| slice(place, encoded)))
+    };
     let mut next;
-    (slice, encoded, next) = one_slice(node, slice, encoded, begin).await;
+    ((slice, encoded), next) = one_slice((slice, encoded), begin).await;
     if next.is_none() {
         return reply.unary(encoded);
     }
@@ -229,7 +232,7 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
             break Some(status);
         }
         let Some(place) = next else { break None };
-        (slice, encoded, next) = one_slice(node, slice, encoded, place).await;
+        ((slice, encoded), next) = one_slice((slice, encoded), place).await;
     };
     end_large(node);
     match status {
@@ -272,20 +275,4 @@ fn in_vain(reply: &dyn Reply, encoded: &Encoded) -> Option<Status> {
         let text = format!("etcdserver: the answer is larger than {max} bytes");
         Status::new(Code::ResourceExhausted, text)
     })
-}
-
-async fn one_slice<N: Tasks, P: Send + 'static, S>(
-    node: &N,
-    mut slice: S,
-    mut encoded: Encoded,
-    place: P,
-) -> (S, Encoded, Option<P>)
-where
-    S: FnMut(P, &mut Encoded) -> Option<P> + Send + 'static,
-{
-    node.aside(move || {
-        let next = slice(place, &mut encoded);
-        (slice, encoded, next)
-    })
-    .await
 }

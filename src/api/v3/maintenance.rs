@@ -1,4 +1,4 @@
-//! `etcdserverpb.Maintenance` without [`Snapshot`](super::snapshot) and [`Downgrade`](super::downgrade).
+//! `urdpb.Repair`, and `etcdserverpb.Maintenance` without [`Snapshot`](super::snapshot) and [`Downgrade`](super::downgrade).
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -14,23 +14,42 @@ use urd_proto::etcdserverpb::{
     DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
+use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
 use urd_store::command::Kind;
 use urd_store::{HashScan, TreeHash};
 
 use super::requests::decode;
-use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, header, linearizable};
+use crate::api::node::{Leader, Log, Measured, Node, State, Tasks, Upkeep, lend, linearizable};
+use crate::api::scrubs::ScrubState;
 use crate::fair::Share;
 use crate::rpc::encoded::Encoded;
+use crate::rpc::method::Method;
 use crate::rpc::reply::{Reply, unless_cancelled};
 use crate::rpc::status::{CANCELLED, Status};
 
 /// Interval at which a call checks whether its defragmentation has ended.
 const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval at which a call checks whether its scrub has ended.
+const SCRUBBED_INTERVAL: Duration = Duration::from_millis(20);
 
-pub fn status<N: State>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    if let Err(status) = decode::<StatusRequest>(message) {
-        return reply.fail(status);
-    }
+/// Serves the unary methods that take long, and `Scrub`.
+pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
+    let working = Rc::clone(node);
+    node.spawn(async move {
+        let (node, client) = (&*working, &*reply);
+        let response = match method {
+            Method::Defragment => defragment(node, &message, client).await,
+            Method::Hash => hash(node, &message, client).await,
+            Method::HashKv => hash_kv(node, &message, client).await,
+            Method::MoveLeader => move_leader(node, &message).await,
+            _ => scrub(node, &message, client).await,
+        };
+        reply.respond(response);
+    });
+}
+
+pub fn status<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+    let StatusRequest {} = decode(message)?;
     let published = node.published();
     let members = published.view.members();
     let leader = published.leader.map_or(0, |leader| leader.0);
@@ -48,8 +67,8 @@ pub fn status<N: State>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if published.slow_disks.contains(&node.state().identity.member) {
         errors.push("etcdserver: the member's disk is slow".to_owned());
     }
-    reply.unary(Encoded::new(&StatusResponse {
-        header: Some(header(&node.state().identity, &published, published.view.revision())),
+    Ok(Encoded::new(&StatusResponse {
+        header: Some(node.header(&published)),
         version: ETCD_VERSION.to_owned(),
         db_size: signed(published.sizes.bytes),
         leader,
@@ -66,7 +85,7 @@ pub fn status<N: State>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             target_version: members.downgrade().unwrap_or_default().to_owned(),
         }),
         urd_cluster_version: members.version().0.into(),
-    }));
+    }))
 }
 
 /// Describes an alarm as etcd's logs do.
@@ -92,7 +111,7 @@ pub fn alarm<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             return reply.fail(unavailable.into());
         }
         let published = working.published();
-        let header = header(&working.state().identity, &published, published.view.revision());
+        let header = working.header(&published);
         let alarms = published.view.alarms(request.alarm());
         reply.unary(Encoded::new(&AlarmResponse { header: Some(header), alarms }));
     });
@@ -100,65 +119,68 @@ pub fn alarm<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
 
 /// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the response has no
 /// header.
-pub fn defragment<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    if let Err(status) = decode::<DefragmentRequest>(message) {
-        return reply.fail(status);
-    }
+async fn defragment<N: Upkeep>(
+    node: &N,
+    message: &Bytes,
+    reply: &dyn Reply,
+) -> Result<Encoded, Status> {
+    let DefragmentRequest {} = decode(message)?;
     let number = node.defragment();
-    let waiting = Rc::clone(node);
-    node.spawn(async move {
-        loop {
-            if reply.cancelled() {
-                return reply.fail(CANCELLED);
-            }
-            if waiting.is_draining() {
-                return reply.fail(Unavailable::Stopped.into());
-            }
-            match waiting.defragmented(number) {
-                Some(true) => return reply.unary(Encoded::new(&DefragmentResponse::default())),
-                Some(false) => return reply.fail(Unavailable::DiskFull.into()),
-                None => waiting.sleep(DEFRAGMENTED_INTERVAL).await,
-            }
+    while !reply.cancelled() {
+        if node.is_draining() {
+            return Err(Unavailable::Stopped.into());
         }
-    });
+        match node.defragmented(number) {
+            Some(true) => return Ok(Encoded::new(&DefragmentResponse::default())),
+            Some(false) => return Err(Unavailable::DiskFull.into()),
+            None => node.sleep(DEFRAGMENTED_INTERVAL).await,
+        }
+    }
+    Err(CANCELLED)
+}
+
+/// `Scrub`: responds after a whole scrub. Calls that arrive before it begins share it.
+async fn scrub<N: Tasks>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
+    let ScrubRequest {} = decode(message)?;
+    let number = node.state().scrubs.request();
+    while !reply.cancelled() {
+        let ScrubState { ended, bytes, damage, .. } = node.state().scrubs.get();
+        if ended >= number || damage.is_some() {
+            let (header, damage) =
+                (Some(node.header(&node.published())), damage.unwrap_or_default());
+            return Ok(Encoded::new(&ScrubResponse { header, bytes, damage }));
+        }
+        if node.is_draining() {
+            return Err(Unavailable::Stopped.into());
+        }
+        node.sleep(SCRUBBED_INTERVAL).await;
+    }
+    Err(CANCELLED)
 }
 
 /// `Hash` of the whole store.
-pub fn hash<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    if let Err(status) = decode::<HashRequest>(message) {
-        return reply.fail(status);
-    }
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let hashing = async {
-            let published = working.published();
-            let start = Instant::now();
-            let mut scan = TreeHash::new(published.view.clone());
-            let hash =
-                in_slices(&*working, &reply.share(), move || scan.step(limits::HASH_SLICE_BYTES))
-                    .await;
-            working.measure(Measured::Hash, start.elapsed());
-            let header = header(&working.state().identity, &published, published.view.revision());
-            Ok(Encoded::new(&HashResponse { header: Some(header), hash }))
-        };
-        let response = unless_cancelled(&*reply, hashing).await;
-        reply.respond(response);
-    });
+async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
+    let HashRequest {} = decode(message)?;
+    let hashing = async {
+        let (published, start) = (node.published(), Instant::now());
+        let mut scan = TreeHash::new(published.view.clone());
+        let step = move || scan.step(limits::HASH_SLICE_BYTES);
+        let hash = in_slices(node, &reply.share(), step).await;
+        node.measure(Measured::Hash, start.elapsed());
+        Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
+    };
+    unless_cancelled(reply, hashing).await
 }
 
 /// `HashKV` of the keys' history up to a revision.
-pub fn hash_kv<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let request = match decode::<HashKvRequest>(message) {
-        Ok(request) => request,
-        Err(status) => return reply.fail(status),
-    };
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let response =
-            unless_cancelled(&*reply, hash_history(&*working, &reply.share(), request.revision))
-                .await;
-        reply.respond(response.map(|hash| Encoded::new(&hash)));
-    });
+async fn hash_kv<N: Upkeep>(
+    node: &N,
+    message: &Bytes,
+    reply: &dyn Reply,
+) -> Result<Encoded, Status> {
+    let HashKvRequest { revision } = decode(message)?;
+    let hash = unless_cancelled(reply, hash_history(node, &reply.share(), revision)).await?;
+    Ok(Encoded::new(&hash))
 }
 
 /// Hashes the keys' history up to `revision`, or all of it if that is 0. The hash equals that of an etcd with the same
@@ -179,7 +201,7 @@ pub(super) async fn hash_history<N: Upkeep>(
     };
     node.measure(Measured::HashKv, start.elapsed());
     Ok(HashKvResponse {
-        header: Some(header(&node.state().identity, &published, published.view.revision())),
+        header: Some(node.header(&published)),
         hash: hash.hash,
         compact_revision: hash.compact_revision,
         hash_revision: hash.revision,
@@ -194,12 +216,7 @@ async fn in_slices<N: Tasks, T: Send + 'static>(
 ) -> T {
     loop {
         let result;
-        (step, result) = node
-            .aside(move || {
-                let result = step();
-                (step, result)
-            })
-            .await;
+        (step, result) = node.aside(lend(step, |step| step())).await;
         if let Some(result) = result {
             return result;
         }
@@ -208,16 +225,8 @@ async fn in_slices<N: Tasks, T: Send + 'static>(
 }
 
 /// `MoveLeader`. The response comes when the other member leads. As in etcd, it has no header.
-pub fn move_leader<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let request = match decode::<MoveLeaderRequest>(message) {
-        Ok(request) => request,
-        Err(status) => return reply.fail(status),
-    };
-    let moved = node.move_leader(MemberId(request.target_id));
-    node.spawn(async move {
-        match moved.await.unwrap_or(Err(Unavailable::Stopped.into())) {
-            Ok(()) => reply.unary(Encoded::new(&MoveLeaderResponse::default())),
-            Err(error) => reply.fail(error.into()),
-        }
-    });
+async fn move_leader<N: Leader>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+    let MoveLeaderRequest { target_id } = decode(message)?;
+    node.move_leader(MemberId(target_id)).await.unwrap_or(Err(Unavailable::Stopped.into()))?;
+    Ok(Encoded::new(&MoveLeaderResponse::default()))
 }

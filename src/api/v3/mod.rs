@@ -19,7 +19,6 @@ pub(crate) mod migration;
 mod queue;
 pub(crate) mod reflection;
 pub(crate) mod requests;
-mod scrub;
 mod snapshot;
 pub mod txn;
 mod waits;
@@ -109,12 +108,11 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::MemberPromote => cluster::member_promote(node, &message, reply),
         Method::MemberList => cluster::member_list(node, &message, reply),
         Method::Alarm => maintenance::alarm(node, &message, reply),
-        Method::Defragment => maintenance::defragment(node, &message, reply),
-        Method::Status => maintenance::status(node, &message, reply),
-        Method::Hash => maintenance::hash(node, &message, reply),
-        Method::HashKv => maintenance::hash_kv(node, &message, reply),
+        Method::Status => reply.respond(maintenance::status(&**node, &message)),
+        Method::Defragment | Method::Hash | Method::HashKv | Method::MoveLeader | Method::Scrub => {
+            maintenance::call(node, method, message, reply);
+        }
         Method::Snapshot => snapshot::snapshot(node, &message, reply),
-        Method::MoveLeader => maintenance::move_leader(node, &message, reply),
         Method::Downgrade => downgrade::downgrade(node, &message, reply),
         Method::AuthEnable
         | Method::AuthDisable
@@ -132,22 +130,20 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         | Method::AuthRoleList
         | Method::AuthRoleDelete
         | Method::AuthRoleGrantPermission
-        | Method::AuthRoleRevokePermission => {
-            auth::call(node, method, &message, &credentials, reply)
-        }
-        Method::Lock => lock::lock(agent(credentials), &message, reply),
-        Method::Unlock => lock::unlock(agent(credentials), &message, reply),
-        Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {
-            election::call(agent(credentials), method, &message, reply);
-        }
+        | Method::AuthRoleRevokePermission => auth::call(node, method, message, credentials, reply),
+        Method::Lock
+        | Method::Unlock
+        | Method::Campaign
+        | Method::Proclaim
+        | Method::Leader
+        | Method::Resign => election::call(agent(credentials), method, message, reply),
         Method::Observe => election::observe(agent(credentials), needs_leader, &message, reply),
         Method::MigrationStatus
         | Method::MigrationFinish
         | Method::MigrationAbort
-        | Method::MigrationRelease => migration::call(node, method, &message, reply),
-        Method::Scrub => scrub::call(node, &message, reply),
-        Method::HealthCheck => health::check(&**node, &message, reply),
-        Method::HealthList => health::list(&**node, &message, reply),
+        | Method::MigrationRelease => migration::call(node, method, message, reply),
+        Method::HealthCheck => reply.respond(health::check(&**node, &message)),
+        Method::HealthList => reply.respond(health::list(&**node, &message)),
         Method::HealthWatch => health::watch(node, &message, reply),
         Method::Reflection | Method::ReflectionAlpha => {
             node.spawn(reflection::serve(reply.stream(), node.drained()));

@@ -19,6 +19,7 @@ use urd_proto::grpc_reflection_v1::{
 };
 
 use super::requests::decode;
+use crate::api::node::after;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::ReplyStream;
 use crate::rpc::status::{Code, Status};
@@ -112,10 +113,7 @@ fn with_imports(file: FileDescriptor) -> Vec<Bytes> {
 
 /// Answers the requests of a stream until the client ends it, or until `drained` is ready.
 pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output = ()>) {
-    let stopped = async {
-        drained.await;
-        Some(Unavailable::Stopped.into())
-    };
+    let stopped = after(drained, Some(Unavailable::Stopped.into()));
     let end = or(stopped, converse(&mut *stream)).await;
     if let Some(status) = end {
         stream.finish(status);

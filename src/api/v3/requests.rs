@@ -1,5 +1,6 @@
 //! Decodes requests, and finds those that are costly to decode.
 
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
 
@@ -7,10 +8,19 @@ use crate::rpc::method::Method;
 use crate::rpc::status::{Code, Status};
 
 /// Decodes a request other than a transaction.
-pub(in crate::api) fn decode<M: prost::Message + Default>(
-    message: &bytes::Bytes,
-) -> Result<M, Status> {
+pub(crate) fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
     M::decode(message.clone()).map_err(malformed)
+}
+
+/// Decodes a request, and checks it with a function of the store's `validate`.
+#[inline]
+pub(super) fn decode_valid<M: prost::Message + Default>(
+    message: &bytes::Bytes,
+    validate: impl FnOnce(&M) -> Result<(), Rejected>,
+) -> Result<M, Status> {
+    let request = decode(message)?;
+    validate(&request)?;
+    Ok(request)
 }
 
 pub(super) fn decode_txn(message: &bytes::Bytes) -> Result<TxnRequest, Status> {

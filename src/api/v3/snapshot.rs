@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_store::mirror::Phase;
 
 use super::requests::decode;
-use crate::api::node::{Tasks, Upkeep};
+use crate::api::node::{Tasks, Upkeep, after, lend};
 use crate::fair::Share;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::{Cancelled, Reply, ReplyStream};
@@ -79,12 +79,8 @@ impl<N: Upkeep> Drop for UnderWay<N> {
 async fn measure<N: Tasks>(node: &N, mut plan: Plan, reply: &dyn Reply) -> Result<Export, Status> {
     loop {
         let is_measured;
-        (plan, is_measured) = node
-            .compute(move || {
-                let is_measured = plan.step(SNAPSHOT_STEP_RECORDS);
-                (plan, is_measured)
-            })
-            .await;
+        (plan, is_measured) =
+            node.compute(lend(plan, |plan| plan.step(SNAPSHOT_STEP_RECORDS))).await;
         if reply.cancelled() {
             return Err(CANCELLED);
         }
@@ -104,12 +100,7 @@ async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<Status, Cancelled> {
-    let make_next = |mut export: Export| {
-        node.compute(move || {
-            let message = next_message(&mut export);
-            (export, message)
-        })
-    };
+    let make_next = |export: Export| node.compute(lend(export, next_message));
     let mut next = Box::pin(make_next(export));
     while let (export, Some(message)) = next.await {
         next = Box::pin(make_next(export));
@@ -128,10 +119,7 @@ async fn wait_for_room<N: Tasks>(
     stream: &mut dyn ReplyStream,
 ) -> Result<Option<Status>, Cancelled> {
     let is_ready = async { poll_fn(|context| stream.poll_ready(context)).await.map(|()| None) };
-    let is_stopping = async {
-        node.drained().await;
-        Ok(Some(Unavailable::Stopped.into()))
-    };
+    let is_stopping = after(node.drained(), Ok(Some(Unavailable::Stopped.into())));
     let is_stalled = async {
         node.sleep(SNAPSHOT_STALL_MAX).await;
         let seconds = SNAPSHOT_STALL_MAX.as_secs();

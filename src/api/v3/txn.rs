@@ -16,7 +16,7 @@ use urd_store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
 use super::answers;
 use super::answers::answer_later;
 use super::large::{self, Origin};
-use crate::api::node::{Tasks, Upkeep, header};
+use crate::api::node::{Tasks, Upkeep};
 use crate::api::operations::Operations;
 use crate::fair::Held;
 use crate::rpc::reply::{Event, Reply};
@@ -142,7 +142,7 @@ fn answer_draft<N: Tasks>(
                 if origin == Origin::Write {
                     reply.record(Event::Applied(&draft.head()));
                 }
-                let header = header(&node.state().identity, &published, draft.revision());
+                let header = node.header_at(&published, draft.revision());
                 large::answer(
                     node,
                     (LargeRead::draft(view, draft), origin),

@@ -10,7 +10,7 @@ use crate::peer::connection::{Broken, Reader, Writer};
 use crate::peer::frame::{Kind, Malformed};
 use crate::peer::remote::Remote;
 use crate::peer::shared::Shared;
-use crate::peer::statistics::Transfer;
+use crate::peer::transfer::Transfer;
 
 /// Bytes of a snapshot's first frame, which describes it.
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
@@ -29,15 +29,15 @@ pub(in crate::peer) async fn accept(
         (Kind::Header, _) => {
             let (sender, links) = mpsc::channel(1);
             shared.resumable.0.replace(Some((peer.id, body.clone(), sender)));
-            let statistics = Rc::clone(&peer.statistics);
-            let transfer = Transfer::begin(&statistics, |counted| &counted.snapshots_received);
+            let traffic = Rc::clone(&peer.traffic);
+            let transfer = Transfer::begin(&traffic, |counted| &mut counted.snapshots_received);
             let link = Link { reader, writer, next: 0 };
             let (received, owes_ack, is_complete) = (0, false, false);
             let reader = SnapshotReader {
                 link,
                 links,
                 can_resume: peer.can_resume(),
-                statistics,
+                traffic,
                 transfer,
                 received,
                 owes_ack,

@@ -19,6 +19,8 @@ use urd_runtime as runtime;
 
 use super::proxy::{Proxy, copied, is_transient};
 use super::renewals::{Renewals, Renewed};
+use crate::api::node::after;
+use crate::api::v3::requests::decode;
 use crate::rpc::{Code, Method, ReplyStream, Status};
 
 /// Concurrent renewals of one client.
@@ -43,10 +45,7 @@ pub(super) async fn keep_alive(
         // The task ends when no client has a stream.
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
     }
-    let drained = async {
-        proxy.drained().await;
-        Some(Unavailable::Stopped.into())
-    };
+    let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
     let mut client = Client { renewals: &renewals, under_way: VecDeque::new(), has_ended: false };
     let served = poll_fn(|context| client.poll(&mut *stream, context));
     let end = or(drained, served).await;
@@ -74,18 +73,12 @@ impl Client<'_> {
         loop {
             while !self.has_ended && self.under_way.len() < UNDER_WAY_MAX {
                 match stream.poll_request(context) {
-                    Poll::Ready(Some(Ok(message))) => {
-                        match LeaseKeepAliveRequest::decode(message) {
-                            Ok(request) => {
-                                self.under_way.push_back(self.renewals.renew(request.id))
-                            }
-                            Err(error) => {
-                                let text = format!("grpc: error unmarshalling request: {error}");
-                                return Poll::Ready(Some(Status::new(Code::Internal, text)));
-                            }
+                    Poll::Ready(Some(message)) => match message.and_then(|it| decode(&it)) {
+                        Ok(LeaseKeepAliveRequest { id }) => {
+                            self.under_way.push_back(self.renewals.renew(id))
                         }
-                    }
-                    Poll::Ready(Some(Err(status))) => return Poll::Ready(Some(status)),
+                        Err(status) => return Poll::Ready(Some(status)),
+                    },
                     Poll::Ready(None) => self.has_ended = true,
                     Poll::Pending => break,
                 }

@@ -76,7 +76,7 @@ impl Namespace {
             Method::Range | Method::RangeStream => {
                 edit(message, |RangeRequest { key, range_end, .. }| self.add(key, range_end))
             }
-            Method::Put => edit(message, |put| self.add_to_put(put)),
+            Method::Put => edit(message, |PutRequest { key, .. }| self.add(key, &mut Bytes::new())),
             Method::DeleteRange => {
                 edit(message, |DeleteRangeRequest { key, range_end, .. }| self.add(key, range_end))
             }
@@ -90,14 +90,10 @@ impl Namespace {
     }
 
     fn add(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Status> {
-        check(key)?;
+        if key.is_empty() {
+            return Err(Rejected::EmptyKey.into());
+        }
         (*key, *range_end) = self.range(key, range_end);
-        Ok(())
-    }
-
-    fn add_to_put(&self, request: &mut PutRequest) -> Result<(), Status> {
-        check(&request.key)?;
-        request.key = self.key(&request.key);
         Ok(())
     }
 
@@ -110,7 +106,7 @@ impl Namespace {
                 Some(Request::RequestRange(range)) => {
                     self.add(&mut range.key, &mut range.range_end)?;
                 }
-                Some(Request::RequestPut(put)) => self.add_to_put(put)?,
+                Some(Request::RequestPut(put)) => self.add(&mut put.key, &mut Bytes::new())?,
                 Some(Request::RequestDeleteRange(delete)) => {
                     self.add(&mut delete.key, &mut delete.range_end)?;
                 }
@@ -175,10 +171,6 @@ impl Namespace {
             }
         }
     }
-}
-
-fn check(key: &Bytes) -> Result<(), Status> {
-    if key.is_empty() { Err(Rejected::EmptyKey.into()) } else { Ok(()) }
 }
 
 /// Changes a message that is encoded.

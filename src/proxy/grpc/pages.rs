@@ -7,22 +7,21 @@
 //! | `/metrics` | the metrics of the member that the proxy is connected to |
 //! | `/proxy/metrics` | the proxy's own metrics |
 
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::or;
-use http::header::{ALLOW, CONTENT_TYPE};
+use http::header::ALLOW;
 use http::{HeaderValue, Request, Response, StatusCode};
 use prost::Message;
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
-use urd_runtime as runtime;
+use urd_runtime::within;
 
 use super::proxy::Proxy;
 use crate::metrics::proxy::{self as metrics, Saved};
 use crate::rpc::Method;
+use crate::rpc::responses::{TEXT, with_type};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,20 +32,20 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
     let checked = match request.uri().path() {
         "/metrics" => {
             return match proxy.client.get("/metrics").await {
-                Ok(text) => page(StatusCode::OK, "text/plain; version=0.0.4", text),
+                Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4", text),
                 Err(error) => {
                     let text = format!("{}\n", error.message());
-                    page(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text)
+                    with_type(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text)
                 }
             };
         }
         "/proxy/metrics" => {
             let text = metrics::text(&saved(proxy), &proxy.front.calls);
-            return page(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
+            return with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {
             let text = "Method Not Allowed\n";
-            let mut refused = page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
+            let mut refused = with_type(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
             refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
             return refused;
         }
@@ -55,15 +54,15 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             Ok(()) => watch(proxy).await,
             failed => failed,
         },
-        _ => return page(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
+        _ => return with_type(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
     };
     let reason = checked.err().unwrap_or_default();
     // Formatted by hand, to keep the order of etcd's fields.
     let body =
         |health| format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason));
     match reason.is_empty() {
-        true => page(StatusCode::OK, TEXT, body("true")),
-        false => page(StatusCode::SERVICE_UNAVAILABLE, TEXT, body("false") + "\n"),
+        true => with_type(StatusCode::OK, TEXT, body("true")),
+        false => with_type(StatusCode::SERVICE_UNAVAILABLE, TEXT, body("false") + "\n"),
     }
 }
 
@@ -77,15 +76,6 @@ fn saved(proxy: &Proxy) -> Saved {
         hits: cache.hits,
         misses: cache.misses,
     }
-}
-
-const TEXT: &str = "text/plain; charset=utf-8";
-
-fn page(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
 }
 
 async fn read(proxy: &Proxy) -> Result<(), String> {
@@ -116,13 +106,4 @@ async fn watch(proxy: &Proxy) -> Result<(), String> {
         Some(Some(Err(status))) => Err(format!("WATCH ERROR:{}", status.message())),
         _ => Err("WATCH TIMEOUT".to_owned()),
     }
-}
-
-/// `None` if `work` takes longer.
-async fn within<T>(time: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let timeout = async {
-        runtime::sleep(time).await;
-        None
-    };
-    or(async { Some(work.await) }, timeout).await
 }

@@ -12,6 +12,7 @@ use urd_runtime as runtime;
 use super::lease::keep_alive;
 use super::proxy::Proxy;
 use super::{pages, passing, registration, watch as watching};
+use crate::api::node::after;
 use crate::api::v3::reflection;
 use crate::rpc::method::Streaming;
 use crate::rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
@@ -48,10 +49,7 @@ impl Proxy {
                 _ => self.respond(method, metadata, message).await,
             })
         };
-        let cancelled = async {
-            poll_fn(|context| reply.poll_cancelled(context)).await;
-            None
-        };
+        let cancelled = after(poll_fn(|context| reply.poll_cancelled(context)), None);
         match or(response, cancelled).await {
             Some(Ok(response)) => reply.unary(response),
             Some(Err(status)) => reply.fail(status),

@@ -13,9 +13,10 @@ use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 const TOKENS_MAX: usize = 100_000;
 
 /// The user of a watch at the cluster.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Identity {
     /// A client without a token.
+    #[default]
     Guest,
     /// The clients with a token of an unknown user.
     Token(Bytes),

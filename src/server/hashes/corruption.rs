@@ -21,20 +21,12 @@ use urd_store::command::Kind;
 
 use super::hasher::Hasher;
 use crate::api::node::{Log, State, linearizable};
+use crate::config::Config;
 use crate::peer::Transport;
 use crate::server::repair::divergence;
 use crate::server::shard::Shard;
 use crate::server::tasks::response_log::log_response;
 use crate::system::stop::Stop;
-
-/// The intervals of both checks; zero for never.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Checks {
-    /// `--corrupt-check-time`.
-    pub newest: Duration,
-    /// `--compact-hash-check-time`.
-    pub compacted: Duration,
-}
 
 /// Which revision is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,26 +35,21 @@ enum Which {
     Compacted,
 }
 
-/// Starts the checks.
+/// Starts the checks whose interval is not zero.
 pub fn start(
     (shard, stop): (&Rc<Shard>, &Stop),
     transport: &Rc<Transport>,
     hasher: &Rc<Hasher>,
-    checks: Checks,
+    config: &Config,
 ) {
-    for (which, interval) in [(Which::Newest, checks.newest), (Which::Compacted, checks.compacted)]
-    {
-        if !interval.is_zero() {
-            let (shard, transport) = (Rc::clone(shard), Rc::clone(transport));
-            runtime::spawn_local(run(
-                (shard, stop.clone()),
-                transport,
-                Rc::clone(hasher),
-                which,
-                interval,
-            ))
-            .detach();
-        }
+    let checks = [
+        (Which::Newest, config.corrupt_check_time),
+        (Which::Compacted, config.compact_hash_check_time),
+    ];
+    for (which, interval) in checks.into_iter().filter(|(_, interval)| !interval.is_zero()) {
+        let (transport, hasher) = (Rc::clone(transport), Rc::clone(hasher));
+        let checking = run((Rc::clone(shard), stop.clone()), transport, hasher, which, interval);
+        runtime::spawn_local(checking).detach();
     }
 }
 

@@ -11,7 +11,8 @@ use urd_base::limits;
 use urd_member::Request;
 use urd_runtime::{self as runtime, TcpStream};
 
-use crate::metrics::NetworkChange;
+use crate::api::node::State;
+use crate::metrics::Network;
 use crate::net::{self, ListenerOptions};
 use crate::server::mesh::ToShard;
 use crate::server::shard::Shard;
@@ -19,21 +20,14 @@ use crate::server::shard::Shard;
 /// Interval at which a shard adds the counters of its connections to the member's.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The part of the connections' counters that the member's already include.
-#[derive(Clone, Copy, Default)]
-struct ReportedCounters {
-    open: i64,
-    received: u64,
-    sent: u64,
-}
-
 /// A shard together with its client connections.
 pub struct Frontend {
     shard: Rc<Shard>,
     connections: Rc<net::Connections>,
     /// Open connections. New ones go to the shard with the fewest.
     open: Arc<AtomicUsize>,
-    counted: Cell<ReportedCounters>,
+    /// The part of the connections' counters that the member's already include.
+    counted: Cell<Network>,
 }
 
 impl Frontend {
@@ -41,7 +35,7 @@ impl Frontend {
         shard.start();
         let connections = net::Connections::new(options);
         shard.count_calls(&connections.statistics().methods);
-        connections.set_slow_calls(Rc::clone(shard.slow_calls()));
+        connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
         let frontend = Rc::new(Self { shard, connections, open, counted: Cell::default() });
         let counting = Rc::clone(&frontend);
         runtime::spawn_local(async move {
@@ -82,7 +76,9 @@ impl Frontend {
             // The executor handles it.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
-            ToShard::Tokens { tokens, has_ended } => self.shard.learn_tokens(&tokens, has_ended),
+            ToShard::Tokens { tokens, has_ended } => {
+                self.shard.state().authenticator.learn(&tokens, has_ended)
+            }
             ToShard::Published => self.shard.wake_watchers(),
         }
     }
@@ -107,16 +103,11 @@ impl Frontend {
     fn count(&self) {
         self.shard.count();
         let statistics = self.connections.statistics();
-        let now = ReportedCounters {
-            open: i64::try_from(statistics.open.get()).unwrap_or(i64::MAX),
-            received: statistics.message_received_bytes.get(),
-            sent: statistics.message_sent_bytes.get(),
+        let now = Network {
+            connections: statistics.open.get() as u64,
+            bytes_received: statistics.message_received_bytes.get(),
+            bytes_sent: statistics.message_sent_bytes.get(),
         };
-        let before = self.counted.replace(now);
-        self.shard.shared().metrics.network(&NetworkChange {
-            connections: now.open - before.open,
-            bytes_received: now.received - before.received,
-            bytes_sent: now.sent - before.sent,
-        });
+        self.shard.shared().metrics.network(self.counted.replace(now), now);
     }
 }

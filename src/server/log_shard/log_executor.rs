@@ -244,7 +244,7 @@ impl LogExecutor {
         transport: &Rc<Transport>,
         hasher: &Rc<Hasher>,
     ) {
-        corruption::start((local, &self.stop), transport, hasher, self.corruption_checks());
+        corruption::start((local, &self.stop), transport, hasher, &self.config);
         let scrubber = Scrubber {
             shard: Rc::clone(local),
             transport: Rc::clone(transport),
@@ -256,13 +256,6 @@ impl LogExecutor {
             pool: runtime::Pool::in_background("urd-scrub", 1, self.cpus.clone()),
         };
         runtime::spawn_local(scrubber.run()).detach();
-    }
-
-    fn corruption_checks(&self) -> corruption::Checks {
-        corruption::Checks {
-            newest: self.config.corrupt_check_time,
-            compacted: self.config.compact_hash_check_time,
-        }
     }
 
     fn member_settings(&self) -> Settings {

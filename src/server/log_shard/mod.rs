@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::{End, Failure, Member};
 use urd_runtime as runtime;
@@ -22,7 +23,6 @@ use urd_runtime as runtime;
 use self::end_recorder::EndRecorder;
 use self::inbox::Inbox;
 use self::world::ServerWorld;
-use super::tasks::peer_traffic;
 use super::tasks::publish::is_published;
 
 /// The next pass that is due at a time.
@@ -82,18 +82,18 @@ impl Heartbeat {
         let (driver, shared) = (member.driver(), &world.shared);
         // A leader sends heartbeats with each interval. They are late if two have passed.
         if passed > 2 * self.interval && driver.leads() && !driver.is_alone() {
-            shared.metrics.heartbeat_late();
+            shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);
         }
         world.inbox.log_parts.replace(driver.durable_parts());
-        shared.metrics.disk_transfers(driver.disk_transfers());
+        shared.metrics.disk.transfers.store(driver.disk_transfers(), Ordering::Relaxed);
         let waited = self.interval * driver.write_ticks();
         let begun = (!waited.is_zero()).then(|| now.checked_sub(waited)).flatten();
         shared.progress.record_write(begun);
         if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
             self.counted = now;
-            let members = driver.published().members();
-            let traffic = peer_traffic::count(&world.transport, members, shared.identity.member);
-            shared.metrics.peers(traffic);
+            let members = driver.published().members().iter();
+            let traffic = members.filter_map(|it| world.transport.traffic(MemberId(it.id)));
+            shared.metrics.peers.store(Arc::new(traffic.collect()));
         }
     }
 }

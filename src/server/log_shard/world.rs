@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use raft::eraftpb::Message;
 use urd_base::ids::{MemberId, Revision};
@@ -16,7 +16,6 @@ use urd_member::peer_request::{PeerRequest, PeerResponse};
 use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
 use urd_member::raft::Write;
-use urd_member::stages::Stages;
 use urd_member::{
     Applied, Connection, Event, Measurement, PeerEvent, RequestId, Response, Ticket, World, Written,
 };
@@ -24,14 +23,12 @@ use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::auth::Change;
 use urd_store::command::Batch;
-use urd_store::lease::LeaseChange;
 use urd_store::members::Members;
 use urd_store::tree::Format;
 use urd_wal::Waiting;
 
 use super::inbox::Inbox;
 use super::snapshots;
-use crate::api::operations::Operations;
 use crate::api::v2;
 use crate::peer::Transport;
 use crate::rpc::slow::Details;
@@ -167,7 +164,7 @@ impl World for ServerWorld {
         };
         let last = self.last.replace(now);
         if now.leader != last.leader {
-            shared.metrics.leader_changed(now.leader.is_some());
+            shared.metrics.server.leader_changes.fetch_add(now.leader.is_some().into(), Relaxed);
             log_leader(&published, shared.identity.member);
         }
         if now.is_v2_open && !last.is_v2_open {
@@ -256,7 +253,8 @@ impl World for ServerWorld {
         let is_promoted = |id: &&MemberId| members.get(**id).is_some() && !members.is_learner(**id);
         let before = self.learners.replace(learners(members));
         if leads {
-            self.shared.metrics.learners_promoted(before.iter().filter(is_promoted).count());
+            let promoted = before.iter().filter(is_promoted).count();
+            self.shared.metrics.server.learners_promoted.fetch_add(promoted as u64, Relaxed);
         }
     }
 
@@ -265,36 +263,13 @@ impl World for ServerWorld {
     }
 
     fn measure(&self, measurement: Measurement<'_>) {
-        let (metrics, slow) = (&self.shared.metrics, &self.shared.slow);
-        match measurement {
-            Measurement::LogWrite { took, bytes } => metrics.wal_write(took, bytes as u64),
-            Measurement::Commit(took) => metrics.commit(took, slow.apply),
-            Measurement::Applied { applied, took } => self.measure_applied(applied, took),
-            Measurement::Stages { stages, requests } => {
-                let Stages { queue, log_write, replication, apply, .. } = stages;
-                metrics.put([queue, log_write, replication, apply], requests as u64);
-            }
-            Measurement::Checkpoint(took) => metrics.checkpoint(took, took),
-            Measurement::Compaction { took, changes, ended } => {
-                metrics.compacted(took, changes);
-                if let Some(took) = ended {
-                    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    metrics.compaction_ended(took, now.as_secs());
-                }
-            }
-            Measurement::DefragmentationBegun => metrics.defragmentation_begun(),
-            Measurement::DefragmentationEnded(took) => metrics.defragmentation_ended(took),
-            Measurement::RequestsFailed(requests) => metrics.failed(requests),
-            Measurement::ReadsRepeated(reads) => metrics.reads_slow(reads),
-            Measurement::ReadsFailed(reads) => metrics.reads_failed(reads),
-            Measurement::LeasesRenewed(leases_renewed) => {
-                metrics.operations(&Operations { leases_renewed, ..Operations::default() });
-            }
-            Measurement::EntryPrefetched => metrics.prefetched(),
-            Measurement::Installing(is_so) => metrics.installing(is_so),
-            Measurement::Pending(proposals) => metrics.pending(proposals),
-            Measurement::QuotaNearlyUsed(is_so) => metrics.quota_nearly_used(is_so),
+        let slow = self.shared.slow.apply;
+        if let Measurement::Applied { applied, took } = measurement
+            && took > slow
+        {
+            self.warn_of_slow_apply(applied, took);
         }
+        self.shared.metrics.measure(measurement, slow);
     }
 }
 
@@ -307,25 +282,6 @@ impl ServerWorld {
             if is_wanted && !watching.is_notified.swap(true, SeqCst) {
                 port.post(ToShard::Published);
             }
-        }
-    }
-
-    fn measure_applied(&self, applied: &Applied, took: Duration) {
-        let metrics = &self.shared.metrics;
-        let mut operations = Operations::default();
-        for change in applied.leases() {
-            operations.add_lease(change);
-            if let LeaseChange::Granted { ttl, .. } = change {
-                let seconds = u64::try_from(*ttl).unwrap_or_default();
-                metrics.lease_granted(Duration::from_secs(seconds));
-            }
-        }
-        let outcomes = applied.outcomes().flatten();
-        outcomes.clone().flatten().for_each(|response| operations.add(response));
-        metrics.applied(outcomes, took);
-        metrics.operations(&operations);
-        if took > self.shared.slow.apply {
-            self.warn_of_slow_apply(applied, took);
         }
     }
 

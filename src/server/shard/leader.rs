@@ -9,6 +9,7 @@ use urd_base::ids::MemberId;
 use super::shared::unix_nanoseconds;
 
 /// Tracks the leader as one shard sees it, and since when there has been none.
+#[derive(Default)]
 pub(super) struct LeaderWatch {
     /// The time since which no leader is known.
     lost_at: Cell<Option<Instant>>,
@@ -19,14 +20,6 @@ pub(super) struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    pub(super) fn new() -> Self {
-        Self {
-            lost_at: Cell::new(None),
-            is_lost: watch::Sender::new(false),
-            known: Cell::new(None),
-        }
-    }
-
     /// Records the current leader. It counts as lost after `patience`.
     pub(super) fn record(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
         self.since(leader);

@@ -40,13 +40,13 @@ use super::log_shard::signal::Signal;
 use super::mesh::ToLog;
 use super::mesh::uplink::Uplink;
 use super::mesh::watching::Watching;
-use crate::api::node::State;
+use crate::api::node::{State, Tasks};
 use crate::api::read::Read;
 use crate::api::state::ShardState;
 use crate::api::v3::watch::hub::Hub;
 use crate::api::{http, v2, v3};
 use crate::audit;
-use crate::auth::{Authenticator, SimpleToken};
+use crate::auth::{Authenticator, Passwords};
 use crate::fair::Turns;
 use crate::rpc::body::Body;
 use crate::rpc::call::Call;
@@ -56,7 +56,7 @@ use crate::rpc::scope::Scope;
 use crate::rpc::service::Service;
 use crate::rpc::slow::{Details, SlowCalls, Stages};
 
-pub use self::shared::{AuthSettings, Shared};
+pub use self::shared::Shared;
 
 /// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
 /// find capacity.
@@ -106,7 +106,7 @@ impl Shard {
             flush: Signal::default(),
             news: Signal::default(),
             answers: Answers::default(),
-            leader: LeaderWatch::new(),
+            leader: LeaderWatch::default(),
             ranges: Cell::new(0),
             computing: Pool::in_background("urd-compute", 1, shared.cpus.clone()),
             draining: watch::Sender::new(false),
@@ -117,7 +117,7 @@ impl Shard {
     /// Starts the tasks that notify watchers, send requests, and end those that take too long.
     pub fn start(self: &Rc<Self>) {
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move {
+        self.spawn(async move {
             loop {
                 shard.news.wait().await;
                 shard.watching().is_notified.store(false, SeqCst);
@@ -125,10 +125,9 @@ impl Shard {
                     slices::pause().await;
                 }
             }
-        })
-        .detach();
+        });
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move {
+        self.spawn(async move {
             loop {
                 runtime::sleep(shard.shared.limits.watch_progress_interval).await;
                 let mut next = Some(0);
@@ -137,11 +136,10 @@ impl Shard {
                     slices::pause().await;
                 }
             }
-        })
-        .detach();
+        });
         runtime::spawn_local(slices::grant_turns(Rc::clone(self))).detach();
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move {
+        self.spawn(async move {
             loop {
                 shard.flush.wait().await;
                 // All tasks that can run now may add to the batch first.
@@ -149,13 +147,11 @@ impl Shard {
                 shard.send_requests();
                 shard.catch_up_with_etcd();
             }
-        })
-        .detach();
+        });
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move { shard.answers.measure(&shard.shared.metrics).await })
-            .detach();
+        self.spawn(async move { shard.answers.measure(&shard.shared.metrics).await });
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move {
+        self.spawn(async move {
             loop {
                 runtime::sleep(TIMEOUT_INTERVAL).await;
                 let now = Instant::now();
@@ -165,8 +161,7 @@ impl Shard {
                 let patience = 3 * shard.shared.limits.election_timeout;
                 shard.leader.record(leader, now, patience);
             }
-        })
-        .detach();
+        });
     }
 
     /// Sends a request to the member.
@@ -183,10 +178,6 @@ impl Shard {
     /// Registers the counters of this shard's calls.
     pub fn count_calls(&self, calls: &Arc<Calls>) {
         self.shared.metrics.serve(self.id, calls);
-    }
-
-    pub fn slow_calls(&self) -> &Rc<SlowCalls> {
-        &self.state.slow_calls
     }
 
     /// Ends the streams, which would not end by themselves.
@@ -217,11 +208,10 @@ impl Shard {
             return;
         }
         let shard = Rc::clone(self);
-        runtime::spawn_local(async move {
+        self.spawn(async move {
             let outcome = v3::migration::catch_up(&shard).await;
             reads.into_iter().for_each(|read| v3::resume(&shard, read, outcome));
-        })
-        .detach();
+        });
     }
 
     pub fn receive(self: &Rc<Self>, response: Response) {
@@ -264,11 +254,6 @@ impl Shard {
                 self.transfers.borrow_mut().remove(key).send(outcome).ok();
             }
         }
-    }
-
-    /// Adds tokens that the log has assigned. Before that, removes all others if `has_ended`.
-    pub fn learn_tokens(&self, tokens: &[Arc<SimpleToken>], has_ended: bool) {
-        self.state.authenticator.learn(tokens, has_ended);
     }
 
     /// Sends the events of a newly published state to watchers.
@@ -318,7 +303,6 @@ impl Shard {
 }
 
 fn state(shard: usize, shared: &Shared) -> ShardState {
-    let AuthSettings { tokens, bcrypt_cost } = &shared.auth;
     let mut hub = Hub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
     hub.count_in(Arc::clone(&shared.memory));
     ShardState {
@@ -328,13 +312,13 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
         started: shared.started,
         origins: shared.origins.clone(),
         migration: Arc::clone(&shared.migration),
-        authenticator: Authenticator::new(Arc::clone(tokens), *bcrypt_cost),
+        authenticator: Authenticator::new(Arc::clone(&shared.tokens), shared.bcrypt_cost),
         sampler: shared.busiest.as_ref().map(|busiest| busiest.sampler(shard)),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.slow))),
         large_responses: Cell::new(0),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
-        v2_logins: v2::logins::Logins::default(),
+        v2_logins: v2::logins::Logins::with_cost(Passwords::COST_DEFAULT),
         v2_tally: Arc::clone(&shared.v2_tally),
         turns: Turns::new(Arc::clone(&shared.memory)),
     }

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
+use urd_base::traffic::PeerTraffic;
 use urd_member::Request;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
@@ -24,7 +25,6 @@ use super::waiter::Waiter;
 use super::{Shard, Shared};
 use crate::api::member_report::Reported;
 use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
-use crate::api::peer_traffic::PeerTraffic;
 use crate::api::read::Read;
 use crate::api::samples::Sample;
 use crate::api::state::ShardState;
@@ -243,7 +243,7 @@ impl Upkeep for Shard {
     }
 
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
-        self.shared.metrics.peer_traffic()
+        self.shared.metrics.peers.load_full()
     }
 
     fn count_range(&self) {

@@ -47,7 +47,9 @@ pub struct Shared {
     pub is_serving: AtomicBool,
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
-    pub auth: AuthSettings,
+    /// `--auth-token`, with its keys.
+    pub tokens: Arc<Tokens>,
+    pub bcrypt_cost: u32,
     /// The budget for requests and responses.
     pub memory: Arc<Memory>,
     pub metrics: Metrics,
@@ -75,14 +77,6 @@ pub struct Shared {
     pub samples: Samples,
     /// Hashes of the last compacted revisions.
     pub compaction_hashes: CompactionHashes,
-}
-
-/// The settings of an [`Authenticator`](crate::auth::Authenticator).
-pub struct AuthSettings {
-    /// `--auth-token`, with its keys.
-    pub tokens: Arc<Tokens>,
-    /// `--bcrypt-cost`.
-    pub bcrypt_cost: u32,
 }
 
 /// Nanoseconds of Unix time.

@@ -28,8 +28,8 @@ use crate::server::data_dir::StoredIdentity;
 use crate::server::error::RunError;
 use crate::server::hashes::compaction_hashes::CompactionHashes;
 use crate::server::mesh::watching::Watching;
+use crate::server::shard::Shared;
 use crate::server::shard::shared::unix_nanoseconds;
-use crate::server::shard::{AuthSettings, Shared};
 use crate::server::tasks::observers::Observers;
 use crate::system::progress::Progress;
 use crate::{auth, net, peer};
@@ -41,7 +41,7 @@ pub fn shared(
     cpus: &[usize],
     etcd: Option<Client>,
 ) -> Result<Shared, RunError> {
-    let metrics = Metrics::new(cpus.len()).with_features(config.features());
+    let metrics = Metrics::new(cpus.len(), config.features());
     Ok(Shared {
         memory: Arc::default(),
         observers: Observers::start(config, &metrics, cpus)?,
@@ -88,10 +88,8 @@ pub fn shared(
         is_auth_enabled: AtomicBool::new(false),
         is_serving: AtomicBool::new(false),
         migration: Arc::new(Migration::new(etcd)),
-        auth: AuthSettings {
-            tokens: Arc::new(auth::Tokens::load(&config.auth.tokens)?),
-            bcrypt_cost: config.auth.bcrypt_cost,
-        },
+        tokens: Arc::new(auth::Tokens::load(&config.auth.tokens)?),
+        bcrypt_cost: config.auth.bcrypt_cost,
         metrics,
         slow: Arc::new(SlowLog::new(config.monitoring.slow_apply, config.monitoring.slow_request)),
         v2_tally: Arc::default(),

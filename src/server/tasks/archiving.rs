@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use urd_base::identity::Identity;
@@ -41,7 +42,9 @@ pub fn start(
             tracing::info!(%error, "the archive is written at the shards' own priority");
         }
     };
-    let (Identity { cluster, member }, status) = (shared.identity, shared.metrics.archive());
+    let Identity { cluster, member } = shared.identity;
+    let status = Arc::clone(&shared.metrics.archive);
+    status.is_on.store(true, Relaxed);
     let takes_over = config.restore.as_ref().is_some_and(|it| it.place == place.to_string());
     let shared = Arc::clone(shared);
     let started = match place {

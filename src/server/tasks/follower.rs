@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -17,7 +18,7 @@ use urd_store::View;
 use urd_store::command::Kind;
 use urd_store::mirror::{Request, Step};
 
-use crate::api::node::{Log, Tasks};
+use crate::api::node::{Log, Tasks, after};
 use crate::migrate::follow::{self, Member};
 use crate::rpc::reply::callback;
 use crate::server::shard::{Shard, Shared};
@@ -66,20 +67,21 @@ impl Member for Link {
     }
 
     fn record_failure(&self, text: String) {
-        self.shared.metrics.migration_failed();
+        self.shared.metrics.migration.failures.fetch_add(1, Relaxed);
         self.shared.migration.record_failure(text);
     }
 
     fn record_caught_up(&self, time: SystemTime) {
-        self.shared.metrics.migration_caught_up(time);
+        let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        self.shared.metrics.migration.caught_up.store(seconds, Relaxed);
     }
 
     fn record_held(&self, leases: usize) {
-        self.shared.metrics.migration_holds(leases as u64);
+        self.shared.metrics.migration.held_leases.store(leases as u64, Relaxed);
     }
 
     fn record_watchers(&self, watchers: i64) {
-        self.shared.metrics.migration_left_watchers(watchers.unsigned_abs());
+        self.shared.metrics.migration.watchers.store(watchers.unsigned_abs(), Relaxed);
     }
 }
 
@@ -104,10 +106,7 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let mut stopping = pin!(shard.drained());
     // Changes that are not proposed when the member stops are not lost: the next leader reads them from etcd.
     loop {
-        let stopped = async {
-            stopping.as_mut().await;
-            None
-        };
+        let stopped = after(stopping.as_mut(), None);
         let Some(Proposal { message, outcome }) = or(arrived.recv(), stopped).await else { return };
         let reply = callback(|response| {
             // An error means that the follower has ended.

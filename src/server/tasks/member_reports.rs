@@ -77,7 +77,7 @@ pub fn own(shared: &Shared) -> MemberReport {
         bytes_in_use: published.sizes.bytes_in_use,
         quota_bytes: shared.limits.quota_bytes,
         calls: shared.metrics.calls_started(),
-        requests_applied: shared.metrics.requests_applied_so_far(),
+        requests_applied: shared.metrics.server.requests_applied.load(Relaxed),
         time: unix_nanoseconds(),
         started: shared.started,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -88,7 +88,7 @@ pub fn own(shared: &Shared) -> MemberReport {
 }
 
 fn upkeep(shared: &Shared) -> UpkeepReport {
-    let (scrubs, archive) = (shared.metrics.scrubs.get(), shared.metrics.archive_status());
+    let (scrubs, archive) = (shared.metrics.scrubs.get(), &shared.metrics.archive);
     UpkeepReport {
         is_scrubbing: scrubs.is_scrubbing(),
         scrubbed: scrubs.scrubbed,
@@ -97,6 +97,6 @@ fn upkeep(shared: &Shared) -> UpkeepReport {
         is_archive_failing: archive.is_failing.load(Relaxed),
         archived_revision: archive.revision.load(Relaxed),
         archive_age: archive.age().as_secs(),
-        caught_up: shared.metrics.migration_caught_up_time(),
+        caught_up: shared.metrics.migration.caught_up.load(Relaxed),
     }
 }

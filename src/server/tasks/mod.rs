@@ -6,7 +6,6 @@ pub(crate) mod follower;
 pub(super) mod member_reports;
 pub(super) mod migration;
 pub(super) mod observers;
-pub(super) mod peer_traffic;
 pub(super) mod publish;
 pub(super) mod response_log;
 pub(super) mod sampling;

@@ -34,14 +34,15 @@ impl Observers {
         let monitoring = &config.monitoring;
         let audit = match &monitoring.audit_log {
             Some(path) => {
-                let (rotation, status) = (config.log.rotation.as_ref(), metrics.audit());
-                Some(AuditLog::start(path, rotation, status, begin())?)
+                let status = Arc::clone(&metrics.observers.audit);
+                Some(AuditLog::start(path, config.log.rotation.as_ref(), status, begin())?)
             }
             None => None,
         };
         let tracer = match &monitoring.traces {
             Some(options) => {
-                let started = Tracer::start(options, metrics.traces(), begin());
+                let started =
+                    Tracer::start(options, Arc::clone(&metrics.observers.traces), begin());
                 let failed = |error: io::Error| SystemError::Executor {
                     what: format!("start the export of traces: {error}"),
                 };

@@ -12,10 +12,11 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use model::{GUEST, Malformed, ROOT, Role, User, conflict};
 use urd_store::View;
-use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, ErrorCode};
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Error, ErrorCode};
 
 use super::refusal::{Refusal, refusal};
 use super::{guard, json};
+use crate::api::http::paths::below;
 use crate::api::node::{Log, State, linearizable};
 use crate::rpc::responses;
 
@@ -41,10 +42,7 @@ pub(super) async fn serve<N: Log>(
         }
         return finish(node, enable(node, method).await);
     }
-    let below = |directory: &str| {
-        rest.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    let (are_users, name) = match (below(records::USERS), below(records::ROLES)) {
+    let (are_users, name) = match (below(rest, records::USERS), below(rest, records::ROLES)) {
         (Some(name), _) => (true, name),
         (_, Some(name)) => (false, name),
         (None, None) => return responses::not_found(),
@@ -153,11 +151,7 @@ async fn create<N: Log>(
     record: String,
 ) -> Result<bool, Refusal> {
     let path = records::path(directory, name).ok_or_else(Refusal::internal)?;
-    match records::change(node, Action::Create, path, record, 0).await? {
-        Ok(()) => Ok(true),
-        Err(error) if error.code == ErrorCode::NodeExist => Ok(false),
-        Err(_) => Err(Refusal::internal()),
-    }
+    is_done(records::change(node, Action::Create, path, record, 0).await?, &[ErrorCode::NodeExist])
 }
 
 /// Replaces the record with index `index`. False if it has changed.
@@ -169,22 +163,22 @@ async fn replace<N: Log>(
     index: u64,
 ) -> Result<bool, Refusal> {
     let path = records::path(directory, name).ok_or_else(Refusal::internal)?;
-    match records::change(node, Action::CompareAndSwap, path, record, index).await? {
-        Ok(()) => Ok(true),
-        Err(error) if [ErrorCode::TestFailed, ErrorCode::KeyNotFound].contains(&error.code) => {
-            Ok(false)
-        }
-        Err(_) => Err(Refusal::internal()),
-    }
+    let swapped = records::change(node, Action::CompareAndSwap, path, record, index).await?;
+    is_done(swapped, &[ErrorCode::TestFailed, ErrorCode::KeyNotFound])
 }
 
 /// Removes a record. False if it does not exist.
 async fn remove<N: Log>(node: &Rc<N>, directory: &str, name: &str) -> Result<bool, Refusal> {
     let Some(path) = records::path(directory, name) else { return Ok(false) };
-    match records::change(node, Action::Delete, path, String::new(), 0).await? {
-        Ok(()) => Ok(true),
-        Err(error) if error.code == ErrorCode::KeyNotFound => Ok(false),
-        Err(_) => Err(Refusal::internal()),
+    let deleted = records::change(node, Action::Delete, path, String::new(), 0).await?;
+    is_done(deleted, &[ErrorCode::KeyNotFound])
+}
+
+/// Whether a record was changed. Errors without one of the `expected` codes are internal errors.
+fn is_done(outcome: Result<(), Error>, expected: &[ErrorCode]) -> Result<bool, Refusal> {
+    match outcome {
+        Err(error) if !expected.contains(&error.code) => Err(Refusal::internal()),
+        outcome => Ok(outcome.is_ok()),
     }
 }
 

@@ -213,14 +213,7 @@ pub(super) fn conflict(text: impl std::fmt::Display) -> Refusal {
 
 fn push_names(text: &mut String, names: &Names) {
     let Some(names) = names else { return text.push_str("null") };
-    text.push('[');
-    for (nth, name) in names.iter().enumerate() {
-        if nth > 0 {
-            text.push(',');
-        }
-        json::string(text, name.as_bytes());
-    }
-    text.push(']');
+    json::strings(text, names);
 }
 
 /// Go's decoder reads one value and ignores the rest.

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use futures_lite::future::or;
-use urd_proto::etcdserverpb::ResponseHeader;
 use urd_store::mirror::Phase;
 
-use crate::api::node::{State, Tasks, header};
+use crate::api::node::{State, Tasks};
 use crate::rpc::status::{Code, Status};
 
 /// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond, and is well below
@@ -25,11 +24,6 @@ pub(in crate::api) fn why_incomplete<N: State>(node: &N) -> Option<&'static str>
         }
         Phase::Following | Phase::Switching => None,
     }
-}
-
-pub(super) fn own_header<N: State>(node: &N) -> ResponseHeader {
-    let published = node.published();
-    header(&node.state().identity, &published, published.view.revision())
 }
 
 /// Limits the time of requests to etcd to little more than [`ASK_TIMEOUT`].

@@ -15,7 +15,7 @@ use urd_store::mirror::Phase;
 
 use super::super::access;
 use super::passing::is_for_etcd;
-use crate::api::node::{Node, Serve};
+use crate::api::node::{Node, Serve, after};
 use crate::api::v3::requests::decode;
 use crate::rpc::call::Call;
 use crate::rpc::method::Method;
@@ -39,10 +39,10 @@ pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: 
         let Some(waiting) = working.state().migration.begin_waiting(call.message.len()) else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
-        let late = async {
-            working.sleep(working.state().limits.request_timeout()).await;
-            Err(Unavailable::TimedOut.into())
-        };
+        let late = after(
+            working.sleep(working.state().limits.request_timeout()),
+            Err(Unavailable::TimedOut.into()),
+        );
         let needs_etcd = is_for_etcd(call.method, &call.message);
         let outcome = or(wait_for_users(&*working, &client, needs_etcd), late).await;
         drop(waiting);
@@ -80,10 +80,7 @@ async fn wait_for_users<N: Node>(
     let mut is_enabled = false;
     while node.state().migration.is_on() && !node.is_auth_enabled() {
         let asking = async { Some(client.is_auth_enabled().await) };
-        let late = async {
-            node.sleep(TIMEOUT).await;
-            None
-        };
+        let late = after(node.sleep(TIMEOUT), None);
         let response = if needs_etcd { asking.await } else { or(asking, late).await };
         match response {
             Some(Ok(true)) => is_enabled = true,

@@ -19,7 +19,7 @@ use urd_store::mirror::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, within};
 use super::switch::{newest, propose, refused};
-use crate::api::node::{Leader, Log, Tasks};
+use crate::api::node::{Leader, Log, Tasks, after};
 use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::Status;
@@ -65,10 +65,7 @@ pub(in crate::api::v3) async fn remaining<N: Tasks>(
         let times = node.state().migration.client()?.lease_times(vec![id.0]).await.ok()?;
         times.first().map(|times| times.ttl.min(times.granted_ttl))
     };
-    let late = async {
-        node.sleep(TIMEOUT).await;
-        None
-    };
+    let late = after(node.sleep(TIMEOUT), None);
     Some(here.max(or(asking, late).await.unwrap_or(1)))
 }
 

@@ -32,9 +32,9 @@ use urd_base::error::Rejected;
 use urd_proto::urdpb;
 use urd_store::mirror::Phase;
 
-use self::common::{NO_CLIENT, own_header, within};
+use self::common::{NO_CLIENT, within};
 use super::requests::decode;
-use crate::api::node::{Leader, Log, State, Upkeep};
+use crate::api::node::{Leader, Log, Node, State, Upkeep};
 use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
@@ -81,13 +81,8 @@ pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'stat
 }
 
 /// Serves all methods of the service.
-pub(super) fn call<N: Leader + Upkeep>(
-    node: &Rc<N>,
-    method: Method,
-    message: &Bytes,
-    reply: Box<dyn Reply>,
-) {
-    let (working, message) = (Rc::clone(node), message.clone());
+pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
+    let working = Rc::clone(node);
     // Continues if the caller has gone, so that a switch is finished or undone.
     node.spawn(async move {
         let response = match method {
@@ -112,14 +107,17 @@ async fn finish<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encode
         false => switch::finish(node, request.dry_run).await?,
     };
     let held_leases = hold::count(&**node).await;
-    let header = Some(own_header(&**node));
+    let header = Some(node.header(&node.published()));
     Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..answer }))
 }
 
 async fn release<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::ReleaseRequest {} = decode(message)?;
     let leases = hold::release(node).await?;
-    Ok(Encoded::new(&urdpb::ReleaseResponse { header: Some(own_header(&**node)), leases }))
+    Ok(Encoded::new(&urdpb::ReleaseResponse {
+        header: Some(node.header(&node.published())),
+        leases,
+    }))
 }
 
 /// Aborts the migration. If a switch was in progress, etcd accepts writes again.
@@ -137,5 +135,8 @@ async fn abort<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status>
             problem = status.message.into_owned();
         }
     }
-    Ok(Encoded::new(&urdpb::AbortResponse { header: Some(own_header(&**node)), problem }))
+    Ok(Encoded::new(&urdpb::AbortResponse {
+        header: Some(node.header(&node.published())),
+        problem,
+    }))
 }

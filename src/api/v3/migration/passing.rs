@@ -26,7 +26,7 @@ use urd_store::{self as store, View};
 use super::super::lease;
 use super::alarms;
 use super::common::NO_CLIENT;
-use crate::api::node::{Log, Node, Serve, State, Tasks, header, linearizable};
+use crate::api::node::{Log, Node, Serve, State, Tasks, after, linearizable};
 use crate::api::v3::requests::{decode, decode_txn};
 use crate::rpc::call::Call;
 use crate::rpc::encoded::Encoded;
@@ -84,10 +84,10 @@ pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl
                 return call.reply.fail(rejected.into());
             }
         }
-        let late = async {
-            working.sleep(working.state().limits.request_timeout()).await;
-            Err(Unavailable::TimedOut.into())
-        };
+        let late = after(
+            working.sleep(working.state().limits.request_timeout()),
+            Err(Unavailable::TimedOut.into()),
+        );
         let carried_out = carry_out(&*working, call.method.path(), &call.message);
         match or(carried_out, late).await {
             Ok(Some(answer)) => call.reply.unary(answer),
@@ -182,8 +182,7 @@ async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> 
     if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
         return Err(Unavailable::TimedOut.into());
     }
-    let header =
-        header(&node.state().identity, &node.published(), urd_base::ids::Revision(revision));
+    let header = node.header_at(&node.published(), urd_base::ids::Revision(revision));
     let mut encoded = Encoded::with_capacity(answer.len() + 64);
     encoded.buffer().extend_from_slice(&answer);
     // Decoders merge both headers, and use the later values.
@@ -214,10 +213,7 @@ pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
             _ => Ok(()),
         }
     };
-    let late = async {
-        node.sleep(node.state().limits.request_timeout()).await;
-        Err(Unavailable::TimedOut)
-    };
+    let late = after(node.sleep(node.state().limits.request_timeout()), Err(Unavailable::TimedOut));
     or(work, late).await
 }
 

@@ -7,7 +7,7 @@ use urd_proto::urdpb::{self, Remains, StatusResponse};
 use urd_store::mirror::Phase;
 
 use super::common::NO_CLIENT;
-use super::common::{ASK_TIMEOUT, own_header, within};
+use super::common::{ASK_TIMEOUT, within};
 use super::switch::newest;
 use super::{alarms, hold};
 use crate::api::node::{Leader, State};
@@ -49,7 +49,7 @@ pub(super) fn without_etcd<N: State>(node: &N, problem: String) -> StatusRespons
     };
     let view = &node.published().view;
     let revision = view.mirror().map_or(view.revision().0, |mirror| mirror.revision);
-    let (header, phase) = (Some(own_header(node)), phase.into());
+    let (header, phase) = (Some(node.header(&node.published())), phase.into());
     StatusResponse { header, phase, revision, problem, ..StatusResponse::default() }
 }
 

@@ -32,7 +32,7 @@ use super::super::maintenance;
 use super::alarms;
 use super::common::NO_CLIENT;
 use super::common::why_incomplete;
-use crate::api::node::{Log, State, Tasks, Upkeep};
+use crate::api::node::{Log, State, Tasks, Upkeep, after};
 use crate::api::quota;
 use crate::fair::Share;
 use crate::migrate::watchers;
@@ -74,10 +74,10 @@ pub(super) async fn finish<N: Log + Upkeep>(
         return Err(refused(&format!("{name}: {text}; etcd was not stopped")));
     }
     let alarm = alarms::new_id(&**node);
-    let late = async {
-        node.sleep(SWITCH_TIMEOUT).await;
-        Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}")))
-    };
+    let late = after(
+        node.sleep(SWITCH_TIMEOUT),
+        Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}"))),
+    );
     let begun = Instant::now();
     let is_hashed_before = hash_time <= HASH_PAUSE_MAX;
     let switched = or(switch(node, &client, alarm, is_hashed_before), late).await;

@@ -36,7 +36,7 @@ use self::stream::End;
 use super::access;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::api::node::{Leader, Tasks, Watching, header};
+use crate::api::node::{Leader, Tasks, Watching};
 use crate::fair::Share;
 use crate::rpc::call::Credentials;
 use crate::rpc::method::Method;
@@ -123,12 +123,7 @@ impl Prefetch {
                 Box::pin(node.aside(move || read(&view))) as Pin<Box<_>>
             });
         }
-        let Some(reading) = &mut self.0 else { return true };
-        let is_read = reading.as_mut().poll(context).is_ready();
-        if is_read {
-            self.0 = None;
-        }
-        is_read
+        poll_done(&mut self.0, context)
     }
 }
 
@@ -139,31 +134,30 @@ struct Turn {
 }
 
 impl Turn {
-    /// Whether the next step may begin. If not, the stream is woken when it may.
-    fn has_come(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(waits) = &mut self.waits else { return true };
-        let has_come = waits.as_mut().poll(context).is_ready();
-        if has_come {
-            self.waits = None;
-        }
-        has_come
-    }
-
     /// Waits for the next turn after a step.
     fn request<N: Tasks>(&mut self, node: &Rc<N>, context: &mut Context<'_>) {
         let (node, share) = (Rc::clone(node), self.share.clone());
         self.waits = Some(Box::pin(async move { node.state().turns.next(&share).await }));
-        if self.has_come(context) {
+        if poll_done(&mut self.waits, context) {
             context.waker().wake_by_ref();
         }
     }
+}
+
+/// Polls a wait, and removes it once it is over. Returns whether no wait is left.
+fn poll_done(
+    wait: &mut Option<Pin<Box<dyn Future<Output = ()>>>>,
+    context: &mut Context<'_>,
+) -> bool {
+    wait.take_if(|wait| wait.as_mut().poll(context).is_ready());
+    wait.is_none()
 }
 
 /// Sends new events to the synced watchers of this shard. Returns whether there are more.
 pub fn deliver_events<N: Watching>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
-    hub.set_header(header(&node.state().identity, &published, published.view.revision()));
+    hub.set_header(node.header(&published));
     let more = !hub.step(&published.view);
     node.set_watched(hub.next());
     more
@@ -195,7 +189,7 @@ fn pass<N: Tasks + Watching>(
         hub.register(key, context.waker());
         // Events are read for a client that can take them.
         (!hub.is_behind(key) || stream.poll_ready(context).is_ready())
-            && turn.has_come(context)
+            && poll_done(&mut turn.waits, context)
             && prefetch.is_done(node, &hub, key, &published.view, context)
             && hub.catch_up(key, &published.view)
     };

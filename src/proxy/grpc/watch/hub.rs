@@ -54,6 +54,7 @@ pub(super) struct Watcher {
     pub(super) is_ready: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Stream {
     pub(super) upstream: usize,
     pub(super) watchers: BTreeMap<i64, usize>,
@@ -77,6 +78,7 @@ impl Stream {
 }
 
 /// A stream to the cluster.
+#[derive(Default)]
 pub(super) struct Upstream {
     pub(super) identity: Identity,
     pub(super) streams: usize,
@@ -147,29 +149,13 @@ impl Hub {
     pub fn open(&mut self, identity: Identity, needs_leader: bool) -> (usize, Option<usize>) {
         let known = self.by_identity.get(&identity).copied();
         let upstream = known.unwrap_or_else(|| {
-            let upstream = self.upstreams.insert(Upstream {
-                identity: identity.clone(),
-                streams: 0,
-                requests: VecDeque::new(),
-                creating: VecDeque::new(),
-                open: BTreeMap::new(),
-                waker: None,
-            });
+            let upstream = Upstream { identity: identity.clone(), ..Upstream::default() };
+            let upstream = self.upstreams.insert(upstream);
             self.by_identity.insert(identity, upstream);
             upstream
         });
         self.upstreams[upstream].streams += 1;
-        let stream = self.streams.insert(Stream {
-            upstream,
-            watchers: BTreeMap::new(),
-            id_next: 0,
-            responses: VecDeque::new(),
-            ready: VecDeque::new(),
-            wants_progress: false,
-            needs_leader,
-            end: None,
-            waker: None,
-        });
+        let stream = self.streams.insert(Stream { upstream, needs_leader, ..Stream::default() });
         (stream, known.is_none().then_some(upstream))
     }
 

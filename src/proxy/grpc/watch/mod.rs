@@ -24,6 +24,8 @@ use urd_runtime as runtime;
 use self::hub::Hub;
 use super::proxy::{Proxy, is_transient};
 use super::users::Identity;
+use crate::api::node::after;
+use crate::api::v3::requests::decode;
 use crate::api::v3::watch::{send, watched_keys};
 use crate::rpc::{Code, Method, ReplyStream, Status};
 
@@ -41,10 +43,7 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
     if let Some(upstream) = upstream {
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
-    let drained = async {
-        proxy.drained().await;
-        Some(Unavailable::Stopped.into())
-    };
+    let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
     let (client, served): (_, &Proxy) = (Client { identity, token }, proxy);
     let mut requests = Requests { client: &client, checking: None, has_ended: false };
     let served = poll_fn(|context| poll(served, key, &mut *stream, &mut requests, context));
@@ -87,10 +86,7 @@ impl<'a> Requests<'a> {
     }
 
     fn take(&mut self, proxy: &'a Proxy, key: usize, message: Bytes) -> Result<(), Status> {
-        let request = WatchRequest::decode(message).map_err(|error| {
-            Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
-        })?;
-        match request.request_union {
+        match decode::<WatchRequest>(&message)?.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let client = self.client;
                 self.checking = Some(Box::pin(async move {
@@ -132,12 +128,11 @@ fn poll<'a>(
         }
         taken += 1;
         match stream.poll_request(context) {
-            Poll::Ready(Some(Ok(message))) => {
-                if let Err(status) = requests.take(proxy, key, message) {
+            Poll::Ready(Some(message)) => {
+                if let Err(status) = message.and_then(|it| requests.take(proxy, key, it)) {
                     return Poll::Ready(Some(status));
                 }
             }
-            Poll::Ready(Some(Err(status))) => return Poll::Ready(Some(status)),
             Poll::Ready(None) => requests.has_ended = true,
             Poll::Pending => break,
         }
@@ -196,7 +191,7 @@ async fn check(
 async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
     let mut broken_since = None;
     loop {
-        if !poll_fn(|context| poll_needed(&proxy, upstream, context)).await {
+        if !poll_fn(|context| proxy.hub.borrow_mut().poll_needed(upstream, context)).await {
             return;
         }
         let token = proxy.users.borrow().token(&identity);
@@ -255,16 +250,6 @@ fn is_of_old_token(response: &WatchResponse) -> bool {
     is_refused && reasons.iter().any(|reason| response.cancel_reason.contains(reason))
 }
 
-/// Waits for the first request to the cluster. Returns false if no client needs the upstream any more.
-fn poll_needed(proxy: &Proxy, upstream: usize, context: &mut Context<'_>) -> Poll<bool> {
-    let mut hub = proxy.hub.borrow_mut();
-    hub.register_upstream(upstream, context.waker());
-    if hub.end_upstream(upstream) {
-        return Poll::Ready(false);
-    }
-    if hub.has_request(upstream) { Poll::Ready(true) } else { Poll::Pending }
-}
-
 enum Next {
     /// The hub has a request.
     Request,
@@ -280,13 +265,8 @@ fn poll_upstream(
     responses: &mut Responses<Raw>,
     context: &mut Context<'_>,
 ) -> Poll<Next> {
-    let mut hub = proxy.hub.borrow_mut();
-    hub.register_upstream(upstream, context.waker());
-    if hub.end_upstream(upstream) {
-        return Poll::Ready(Next::Unused);
-    }
-    if hub.has_request(upstream) {
-        return Poll::Ready(Next::Request);
+    if let Poll::Ready(is_needed) = proxy.hub.borrow_mut().poll_needed(upstream, context) {
+        return Poll::Ready(if is_needed { Next::Request } else { Next::Unused });
     }
     responses.poll_next(context).map(|response| match response {
         Some(Ok(Raw(message))) => match WatchResponse::decode(message) {

@@ -1,7 +1,7 @@
 //! The half of the [`Hub`] that faces the cluster.
 
 use std::rc::Rc;
-use std::task::Waker;
+use std::task::{Context, Poll};
 
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
@@ -15,24 +15,16 @@ impl Hub {
         self.upstreams[upstream].requests.pop_front()
     }
 
-    /// Whether there is a request to the cluster.
-    pub fn has_request(&self, upstream: usize) -> bool {
-        !self.upstreams[upstream].requests.is_empty()
-    }
-
-    /// Sets the task that is woken when there is a request to the cluster, or no client needs the upstream any more.
-    pub fn register_upstream(&mut self, upstream: usize, waker: &Waker) {
-        self.upstreams[upstream].waker = Some(waker.clone());
-    }
-
-    /// Removes an upstream that no client's stream needs any more. Returns false if one does.
-    pub fn end_upstream(&mut self, upstream: usize) -> bool {
-        if self.upstreams[upstream].streams > 0 {
-            return false;
+    /// Ready with `true` once an upstream has a request to send. Ready with `false` once no stream uses the upstream: it is
+    /// removed then.
+    pub fn poll_needed(&mut self, key: usize, context: &Context<'_>) -> Poll<bool> {
+        let upstream = &mut self.upstreams[key];
+        upstream.waker = Some(context.waker().clone());
+        if upstream.streams == 0 {
+            self.by_identity.remove(&self.upstreams.remove(key).identity);
+            return Poll::Ready(false);
         }
-        let ended = self.upstreams.remove(upstream);
-        self.by_identity.remove(&ended.identity);
-        true
+        if upstream.requests.is_empty() { Poll::Pending } else { Poll::Ready(true) }
     }
 
     /// The connection has broken: every feed of the upstream begins again where it stopped.

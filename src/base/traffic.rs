@@ -1,0 +1,92 @@
+//! Counters of the traffic between this member and another one, for the metrics and v2's statistics.
+
+use std::time::Duration;
+
+use crate::durations::{Attempts, Histogram, doubling};
+use crate::ids::MemberId;
+
+/// Upper bounds of the histogram's buckets, as in etcd.
+const ROUND_TRIP_BOUNDS: [Duration; 16] = doubling(Duration::from_micros(100));
+/// Upper bounds of the histogram's buckets, as in etcd.
+const SNAPSHOT_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));
+
+/// The traffic with a peer since this member's start.
+#[derive(Clone, Debug)]
+pub struct PeerTraffic {
+    /// The other member.
+    pub member: MemberId,
+    /// Whether both members can reach each other now.
+    pub is_active: bool,
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
+    pub sent_appends: u64,
+    pub received_appends: u64,
+    /// Messages that were not sent because the member was unreachable or slow.
+    pub dropped_messages: u64,
+    /// Connections that broke or could not be established.
+    pub failures: u64,
+    /// Times that an established connection was lost.
+    pub disconnects: u64,
+    /// Measured with pings, not with raft's messages.
+    pub round_trips: RoundTrips,
+    pub round_trip_times: Histogram<16>,
+    /// Snapshots sent to the member.
+    pub snapshots_sent: Attempts<10>,
+    /// Snapshots received from the member.
+    pub snapshots_received: Attempts<10>,
+}
+
+impl PeerTraffic {
+    pub fn new(member: MemberId) -> Self {
+        Self {
+            member,
+            is_active: false,
+            sent_bytes: 0,
+            received_bytes: 0,
+            sent_appends: 0,
+            received_appends: 0,
+            dropped_messages: 0,
+            failures: 0,
+            disconnects: 0,
+            round_trips: RoundTrips::default(),
+            round_trip_times: Histogram::new(&ROUND_TRIP_BOUNDS),
+            snapshots_sent: Attempts::new(&SNAPSHOT_BOUNDS),
+            snapshots_received: Attempts::new(&SNAPSHOT_BOUNDS),
+        }
+    }
+
+    /// Counts the round trip of a ping.
+    pub fn record_round_trip(&mut self, took: Duration) {
+        let trips = &mut self.round_trips;
+        trips.shortest = if trips.count == 0 { took } else { trips.shortest.min(took) };
+        trips.longest = trips.longest.max(took);
+        trips.last = took;
+        trips.count += 1;
+        trips.total += took;
+        trips.squares += took.as_secs_f64() * took.as_secs_f64();
+        self.round_trip_times.observe(took);
+    }
+}
+
+/// Round-trip times that were measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RoundTrips {
+    pub count: u64,
+    pub total: Duration,
+    /// The sum of their squares, in square seconds.
+    pub squares: f64,
+    pub last: Duration,
+    pub shortest: Duration,
+    pub longest: Duration,
+}
+
+impl RoundTrips {
+    /// The standard deviation.
+    #[must_use]
+    pub fn deviation(&self) -> Duration {
+        let count = self.count.max(1) as f64;
+        let mean = self.total.as_secs_f64() / count;
+        let variance = self.squares / count - mean * mean;
+        Duration::from_secs_f64(variance.max(0.0).sqrt())
+    }
+}

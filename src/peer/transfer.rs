@@ -1,0 +1,39 @@
+//! Counts a snapshot transfer in the traffic with a peer.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use urd_base::durations::Attempts;
+use urd_base::traffic::PeerTraffic;
+
+/// A snapshot transfer in progress. It counts as failed if it is dropped without
+/// [`Transfer::succeeded`].
+pub(super) struct Transfer {
+    traffic: Rc<RefCell<PeerTraffic>>,
+    attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,
+    begun: Instant,
+    took: Option<Duration>,
+}
+
+impl Transfer {
+    /// Counts a new transfer. `attempts` selects the direction.
+    pub(super) fn begin(
+        traffic: &Rc<RefCell<PeerTraffic>>,
+        attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,
+    ) -> Self {
+        attempts(&mut traffic.borrow_mut()).begin();
+        Self { traffic: Rc::clone(traffic), attempts, begun: Instant::now(), took: None }
+    }
+
+    /// Counts the transfer as successful.
+    pub(super) fn succeeded(mut self) {
+        self.took = Some(self.begun.elapsed());
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        (self.attempts)(&mut self.traffic.borrow_mut()).end(self.took);
+    }
+}
