@@ -152,6 +152,8 @@ if [ "${1:-}" = fast ]; then
     step test cargo test --workspace --lib --bins --locked
     step tidy cargo test -p urd-verify --test tidy --locked
 else
+    # The build reports it if this fails.
+    cargo fetch --locked --target "$(rustc --print host-tuple)" >/dev/null 2>&1 &
     step packages install_packages
     step conda tools/install-conda.sh
     # It takes half a minute, in which the compiler has work.

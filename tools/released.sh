@@ -8,6 +8,16 @@ cd "$(dirname "$0")/.."
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
+# Gives the dependencies of the release with this Cargo.toml the features that they have in this tree, so that most of them are
+# compiled already. The release's versions stay locked. If cargo cannot resolve that offline, the release compiles its own.
+share_features() {
+    local manifest=$1 original
+    original=$(cat "$manifest")
+    cargo fetch --manifest-path "$manifest" --locked --target "$(rustc --print host-tuple)"
+    printf '%s\n' "[target.'cfg(unix)'.dev-dependencies.newest]" 'package = "urd-verify"' "path = '$PWD/tools/verify'" >> "$manifest"
+    cargo tree --manifest-path "$manifest" --offline >/dev/null 2>&1 || printf '%s\n' "$original" > "$manifest"
+}
+
 # build NAME COMMIT
 build() {
     local folder=$target/released/$1 commit=$2
@@ -26,10 +36,11 @@ build() {
     # would take this tree's crates for those of the release.
     printf '#!/bin/sh\nexec "$@" -C debug-assertions=off\n' > "$folder/source/rustc-$commit"
     chmod +x "$folder/source/rustc-$commit"
-    # There are no examples, but --examples selects the features of this tree's tests, so the dependencies are reused.
+    share_features "$folder/source/Cargo.toml"
+    # There are no examples, but --examples selects the features of the tests. The releases need glommio with other features.
     RUSTC_WORKSPACE_WRAPPER=$folder/source/rustc-$commit CARGO_BUILD_BUILD_DIR=$target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
         cargo build --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build" \
-        --locked --workspace --bin urd --examples
+        --offline --workspace --bin urd --examples --config profile.dev.package.glommio.opt-level=0
     mv "$folder/build/debug/urd" "$folder/urd"
     rm -rf "$folder/build" "$folder/source"
     echo "$commit" > "$folder/commit"

@@ -328,7 +328,7 @@ async fn damage_in_the_log_is_named() {
     let needle = format!("value {}", PUTS - 5).into_bytes();
     let log = files(&data.join("member/urd/wal"));
     let place = log.iter().find_map(|(path, bytes)| {
-        let at = bytes.windows(needle.len()).position(|window| window == needle)?;
+        let at = memchr::memmem::find(bytes, &needle)?;
         path.extension().is_some_and(|it| it == "segment").then_some((path, at as u64))
     });
     let (path, at) = place.expect("the value is in the log");

@@ -25,7 +25,7 @@ fn flip(data: &Path, (directory, ending): (&str, &str), text: &[u8]) -> PathBuf 
     let files = files.map(|entry| entry.expect("an entry").path());
     let flipped = files.filter(|path| path.to_string_lossy().ends_with(ending)).filter(|path| {
         let bytes = std::fs::read(path).unwrap_or_default();
-        let Some(at) = bytes.windows(text.len()).position(|it| it == text) else { return false };
+        let Some(at) = memchr::memmem::find(&bytes, text) else { return false };
         let file = std::fs::File::options().write(true).open(path).expect("open it");
         file.write_all_at(&[bytes[at] ^ 4], at as u64).and_then(|()| file.sync_all()).is_ok()
     });

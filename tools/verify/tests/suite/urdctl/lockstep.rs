@@ -249,7 +249,7 @@ fn steady(bytes: &[u8]) -> Vec<u8> {
 fn replace(bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
-    while let Some(at) = rest.windows(old.len()).position(|window| window == old) {
+    while let Some(at) = memchr::memmem::find(rest, old) {
         out.extend_from_slice(&rest[..at]);
         out.extend_from_slice(new);
         rest = &rest[at + old.len()..];
