@@ -55,3 +55,10 @@ pub fn needs_login(status: &Status, has_password: bool) -> bool {
         _ => false,
     }
 }
+
+/// An error and its sources, the first cause last.
+pub fn causes<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}

@@ -1,4 +1,4 @@
-//! Connections for tonic: TCP or a unix socket, with or without TLS.
+//! Connections for tonic and hyper: TCP or a unix socket, with or without TLS.
 //!
 //! TLS is the server's own ([`crate::tls`]), which uses the I/O traits of `futures`. Two adapters translate them to those of
 //! tokio and hyper.
@@ -14,9 +14,10 @@ use std::time::Duration;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::io::ReadBuf;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::runtime;
 use tokio::time::timeout;
 use tonic::transport::{Endpoint, Uri};
@@ -29,7 +30,7 @@ use crate::tls::{self, Stream};
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 16 << 10;
 /// The error if the server closes the connection during the TLS handshake.
-pub const NO_HANDSHAKE: &str = "the server has closed the connection during the TLS handshake; it may not use TLS at this address";
+const NO_HANDSHAKE: &str = "the server has closed the connection during the TLS handshake; it may not use TLS at this address";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerAddress {
@@ -38,8 +39,34 @@ pub enum ServerAddress {
     Unix(PathBuf),
 }
 
-/// Configuration of TLS, and the name that the server's certificate must be valid for.
-pub type Encryption = (Arc<ClientConfig>, ServerName<'static>);
+/// TLS for one connection.
+#[derive(Clone, Debug)]
+pub struct Encryption {
+    pub config: Arc<ClientConfig>,
+    /// The name that the server's certificate must have.
+    pub name: ServerName<'static>,
+}
+
+impl Encryption {
+    /// Does the handshake.
+    pub async fn connect<S>(self, stream: S) -> io::Result<Stream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let connected = Stream::connect(stream, self.config, self.name).await;
+        connected.map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), NO_HANDSHAKE),
+            _ => error,
+        })
+    }
+
+    /// Disables session resumption, so that each connection has a full handshake.
+    pub fn without_resumption(self) -> Encryption {
+        let mut config = (*self.config).clone();
+        config.resumption = Resumption::disabled();
+        Encryption { config: Arc::new(config), ..self }
+    }
+}
 
 impl ServerAddress {
     /// The `:authority` of requests.
@@ -82,29 +109,37 @@ impl Connector {
         self.server.authority()
     }
 
-    pub(super) async fn connect(self) -> io::Result<Connection> {
-        let socket = match &self.server {
-            ServerAddress::Unix(path) => Socket(Box::pin(UnixStream::connect(path).await?)),
-            ServerAddress::Tcp(authority) => {
-                let has_port =
-                    authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-                let port = if self.encryption.is_some() { 443 } else { 80 };
-                let stream = match has_port {
-                    true => TcpStream::connect(authority).await?,
-                    false => TcpStream::connect(format!("{authority}:{port}")).await?,
-                };
-                stream.set_nodelay(true)?;
-                Socket(Box::pin(stream))
-            }
+    async fn connect(self) -> io::Result<Connection> {
+        let socket = self.open_socket(Duration::MAX).await?;
+        self.handshake(socket).await
+    }
+
+    /// Tries the addresses of the host in turn, each for `time`.
+    pub(super) async fn open_socket(&self, time: Duration) -> io::Result<Socket> {
+        let mut authority = match &self.server {
+            ServerAddress::Unix(path) => return Ok(Socket(Box::pin(UnixStream::connect(path).await?))),
+            ServerAddress::Tcp(authority) => authority.clone(),
         };
-        let Some((config, name)) = self.encryption else {
-            return Ok(Connection(Stream::Plain(socket)));
-        };
-        let connected = Stream::connect(socket, config, name).await;
-        connected.map(Connection).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), NO_HANDSHAKE),
-            _ => error,
-        })
+        if authority.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+            authority += if self.encryption.is_some() { ":443" } else { ":80" };
+        }
+        let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        for address in lookup_host(authority).await? {
+            failed = match timeout(time, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| Socket(Box::pin(stream))),
+                Ok(Err(error)) => error,
+                Err(_) => io::Error::new(io::ErrorKind::TimedOut, "connection timed out"),
+            };
+        }
+        Err(failed)
+    }
+
+    /// Does the TLS handshake, if the connector uses TLS.
+    pub(super) async fn handshake(self, socket: Socket) -> io::Result<Connection> {
+        match self.encryption {
+            Some(encryption) => encryption.connect(socket).await.map(Connection),
+            None => Ok(Connection(Stream::Plain(socket))),
+        }
     }
 }
 
@@ -129,7 +164,7 @@ impl TokioSocket for TcpStream {}
 impl TokioSocket for UnixStream {}
 
 /// A socket with the traits of `futures`.
-struct Socket(Pin<Box<dyn TokioSocket>>);
+pub(super) struct Socket(Pin<Box<dyn TokioSocket>>);
 
 impl AsyncRead for Socket {
     fn poll_read(
@@ -224,6 +259,6 @@ async fn verify(endpoint: &str, config: Arc<ClientConfig>) -> Result<(), String>
     let url = Url::parse(endpoint)?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;
     let server = ServerAddress::Tcp(endpoint.trim_start_matches("https://").to_owned());
-    let connected = Connector::new(server, Some((config, name))).connect().await;
+    let connected = Connector::new(server, Some(Encryption { config, name })).connect().await;
     connected.map(drop).map_err(|error| error.to_string())
 }

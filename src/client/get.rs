@@ -2,15 +2,14 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{Request, header};
-use http_body_util::{BodyExt, Empty};
-use hyper::client::conn::http1;
+use http::StatusCode;
 use tonic::Status;
 
 use super::connect::Connector;
+use super::http1::{self, Cause, HttpRequest, Timeouts};
 use super::link::{Endpoints, Target, within};
 use super::{CALL_TIMEOUT, Client};
 
@@ -47,24 +46,12 @@ impl Endpoints {
     }
 }
 
-async fn fetch(
-    connector: Connector,
-    path: &str,
-) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>> {
-    let host = connector.authority().to_owned();
-    let (mut sender, connection) = http1::handshake(connector.connect().await?).await?;
-    let requesting = async {
-        let request = Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new())?;
-        let response = sender.send_request(request).await?;
-        if !response.status().is_success() {
-            return Err(response.status().to_string().into());
-        }
-        Ok(response.into_body().collect().await?.to_bytes())
-    };
-    tokio::pin!(requesting);
-    tokio::select! {
-        fetched = &mut requesting => fetched,
-        // The connection may end before the response has been read.
-        _ = connection => requesting.await,
+/// The caller limits the time.
+async fn fetch(connector: Connector, path: &str) -> Result<Bytes, Cause> {
+    let timeouts = Timeouts { connect: Duration::MAX, response: Duration::MAX };
+    let answer = http1::send(connector, HttpRequest::new("GET", path), timeouts).await?;
+    match StatusCode::from_u16(answer.status)? {
+        status if status.is_success() => Ok(answer.body.into()),
+        status => Err(status.to_string().into()),
     }
 }

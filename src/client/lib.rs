@@ -17,7 +17,8 @@
 //! |---|---|
 //! | `link`, `members` | choose an endpoint, log in, fail over, and learn endpoints from the list of members |
 //! | [`call`] | the metadata of a call, and what its status means |
-//! | [`connect`] | opens connections for tonic: TCP or a unix socket, with or without TLS |
+//! | [`connect`] | opens connections: TCP or a unix socket, with or without TLS |
+//! | [`http1`] | sends HTTP/1.1 requests, also those of the tools |
 //! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
 //! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
 //! | [`dns`] | finds the servers of a service by their SRV records |
@@ -37,6 +38,7 @@ pub mod call;
 pub mod connect;
 pub mod dns;
 mod get;
+pub mod http1;
 mod link;
 pub mod lookup;
 mod members;

@@ -375,7 +375,7 @@ impl Endpoints {
             let Some(alike) = alike.filter(|_| new.iter().all(|it| it.url != url)) else {
                 continue;
             };
-            let target = Target::new(&url, alike.encryption.as_ref().map(|(config, _)| config));
+            let target = Target::new(&url, alike.encryption.as_ref().map(|it| &it.config));
             new.extend(target.ok().map(Arc::new));
         }
         let urls = |of: &[Arc<Target>]| of.iter().map(|it| it.url.to_string()).collect::<Vec<_>>();
@@ -474,10 +474,10 @@ impl Endpoints {
 impl Target {
     /// A connector for HTTP/1.1.
     pub(super) fn http1_connector(&self) -> Connector {
-        let encryption = self.encryption.clone().map(|(config, name)| {
+        let encryption = self.encryption.clone().map(|Encryption { config, name }| {
             let mut config = ClientConfig::clone(&config);
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
-            (Arc::new(config), name)
+            Encryption { config: Arc::new(config), name }
         });
         Connector::new(self.server.clone(), encryption)
     }
@@ -496,7 +496,7 @@ impl Target {
                 let name = if is_unix { "localhost" } else { host };
                 let name = ServerName::try_from(name.to_owned())
                     .map_err(|_| StartError::Name(url.to_string()))?;
-                Some((Arc::clone(config), name))
+                Some(Encryption { config: Arc::clone(config), name })
             }
         };
         Ok(Target { url: url.clone(), server, encryption })

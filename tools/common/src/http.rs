@@ -1,290 +1,59 @@
-//! HTTP/1.1 requests, with TLS or without, on one connection each. Calls block.
-//!
-//! hyper's client needs an executor, which most callers do not have. Bodies end by length, by chunks, or with the
-//! connection.
+//! Blocking HTTP/1.1 requests with [`urd_client::http1`], and the escapes of paths and forms.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io::{self, ErrorKind};
+use std::thread;
 use std::time::Duration;
 
-use crate::target::{ServerAddress, Target};
-use crate::tls::{self, ClientTls, Encryption};
-use futures_lite::future;
-use futures_lite::io::{AsyncRead, AsyncWrite, BlockOn};
+use urd_client::call::causes;
+use urd_client::connect::Connector;
+use urd_client::http1::{self, Cause};
+pub use urd_client::http1::{Answer, Error, HttpRequest, Timeouts};
 
-#[derive(Debug, Clone, Copy)]
-pub struct Timeouts {
-    pub connect: Duration,
-    /// Until the response. `None` for a watch.
-    pub response: Option<Duration>,
-}
+use crate::target::Target;
+use crate::tls::{ClientTls, first_cause};
 
-/// Limit of a response's head.
-const HEAD_BYTES_MAX: u64 = 64 << 10;
 /// For requests beside the command's own.
 const DEFAULT: Timeouts =
-    Timeouts { connect: Duration::from_secs(2), response: Some(Duration::from_secs(5)) };
-
-/// A request without `Host`, `User-Agent`, `Connection` and `Content-Length`, which [`send`] adds.
-#[derive(Debug, Clone, Default)]
-pub struct HttpRequest {
-    pub method: &'static str,
-    /// With the query.
-    pub path: String,
-    pub headers: Vec<(&'static str, String)>,
-    pub body: Vec<u8>,
-}
-
-#[derive(Debug)]
-pub struct Answer {
-    pub status: u16,
-    headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
-}
-
-impl Answer {
-    pub fn header(&self, name: &str) -> Option<&str> {
-        let found = self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.as_str())
-    }
-}
-
-/// Why there is no response.
-#[derive(Debug)]
-pub enum Error {
-    /// Nothing was sent.
-    NotConnected(io::Error),
-    /// The server may have handled the request.
-    Broken(io::Error),
-}
-
-impl std::fmt::Display for Error {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Error::NotConnected(error) | Error::Broken(error)) = self;
-        let text = tls::explain(error).unwrap_or_else(|| within_sentence(&error.to_string()));
-        out.write_str(&text)
-    }
-}
-
-impl std::error::Error for Error {}
-
-/// An error of the system without its number, for use in a sentence: `connection refused`.
-pub fn within_sentence(error: &str) -> String {
-    let text = error.split(" (os error").next().unwrap_or_default();
-    let mut letters = text.chars();
-    match (letters.next(), letters.next()) {
-        // An abbreviation keeps its first letter.
-        (Some(first), Some(second)) if !second.is_uppercase() => {
-            let rest = text.get(first.len_utf8()..).unwrap_or_default();
-            format!("{}{rest}", first.to_lowercase())
-        }
-        _ => text.to_owned(),
-    }
-}
+    Timeouts { connect: Duration::from_secs(2), response: Duration::from_secs(5) };
 
 /// `GET path` at an endpoint with or without a scheme.
 pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<Answer, Error> {
-    let request = HttpRequest { method: "GET", path: path.to_owned(), ..Default::default() };
-    send(endpoint, tls, &request, DEFAULT)
+    send(endpoint, tls, HttpRequest::new("GET", path), DEFAULT)
 }
 
-/// Sends a request and reads the whole response.
+/// Sends a request with the tools' `User-Agent`, and reads the whole response. The text of an error fits into a sentence.
 pub fn send(
     endpoint: &str,
     tls: &ClientTls,
-    request: &HttpRequest,
+    mut request: HttpRequest,
     timeouts: Timeouts,
 ) -> Result<Answer, Error> {
-    let refused = |why: String| Error::NotConnected(io::Error::new(ErrorKind::InvalidInput, why));
-    let target: Target = endpoint.parse().map_err(|error| refused(format!("{error}")))?;
-    let encryption =
-        tls.encryption(&target, &target).map_err(|error| refused(error.to_string()))?;
-    let mut stream = connect(&target, encryption, timeouts).map_err(Error::NotConnected)?;
-    exchange(&mut stream, target.authority(), request).map_err(Error::Broken)
-}
-
-/// Any connection.
-trait Socket: Read + Write + Unpin {}
-
-impl<S: Read + Write + Unpin> Socket for S {}
-
-fn connect(
-    target: &Target,
-    encryption: Option<Encryption>,
-    timeouts: Timeouts,
-) -> io::Result<Box<dyn Socket>> {
-    let socket: Box<dyn Socket> = match &target.server {
-        ServerAddress::Unix(path) => {
-            let stream = UnixStream::connect(path)?;
-            stream.set_read_timeout(timeouts.response)?;
-            stream.set_write_timeout(timeouts.response)?;
-            Box::new(stream)
-        }
-        ServerAddress::Tcp(authority) => {
-            let port = if encryption.is_some() { 443 } else { 80 };
-            let stream = connect_tcp(authority, port, timeouts.connect)?;
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(timeouts.response)?;
-            stream.set_write_timeout(timeouts.response)?;
-            Box::new(stream)
-        }
+    request.headers.push(("User-Agent", "urd-tools".to_owned()));
+    let run = || {
+        let target: Target = endpoint.parse()?;
+        let encryption = tls.encryption(&target, &target)?;
+        let connector = Connector::new(target.server, encryption);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok::<_, Cause>(runtime.block_on(http1::send(connector, request, timeouts)))
     };
-    let Some(encryption) = encryption else { return Ok(socket) };
-    let connected = future::block_on(encryption.connect(Blocking(socket)))?;
-    Ok(Box::new(BlockOn::new(connected)))
+    // In a separate thread, because the caller's may run tasks of tokio.
+    let ran = thread::scope(|scope| scope.spawn(run).join());
+    let ran = ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    ran.map_err(Error::NotSent).flatten().map_err(|error| match error {
+        Error::NotSent(cause) => Error::NotSent(first_cause(&*cause).into()),
+        Error::Broken(cause) => Error::Broken(why_broken(&*cause).into()),
+    })
 }
 
-/// A blocking socket for asynchronous code: every call completes at once.
-struct Blocking(Box<dyn Socket>);
-
-impl Blocking {
-    /// Converts the error of a timeout, which looks like that of a non-blocking socket.
-    fn ready(result: io::Result<usize>) -> Poll<io::Result<usize>> {
-        Poll::Ready(result.map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
-            _ => error,
-        }))
-    }
-}
-
-impl AsyncRead for Blocking {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        bytes: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        Blocking::ready(self.0.read(bytes))
-    }
-}
-
-impl AsyncWrite for Blocking {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Blocking::ready(self.0.write(bytes))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.0.flush())
-    }
-
-    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_flush(cx)
-    }
-}
-
-fn connect_tcp(authority: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
-    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let with_port = if has_port { authority.to_owned() } else { format!("{authority}:{port}") };
-    let mut failed = io::Error::new(ErrorKind::NotFound, "the name has no address");
-    for address in with_port.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, timeout) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failed = error,
+fn why_broken(error: &(dyn std::error::Error + 'static)) -> String {
+    match causes(error).last().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+        // Errors of the socket and of TLS are `io::Error`s, and those of hyper's parser are not.
+        None => "not an HTTP/1.1 response".to_owned(),
+        Some(cause) if cause.kind() == ErrorKind::UnexpectedEof => {
+            "the response's end is missing".to_owned()
         }
+        Some(_) => first_cause(error),
     }
-    Err(failed)
-}
-
-fn exchange(
-    stream: &mut Box<dyn Socket>,
-    authority: &str,
-    request: &HttpRequest,
-) -> io::Result<Answer> {
-    let mut head = format!(
-        "{} {} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: urd-tools\r\nConnection: close\r\n",
-        request.method, request.path
-    );
-    for (name, value) in &request.headers {
-        head += &format!("{name}: {value}\r\n");
-    }
-    if request.method != "GET" {
-        head += &format!("Content-Length: {}\r\n", request.body.len());
-    }
-    head += "\r\n";
-    stream.write_all(&[head.as_bytes(), &request.body].concat())?;
-    stream.flush()?;
-    let mut reader = BufReader::new(stream);
-    let (status, headers) = read_head(&mut reader)?;
-    let header = |name: &str| {
-        headers
-            .iter()
-            .find(|(key, _)| key.eq_ignore_ascii_case(name))
-            .map(|(_, value)| value.as_str())
-    };
-    let body =
-        if header("transfer-encoding").is_some_and(|value| value.eq_ignore_ascii_case("chunked")) {
-            read_chunks(&mut reader)?
-        } else {
-            let mut body = Vec::new();
-            match header("content-length").and_then(|length| length.parse().ok()) {
-                Some(length) => {
-                    reader.take(length).read_to_end(&mut body)?;
-                    if body.len() as u64 != length {
-                        return Err(broken("the response's end is missing"));
-                    }
-                }
-                None if status == 204 => {}
-                None => {
-                    reader.read_to_end(&mut body)?;
-                }
-            }
-            body
-        };
-    Ok(Answer { status, headers, body })
-}
-
-fn broken(why: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, why.to_owned())
-}
-
-/// Reads the status and the headers of a response.
-pub fn read_head(reader: &mut impl BufRead) -> io::Result<(u16, Vec<(String, String)>)> {
-    let mut reader = reader.take(HEAD_BYTES_MAX);
-    let mut line = String::new();
-    reader.read_line(&mut line)?;
-    let mut words = line.split_whitespace();
-    let is_http = words.next().is_some_and(|version| version.starts_with("HTTP/1."));
-    let status = words.next().and_then(|status| status.parse().ok()).filter(|_| is_http);
-    let status = status.ok_or_else(|| broken("not an HTTP/1.1 response"))?;
-    let mut headers = Vec::new();
-    loop {
-        let mut line = String::new();
-        if reader.read_line(&mut line)? == 0 {
-            return Err(broken("the response's head has no end"));
-        }
-        match line.trim_end().split_once(':') {
-            Some((name, value)) => headers.push((name.to_owned(), value.trim().to_owned())),
-            None if line.trim_end().is_empty() => return Ok((status, headers)),
-            None => return Err(broken("a line of the response's head has no colon")),
-        }
-    }
-}
-
-/// Reads a chunked body to its end.
-pub fn read_chunks(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut body = Vec::new();
-    while read_chunk(reader, &mut body)? {}
-    Ok(body)
-}
-
-/// Appends the next chunk to `body`. Returns false at the end of the body.
-pub fn read_chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
-    let mut line = String::new();
-    reader.take(HEAD_BYTES_MAX).read_line(&mut line)?;
-    let length = line.trim_end().split(';').next().unwrap_or_default();
-    let length = u64::from_str_radix(length, 16).map_err(|_| broken("a chunk without a length"))?;
-    if reader.take(length).read_to_end(body)? as u64 != length {
-        return Err(broken("a chunk's end is missing"));
-    }
-    // The end of line after a chunk.
-    reader.take(HEAD_BYTES_MAX).read_line(&mut line)?;
-    Ok(length > 0)
 }
 
 /// A path with percent-encoding.
@@ -312,27 +81,60 @@ fn escape(text: &str, is_kept: impl Fn(u8) -> bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
     use super::*;
+    use crate::tls::HTTP_1;
+
+    /// Sends a GET to a server that responds with `response` and closes the connection.
+    fn get_from(response: &'static str) -> Result<Answer, Error> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
+            stream.write_all(response.as_bytes()).unwrap();
+        });
+        get(&address, &ClientTls::none(HTTP_1), "/")
+    }
 
     #[test]
-    fn responses_are_read_by_length_and_in_chunks() {
-        let mut text = &b"HTTP/1.1 201 Created\r\nX-Etcd-Index: 7\r\n\r\n"[..];
-        let (status, headers) = read_head(&mut text).expect("a head");
-        assert_eq!((status, headers), (201, vec![("X-Etcd-Index".to_owned(), "7".to_owned())]));
-        let mut chunks = &b"3\r\nabc\r\n2;x\r\nde\r\n0\r\n\r\n"[..];
-        assert_eq!(read_chunks(&mut chunks).expect("chunks"), b"abcde");
-        for wrong in [&b"3\r\nab"[..], b"x\r\n", b"SSH-2.0\r\n\r\n"] {
-            assert!(read_chunks(&mut &wrong[..]).is_err());
-            assert!(read_head(&mut &wrong[..]).is_err());
+    fn bodies_end_by_length_by_chunks_or_with_the_connection() {
+        for response in [
+            "HTTP/1.1 201 Created\r\nX-Index: 7\r\nContent-Length: 3\r\n\r\nabc",
+            "HTTP/1.1 201 Created\r\nX-Index: 7\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n",
+            "HTTP/1.1 201 Created\r\nX-Index: 7\r\n\r\nabc",
+        ] {
+            let answer = get_from(response).unwrap();
+            assert_eq!((answer.status, &answer.body[..]), (201, &b"abc"[..]), "{response}");
+            assert_eq!(answer.headers["x-index"], "7");
         }
     }
 
     #[test]
-    fn errors_of_the_system_fit_into_sentences() {
-        let refused = io::Error::from_raw_os_error(111).to_string();
-        assert_eq!(within_sentence(&refused), "connection refused");
-        assert_eq!(within_sentence("TLS: the CA is unknown"), "TLS: the CA is unknown");
-        assert_eq!(within_sentence(""), "");
+    fn invalid_responses_leave_the_outcome_open() {
+        for (response, text) in [
+            ("", "not an HTTP/1.1 response"),
+            ("SSH-2.0\r\n\r\n", "not an HTTP/1.1 response"),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab", "the response's end is missing"),
+        ] {
+            let error = get_from(response).unwrap_err();
+            assert!(matches!(error, Error::Broken(_)), "{error:?}");
+            assert_eq!(error.to_string(), text);
+        }
+    }
+
+    #[test]
+    fn a_silent_server_times_out_also_within_a_runtime() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let timeouts = Timeouts { response: Duration::from_millis(20), ..DEFAULT };
+        let (tls, request) = (ClientTls::none(HTTP_1), HttpRequest::new("PUT", "/"));
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let error = runtime.block_on(async { send(&address, &tls, request, timeouts) }).unwrap_err();
+        assert!(matches!(error, Error::Broken(_)), "{error:?}");
+        assert_eq!(error.to_string(), "timed out");
     }
 
     #[test]

@@ -3,18 +3,14 @@
 //! [`urd_client::tls`] reads the files, as for the server. The system's certificate authorities are trusted unless `--cacert`
 //! names others.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use futures_lite::{AsyncRead, AsyncWrite};
-use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
-use urd_client::connect::NO_HANDSHAKE;
-use urd_client::tls::{
-    ALERT_RECEIVED, Error, Failure, Flaw, Identity, ServerDomain, Settings, Stream,
-};
+use urd_client::call::causes;
+pub use urd_client::connect::Encryption;
+use urd_client::tls::{ALERT_RECEIVED, Error, Failure, Flaw, Identity, ServerDomain, Settings};
 
 use crate::target::{Security, Target};
 
@@ -43,35 +39,6 @@ pub struct ClientTls {
     /// For endpoints that require TLS although no flag configures it. Loaded at the first use.
     plain: Arc<OnceLock<Arc<ClientConfig>>>,
     protocol: &'static [u8],
-}
-
-/// TLS for one connection.
-#[derive(Clone, Debug)]
-pub struct Encryption {
-    pub config: Arc<ClientConfig>,
-    /// The name that the server's certificate must have.
-    pub name: ServerName<'static>,
-}
-
-impl Encryption {
-    /// Does the handshake. An error has its remedy.
-    pub async fn connect<S>(self, stream: S) -> io::Result<Stream<S>>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        let connected = Stream::connect(stream, self.config, self.name).await;
-        connected.map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), NO_HANDSHAKE),
-            kind => explain(&error).map_or(error, |text| io::Error::new(kind, text)),
-        })
-    }
-
-    /// Disables session resumption, so that each connection has a full handshake.
-    pub fn without_resumption(self) -> Encryption {
-        let mut config = (*self.config).clone();
-        config.resumption = Resumption::disabled();
-        Encryption { config: Arc::new(config), ..self }
-    }
 }
 
 /// Why TLS cannot be used for a connection.
@@ -155,8 +122,29 @@ impl ClientTls {
     }
 }
 
+/// The first cause of an error, for use in a sentence: `connection refused` instead of `transport error`. An error of TLS has
+/// its remedy.
+pub fn first_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let plain = || within_sentence(&causes(error).last().unwrap_or(error).to_string());
+    causes(error).find_map(explain).unwrap_or_else(plain)
+}
+
+/// An error of the system without its number, for use in a sentence: `connection refused`.
+fn within_sentence(error: &str) -> String {
+    let text = error.split(" (os error").next().unwrap_or_default();
+    let mut letters = text.chars();
+    match (letters.next(), letters.next()) {
+        // An abbreviation keeps its first letter.
+        (Some(first), Some(second)) if !second.is_uppercase() => {
+            let rest = text.get(first.len_utf8()..).unwrap_or_default();
+            format!("{}{rest}", first.to_lowercase())
+        }
+        _ => text.to_owned(),
+    }
+}
+
 /// An error of TLS with its remedy. `None` for other errors.
-pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let Some(failure) = Failure::of(error) else {
         // h2 keeps only the text of an error.
         return refused(&error.to_string());
@@ -219,6 +207,14 @@ mod tests {
         assert!(is_encrypted(&none, "http://b:1", "https://a:1"));
         assert!(is_encrypted(&none, "https://b:1", "http://a:1"));
         assert!(!is_encrypted(&none, "b:1", "http://a:1"));
+    }
+
+    #[test]
+    fn errors_of_the_system_fit_into_sentences() {
+        let refused = std::io::Error::from_raw_os_error(111).to_string();
+        assert_eq!(within_sentence(&refused), "connection refused");
+        assert_eq!(within_sentence("TLS: the CA is unknown"), "TLS: the CA is unknown");
+        assert_eq!(within_sentence(""), "");
     }
 
     #[test]

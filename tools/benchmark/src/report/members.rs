@@ -12,7 +12,7 @@ use urd_tools::tls::{ClientTls, HTTP_1};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUTS: Timeouts =
-    Timeouts { connect: Duration::from_secs(1), response: Some(Duration::from_secs(2)) };
+    Timeouts { connect: Duration::from_secs(1), response: Duration::from_secs(2) };
 
 /// A server during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -103,9 +103,7 @@ fn url(text: &str, authority: &str) -> String {
 
 impl Samples {
     fn take(&mut self, url: &str, tls: &ClientTls) {
-        let request =
-            HttpRequest { method: "GET", path: "/metrics".into(), ..HttpRequest::default() };
-        let taken = match http::send(url, tls, &request, TIMEOUTS) {
+        let taken = match http::send(url, tls, HttpRequest::new("GET", "/metrics"), TIMEOUTS) {
             Ok(answer) if answer.status == 200 => {
                 let page = String::from_utf8_lossy(&answer.body);
                 if self.program.is_empty() {

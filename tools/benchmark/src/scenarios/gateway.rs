@@ -1,5 +1,8 @@
 //! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client keeps its own
 //! connection, without TLS.
+//!
+//! The clients use the sockets of the load's executor and only `httparse`, because hyper's client would take CPU from the server
+//! that they measure.
 
 use super::site::{Client, Site, within};
 use super::{Running, Scenario};
@@ -17,6 +20,8 @@ use urd_tools::runtime::TcpStream;
 
 /// Size of the receive buffer.
 const RECEIVE_BYTES: usize = 16 * 1024;
+/// Headers of a response.
+const HEADERS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Operation {
@@ -108,17 +113,16 @@ impl Connection {
 
 /// Whether the response is complete. Fails if its status is not 200.
 fn is_whole(response: &[u8]) -> Result<bool, String> {
-    let Some(head) = response.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
-        return Ok(false);
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut headers);
+    let body_begin = match head.parse(response) {
+        Ok(httparse::Status::Partial) => return Ok(false),
+        Ok(httparse::Status::Complete(bytes)) if head.code == Some(200) => bytes,
+        _ => return Err(String::from_utf8_lossy(response).into_owned()),
     };
-    let text = String::from_utf8_lossy(&response[..head]).to_ascii_lowercase();
-    if !text.starts_with("http/1.1 200") {
-        return Err(String::from_utf8_lossy(response).into_owned());
-    }
-    let length = text.lines().find_map(|line| line.strip_prefix("content-length:"));
-    let length = length.and_then(|length| length.trim().parse::<usize>().ok());
-    let length = length.ok_or("a response without Content-Length")?;
-    Ok(response.len() >= head + 4 + length)
+    let length = head.headers.iter().find(|it| it.name.eq_ignore_ascii_case("content-length"));
+    let length = length.and_then(|it| str::from_utf8(it.value).ok()?.parse::<usize>().ok());
+    Ok(response.len() - body_begin >= length.ok_or("a response without Content-Length")?)
 }
 
 impl Scenario for Gateway {

@@ -34,7 +34,7 @@ thread_local! {
 pub enum TransportError {
     #[error("cannot connect to {address}: {reason}")]
     Connect { address: Address, reason: String },
-    #[error("connection lost: {}", lost(.0))]
+    #[error("connection lost: {}", explained(.0))]
     Io(io::Error),
     #[error("connection lost: closed by the server")]
     Closed,
@@ -67,7 +67,7 @@ impl Transport {
         let stream = match encryption {
             None => Stream::Plain(socket),
             Some(encryption) => {
-                encryption.connect(socket).await.map_err(|error| failed(error.to_string()))?
+                encryption.connect(socket).await.map_err(|error| failed(explained(&error)))?
             }
         };
         Ok(Transport { stream, sent: 0, partial: Vec::new(), bytes_sent: 0, bytes_received: 0 })
@@ -146,8 +146,8 @@ async fn connect(address: &Address, timeout: Duration) -> io::Result<TcpStream> 
     }
 }
 
-/// Why a connection was lost. For errors of TLS, with a remedy.
-fn lost(error: &io::Error) -> String {
+/// The text of an error. An error of TLS has its remedy.
+fn explained(error: &io::Error) -> String {
     tls::explain(error).unwrap_or_else(|| error.to_string())
 }
 

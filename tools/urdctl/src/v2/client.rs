@@ -88,7 +88,7 @@ impl Client {
     }
 
     pub(crate) fn members(&self) -> Result<Vec<Member>, Failure> {
-        let answer = self.send(&request("GET", "/v2/members"))?;
+        let answer = self.send(&HttpRequest::new("GET", "/v2/members"))?;
         expect(&answer, &[200])?;
         let members = json(&answer)?;
         let members = members["members"].as_array().cloned().unwrap_or_default();
@@ -118,9 +118,9 @@ impl Client {
             }
             let timeouts = Timeouts {
                 connect: if waits { self.timeout } else { self.timeout.min(left) },
-                response: if waits { None } else { Some(left) },
+                response: if waits { Duration::MAX } else { left },
             };
-            match http::send(endpoint, &self.tls, &request, timeouts) {
+            match http::send(endpoint, &self.tls, request.clone(), timeouts) {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
                 }
@@ -172,16 +172,12 @@ fn unavailable(reasons: &[String]) -> Failure {
     Failure::with_code(4, text.trim_end())
 }
 
-pub(crate) fn request(method: &'static str, path: &str) -> HttpRequest {
-    HttpRequest { method, path: path.to_owned(), ..Default::default() }
-}
-
 pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -> HttpRequest {
     HttpRequest {
         method,
         path: path.to_owned(),
         headers: vec![("Content-Type", "application/json".to_owned())],
-        body: document.to_string().into_bytes(),
+        body: document.to_string().into(),
     }
 }
 

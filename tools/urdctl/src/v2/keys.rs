@@ -166,11 +166,7 @@ fn read(
         ("recursive", recursive.to_string()),
         ("sorted", sorted.to_string()),
     ]);
-    let request = HttpRequest {
-        method: "GET",
-        path: format!("{}?{query}", path_of(key)),
-        ..Default::default()
-    };
+    let request = HttpRequest::new("GET", &format!("{}?{query}", path_of(key)));
     Response::read(&Client::synced(global)?.send(&request)?)
 }
 
@@ -270,7 +266,7 @@ fn write(
         method,
         path,
         headers: vec![("Content-Type", "application/x-www-form-urlencoded".to_owned())],
-        body: form(body).into_bytes(),
+        body: form(body).into(),
     };
     Response::read(&Client::synced(global)?.send(&request)?)
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use urd_tools::http;
+use urd_tools::http::{self, HttpRequest};
 
-use super::client::{Client, Member, expect, json as json_of, json_request, request};
+use super::client::{Client, Member, expect, json as json_of, json_request};
 use super::global::{Global, plain_error};
 use super::node::print;
 use crate::failure::Failure;
@@ -100,7 +100,7 @@ fn list(global: &Global) -> Result<(), Failure> {
 }
 
 fn leader(client: &Client) -> Result<String, Failure> {
-    let response = client.send(&request("GET", "/v2/members/leader"))?;
+    let response = client.send(&HttpRequest::new("GET", "/v2/members/leader"))?;
     expect(&response, &[200])?;
     Ok(Member::read(&json_of(&response)?).id)
 }
@@ -144,7 +144,7 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
             "Couldn't find a member in the cluster with an ID of {id}."
         )));
     }
-    let removed = client.send(&request("DELETE", &format!("/v2/members/{id}")));
+    let removed = client.send(&HttpRequest::new("DELETE", &format!("/v2/members/{id}")));
     let removed = removed.and_then(|response| expect(&response, &[204, 410]));
     removed.map_err(|failure| {
         let text = failure.text().unwrap_or_default().trim_start().to_owned();

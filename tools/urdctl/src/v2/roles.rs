@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use urd_tools::http::escape_path;
+use urd_tools::http::{HttpRequest, escape_path};
 
 use super::client::{Client, strings};
 use super::global::{Global, plain_error};
@@ -90,7 +90,7 @@ fn name_of(role: &RoleName) -> Result<&str, Failure> {
 fn add(global: &Global, name: &str) -> Result<(), Failure> {
     let client = Client::synced(global)?;
     let path = path_of(name);
-    let known = client.send(&super::client::request("GET", &path))?;
+    let known = client.send(&HttpRequest::new("GET", &path))?;
     if known.status == 200 {
         return Err(plain_error(format!("Role {name} already exists")));
     }

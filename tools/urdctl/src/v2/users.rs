@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use urd_tools::http::escape_path;
+use urd_tools::http::{HttpRequest, escape_path};
 
-use super::client::{Client, expect, json as json_of, json_request, request};
+use super::client::{Client, expect, json as json_of, json_request};
 use super::global::{Global, plain_error};
 use super::node::print;
 use crate::failure::Failure;
@@ -81,7 +81,7 @@ pub(crate) fn ask(
 ) -> Result<Value, Failure> {
     let request = match document {
         Some(document) => json_request(method, path, document),
-        None => request(method, path),
+        None => HttpRequest::new(method, path),
     };
     let asked = client.send(&request).and_then(|response| {
         expect(&response, &[200, 201])?;

@@ -70,11 +70,7 @@ impl Watcher {
                 ("wait", "true".to_owned()),
                 ("waitIndex", self.index.to_string()),
             ]);
-            let request = HttpRequest {
-                method: "GET",
-                path: format!("{}?{query}", self.path),
-                ..Default::default()
-            };
+            let request = HttpRequest::new("GET", &format!("{}?{query}", self.path));
             let answer = self.client.send_for(&request, true)?;
             // The server ends a long poll with an empty response.
             if answer.status == 200 && answer.body.trim_ascii().is_empty() {

@@ -29,10 +29,9 @@ use urd_client::call::{
 use urd_client::connect::Connector;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::grpc;
-use urd_tools::http::within_sentence;
 use urd_tools::login::{Credentials, Secret};
 use urd_tools::target::Target;
-use urd_tools::tls::{self, ClientTls, Encryption, HTTP_2};
+use urd_tools::tls::{ClientTls, Encryption, HTTP_2, first_cause};
 
 use super::global::Global;
 use super::methods::{AUTHENTICATE, Effect, Method, STATUS};
@@ -404,10 +403,9 @@ impl Client {
             .http2_keep_alive_interval(self.settings.keepalive_time)
             .keep_alive_timeout(self.settings.keepalive_timeout);
         let dialled = async {
-            let encryption = encryption.map(|encryption| (encryption.config, encryption.name));
             let connector = Connector::new(target.server, encryption);
             let channel = endpoint.connect_with_connector(connector).await;
-            let channel = channel.map_err(|error| innermost(&error))?;
+            let channel = channel.map_err(|error| first_cause(&error))?;
             if self.endpoints.len() > 1 {
                 self.expect_an_answer(&channel).await?;
             }
@@ -543,20 +541,7 @@ fn unknown_outcome(effect: Effect) -> &'static str {
 }
 
 fn reason(status: &Status) -> String {
-    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost)
-}
-
-/// The innermost source of an error: `Connection refused`, not `transport error`.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
-    loop {
-        if let Some(explanation) = tls::explain(error) {
-            return explanation;
-        }
-        let Some(source) = error.source() else { break };
-        error = source;
-    }
-    within_sentence(&error.to_string())
+    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), first_cause)
 }
 
 /// The text of a server's error: for etcd's errors only the message, for others gRPC's form.

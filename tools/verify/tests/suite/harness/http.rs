@@ -1,10 +1,12 @@
-//! HTTP/1.1 over a plain socket. Unlike the tools' client, it adds no `User-Agent`, and keeps all bytes after a response's head.
+//! HTTP/1.1 requests. [`get`] uses the tools' client. The others use a plain socket: they send a request as it is given, keep
+//! all bytes after a response's head, and show where chunks end.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use urd_tools::http;
+use urd_tools::http::{self, HttpRequest, Timeouts};
+use urd_tools::tls::{ClientTls, HTTP_1};
 
 /// A response with its headers as sent.
 #[derive(Debug)]
@@ -25,7 +27,12 @@ impl Answer {
 }
 
 pub(crate) fn get(endpoint: &str, path: &str) -> std::io::Result<Answer> {
-    request(endpoint, "GET", path)
+    let timeouts = Timeouts { connect: super::READY_TIMEOUT, response: super::READY_TIMEOUT };
+    let sent = http::send(endpoint, &ClientTls::none(HTTP_1), HttpRequest::new("GET", path), timeouts);
+    let http::Answer { status, headers, body } = sent.map_err(std::io::Error::other)?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value.as_bytes())));
+    Ok(Answer { status, headers: headers.collect(), body: text(&body) })
 }
 
 /// A request without a body on its own connection.
@@ -111,23 +118,51 @@ impl Poll {
     /// The next chunk. `None` at the end of the body.
     pub(crate) fn next(&mut self) -> std::io::Result<Option<String>> {
         let mut chunk = Vec::new();
-        let has_more = http::read_chunk(&mut self.stream, &mut chunk)?;
+        let has_more = read_chunk(&mut self.stream, &mut chunk)?;
         Ok(has_more.then(|| String::from_utf8_lossy(&chunk).into_owned()))
     }
 }
 
 /// A response without its body. The names of its headers are in lower case.
 fn read_head(reader: &mut impl BufRead) -> std::io::Result<Answer> {
-    let (status, mut headers) = http::read_head(reader)?;
-    headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
-    Ok(Answer { status, headers, body: String::new() })
+    let status = read_line(reader)?;
+    let status = status.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
+    let status = status.ok_or_else(|| std::io::Error::other("not an HTTP/1.1 response"))?;
+    let mut headers = Vec::new();
+    loop {
+        let line = read_line(reader)?;
+        match line.split_once(':') {
+            Some((name, value)) => headers.push((name.to_ascii_lowercase(), value.trim().to_owned())),
+            None if line.is_empty() => return Ok(Answer { status, headers, body: String::new() }),
+            None => return Err(std::io::Error::other("a line of the response's head has no colon")),
+        }
+    }
+}
+
+/// A line without its end. Fails at the end of the input.
+fn read_line(reader: &mut impl BufRead) -> std::io::Result<String> {
+    let line = reader.lines().next().ok_or(std::io::ErrorKind::UnexpectedEof)??;
+    Ok(line.trim_end().to_owned())
+}
+
+/// Appends the next chunk to `body`. Returns false at the end of the body.
+fn read_chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> std::io::Result<bool> {
+    let line = read_line(reader)?;
+    let length = usize::from_str_radix(line.split(';').next().unwrap_or_default(), 16);
+    let mut chunk = vec![0; length.map_err(std::io::Error::other)?];
+    reader.read_exact(&mut chunk)?;
+    body.extend_from_slice(&chunk);
+    // The end of line after a chunk.
+    reader.read_line(&mut String::new())?;
+    Ok(!chunk.is_empty())
 }
 
 fn parse(mut bytes: &[u8]) -> Option<Answer> {
     let head = read_head(&mut bytes).ok()?;
     // The response to HEAD has a length but no body.
     let is_chunked = head.header("transfer-encoding") == Some("chunked") && !bytes.is_empty();
-    let body = if is_chunked { http::read_chunks(&mut bytes).ok()? } else { bytes.to_vec() };
+    let mut body = if is_chunked { Vec::new() } else { bytes.to_vec() };
+    while is_chunked && read_chunk(&mut bytes, &mut body).ok()? {}
     Some(Answer { body: String::from_utf8_lossy(&body).into_owned(), ..head })
 }
 
