@@ -1,19 +1,23 @@
-//! The rules of a call by tonic that [`Client`](crate::Client) and `urdctl` share: its metadata, what its status means, and
-//! when to log in again.
+//! One call by tonic on one connection: its metadata, and what its status means.
 
 use std::error::Error;
-use std::time::Duration;
+use std::time::Instant;
 
 use bytes::Bytes;
+use futures_lite::stream::Stream;
+use http::uri::PathAndQuery;
+use prost::Message;
+use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Status};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+use urd_proto::etcdserverpb as pb;
 
 /// Part of the status text of a login while authentication is disabled.
 pub const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
-/// Logins for one request. Each change of users and roles makes a new one necessary.
-pub const LOGINS_MAX: usize = 10;
-/// Oldest token for a new stream. etcd checks the token only when the stream sends a request.
-pub const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
+/// Path of the method for logins.
+pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// Metadata of a call.
 #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -25,7 +29,7 @@ pub struct Metadata {
 
 impl Metadata {
     /// A request with this metadata. A token that is not a valid header value is left out.
-    pub fn request<T>(&self, message: T) -> Request<T> {
+    fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
         let token = self.token.as_ref().map(|token| MetadataValue::try_from(&token[..]));
@@ -40,15 +44,87 @@ impl Metadata {
     }
 }
 
+/// An HTTP/2 connection to the endpoint `T`, with its token. Clones share the connection.
+#[derive(Clone)]
+pub struct Link<T> {
+    pub target: T,
+    /// Has the token, if there is one.
+    pub metadata: Metadata,
+    /// When the token was requested.
+    pub(crate) since: Instant,
+    /// Distinguishes the current connection of a [`Failover`](crate::failover::Failover) from earlier ones. 0 for any other.
+    pub(crate) number: u64,
+    grpc: Grpc<Channel>,
+}
+
+impl<T> Link<T> {
+    /// A link without a token.
+    pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> Link<T> {
+        let grpc = Grpc::new(channel)
+            .max_decoding_message_size(response_bytes_max)
+            .max_encoding_message_size(usize::MAX);
+        Link { target, metadata: Metadata::default(), since: Instant::now(), number: 0, grpc }
+    }
+
+    /// Sets a token that was just requested.
+    pub fn set_token(&mut self, token: Option<Bytes>) {
+        (self.metadata.token, self.since) = (token, Instant::now());
+    }
+
+    /// Waits until the connection accepts a call.
+    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+        let mut grpc = self.grpc.clone();
+        grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
+        Ok(grpc)
+    }
+
+    /// Makes a call with one request and one response, without a timeout.
+    pub(crate) async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
+        &self,
+        path: &'static str,
+        metadata: &Metadata,
+        request: Q,
+    ) -> Result<A, Status> {
+        let (mut grpc, path) = (self.ready().await?, PathAndQuery::from_static(path));
+        Ok(grpc.unary(metadata.request(request), path, ProstCodec::default()).await?.into_inner())
+    }
+
+    /// Opens a stream in both directions, without a timeout.
+    pub async fn streaming<Q: Message + 'static, A: Message + Default + 'static>(
+        &self,
+        path: &'static str,
+        metadata: &Metadata,
+        requests: impl Stream<Item = Q> + Send + 'static,
+    ) -> Result<Streaming<A>, Status> {
+        let (mut grpc, path) = (self.ready().await?, PathAndQuery::from_static(path));
+        Ok(grpc.streaming(metadata.request(requests), path, ProstCodec::default()).await?.into_inner())
+    }
+
+    /// Requests the status of the member.
+    pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
+        self.unary("/etcdserverpb.Maintenance/Status", &self.metadata, pb::StatusRequest {}).await
+    }
+
+    /// Requests a token. `None` if authentication is not enabled.
+    pub async fn authenticate(&self, login: pb::AuthenticateRequest) -> Result<Option<Bytes>, Status> {
+        match self.unary(AUTHENTICATE, &Metadata::default(), login).await {
+            Ok(pb::AuthenticateResponse { token, .. }) => Ok(Some(token.into())),
+            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+}
+
 /// Whether the connection has failed. Otherwise the status is from a server.
 pub fn is_broken(status: &Status) -> bool {
     let codes = [Code::Unavailable, Code::Unknown, Code::Cancelled, Code::Internal];
     status.source().is_some() && codes.contains(&status.code())
 }
 
-/// Whether a refused request may succeed after a new login. `has_password`: the client can get a new token.
-pub fn needs_login(status: &Status, has_password: bool) -> bool {
-    match status.message() {
+/// Whether a request that was refused with this status text may succeed after a new login. The request was not carried out.
+/// `has_password`: the client can get a new token.
+pub fn needs_login(message: &str, has_password: bool) -> bool {
+    match message {
         // A user with a certificate has no token, and sends the same request again.
         "etcdserver: revision of auth store is old" => true,
         "etcdserver: invalid auth token" | "etcdserver: user name is empty" => has_password,

@@ -22,6 +22,7 @@ use tokio::runtime;
 use tokio::time::timeout;
 use tonic::transport::{Endpoint, Uri};
 use tower_service::Service;
+use urd_base::source::Timing;
 use urd_base::url::Url;
 
 use crate::tls::{self, Stream};
@@ -102,6 +103,18 @@ impl Connector {
     /// Connects with TLS if `encryption` is given.
     pub fn new(server: ServerAddress, encryption: Option<Encryption>) -> Connector {
         Connector { server, encryption }
+    }
+
+    /// The endpoint for tonic, with the timeouts of `timing`.
+    ///
+    /// # Errors
+    /// The authority cannot be part of a URL.
+    pub fn endpoint(&self, timing: Timing) -> Result<Endpoint, String> {
+        let endpoint = self.server.endpoint(self.encryption.is_some())?;
+        Ok(endpoint
+            .connect_timeout(timing.dial_timeout)
+            .http2_keep_alive_interval(timing.keepalive_interval)
+            .keep_alive_timeout(timing.keepalive_timeout))
     }
 
     /// The `:authority` of requests.

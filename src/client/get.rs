@@ -9,8 +9,9 @@ use http::StatusCode;
 use tonic::Status;
 
 use super::connect::Connector;
+use super::failover::{Timeout, within};
 use super::http1::{self, Cause, HttpRequest, Timeouts};
-use super::link::{Endpoints, Target, within};
+use super::link::{Endpoints, Target};
 use super::{CALL_TIMEOUT, Client};
 
 impl Client {
@@ -36,12 +37,12 @@ impl Client {
 impl Endpoints {
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let link = self.link(deadline).await?;
+        let link = self.link(Timeout::Deadline(deadline)).await?;
         let connector = link.target.http1_connector();
         let fetched = within(deadline, fetch(connector, path)).await;
         let fetched = fetched.unwrap_or_else(|| Err("no response in time".into()));
         fetched.map_err(|error| {
-            Status::unavailable(format!("fetch {path} from {}: {error}", self.name(&link)))
+            Status::unavailable(format!("fetch {path} from {}: {error}", link.target.url))
         })
     }
 }

@@ -15,8 +15,9 @@
 //!
 //! | modules | what they do |
 //! |---|---|
-//! | `link`, `members` | choose an endpoint, log in, fail over, and learn endpoints from the list of members |
-//! | [`call`] | the metadata of a call, and what its status means |
+//! | [`failover`] | chooses an endpoint, logs in again and fails over, also for `urdctl` |
+//! | `link`, `members` | decide which endpoints a [`Client`] uses, and learn endpoints from the list of members |
+//! | [`call`] | one call on one connection: its metadata, and what its status means |
 //! | [`connect`] | opens connections: TCP or a unix socket, with or without TLS |
 //! | [`http1`] | sends HTTP/1.1 requests, also those of the tools |
 //! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
@@ -37,6 +38,7 @@
 pub mod call;
 pub mod connect;
 pub mod dns;
+pub mod failover;
 mod get;
 pub mod http1;
 mod link;
@@ -65,9 +67,10 @@ use urd_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
 };
 
-use self::call::AUTH_NOT_ENABLED;
+use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 pub use self::call::Metadata;
-use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER};
+use self::failover::Timeout;
+use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER, ServerPolicy};
 pub use self::link::{LEARNER, StartError};
 pub use self::raw::Raw;
 pub use urd_base::source::{Login, Password, Source, Timing};
@@ -110,7 +113,7 @@ impl Client {
     }
 
     fn start_with(source: &Source, passes: bool, timing: Timing) -> Result<Client, StartError> {
-        let endpoints = Endpoints::new(source, passes, timing)?;
+        let endpoints = Endpoints::new(ServerPolicy::new(source, passes, timing)?);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, mut arrived) = mpsc::unbounded_channel::<Job>();
         std::thread::Builder::new().name("urd-client".to_owned()).spawn(move || {
@@ -164,13 +167,13 @@ impl Client {
     /// # Errors
     /// etcd refuses the login, or `Unavailable` with the reason of each endpoint.
     pub async fn reach(&self, timeout: Duration) -> Result<(), Status> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Timeout::Deadline(Instant::now() + timeout);
         self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
     }
 
     /// Whether authentication is enabled, as of a linearizable read. Every version of etcd tells that to a login without a name.
     pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
-        let login = self.unary("/etcdserverpb.Auth/Authenticate", AuthenticateRequest::default());
+        let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
         match login.await {
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(false),
             Err(status) if !status.message().contains("authentication failed") => Err(status),

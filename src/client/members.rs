@@ -38,7 +38,7 @@ impl Client {
 fn learn(endpoints: &Endpoints, list: &MemberListResponse) {
     let voters = list.members.iter().filter(|member| !member.is_learner);
     let urls = voters.flat_map(|member| &member.client_ur_ls);
-    if let Some(endpoints) = endpoints.learn(urls.filter_map(|url| Url::parse(url).ok())) {
+    if let Some(endpoints) = endpoints.policy.learn(urls.filter_map(|url| Url::parse(url).ok())) {
         tracing::info!(?endpoints, "the endpoints have changed with the members");
     }
 }

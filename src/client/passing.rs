@@ -3,7 +3,6 @@
 //! A call has no timeout: its caller cancels it. A read, or a request that was not sent, is sent again to the next endpoint. So
 //! the caller gets an error only if the connection breaks after a write was sent, as with etcd's client.
 
-use std::error::Error;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -12,9 +11,10 @@ use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use super::link::{Endpoints, Link, NO_LEADER, PAUSE, is_read, reason, streaming, unary};
+use super::link::{Endpoints, Link, NO_LEADER, PAUSE, is_read, reason};
 use super::{CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, Requests, Responses, forward, requests};
-use crate::call::{Metadata, is_broken};
+use crate::call::{Metadata, causes, is_broken};
+use crate::failover::{Policy, Timeout};
 
 /// Begin of the status text with which etcd's members end calls while they have no leader.
 const TIMED_OUT: &str = "etcdserver: request timed out";
@@ -74,11 +74,11 @@ impl Endpoints {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut refused = None;
         loop {
-            let link = match self.link(deadline).await {
+            let link = match self.link(Timeout::Deadline(deadline)).await {
                 Ok(link) => link,
                 Err(status) => return Err(refused.unwrap_or(status)),
             };
-            let status = match unary(&link, path, metadata, message.clone()).await {
+            let status = match link.unary(path, metadata, message.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
@@ -86,12 +86,12 @@ impl Endpoints {
                 let reason = reason(&status);
                 self.leave(&link, &reason);
                 if !is_read(path) && !was_not_sent(&status) {
-                    return Err(self.broken(path, &link, &reason));
+                    return Err(link.target.broken(path, &reason));
                 }
                 continue;
             }
             // The member has refused the request and changed nothing.
-            let is_unusable = status.message() == NO_LEADER || self.is_of_learner(&status);
+            let is_unusable = self.policy.is_for_another(&status);
             if is_unusable || status.message().starts_with(TIMED_OUT) {
                 // The member may be partitioned from the others.
                 self.leave(&link, status.message());
@@ -112,12 +112,12 @@ impl Endpoints {
         requests: impl Stream<Item = Raw> + Send + 'static,
     ) -> Result<(Streaming<Raw>, Link), Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let link = self.link(deadline).await?;
-        match streaming(&link, path, metadata, requests).await {
+        let link = self.link(Timeout::Deadline(deadline)).await?;
+        match link.streaming(path, metadata, requests).await {
             Ok(responses) => Ok((responses, link)),
             Err(status) if is_broken(&status) => Err(self.lost(&link, &reason(&status))),
             Err(status) => {
-                if status.message() == NO_LEADER || self.is_of_learner(&status) {
+                if self.policy.is_for_another(&status) {
                     self.leave(&link, status.message());
                 }
                 Err(status)
@@ -128,17 +128,12 @@ impl Endpoints {
 
 /// Whether the connection broke before the request was sent, or the member has closed it without handling the request.
 fn was_not_sent(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
+    causes(status).any(|error| {
         let is_canceled =
             error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled);
         let is_refused = error
             .downcast_ref::<h2::Error>()
             .is_some_and(|error| error.is_go_away() && error.is_remote());
-        if is_canceled || is_refused || error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+        is_canceled || is_refused || error.is::<tonic::ConnectError>()
+    })
 }

@@ -39,7 +39,8 @@ pub fn send(
     // In a separate thread, because the caller's may run tasks of tokio.
     let ran = thread::scope(|scope| scope.spawn(run).join());
     let ran = ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    ran.map_err(Error::NotSent).flatten().map_err(|error| match error {
+    let sent = ran.unwrap_or_else(|error| Err(Error::NotSent(error.to_string().into())));
+    sent.map_err(|error| match error {
         Error::NotSent(cause) => Error::NotSent(first_cause(&*cause).into()),
         Error::Broken(cause) => Error::Broken(why_broken(&*cause).into()),
     })

@@ -86,17 +86,6 @@ impl Credentials {
     }
 }
 
-/// Whether a server refuses a request with this message because its token has expired, is unknown, or is older than the
-/// newest change of users and roles. The request was not carried out.
-pub fn is_about_token(message: &str) -> bool {
-    const MESSAGES: [&str; 3] = [
-        "etcdserver: invalid auth token",
-        "etcdserver: revision of auth store is old",
-        "etcdserver: user name is empty",
-    ];
-    MESSAGES.contains(&message)
-}
-
 /// Prints `question` on standard error and reads a line from standard input. A terminal does not show the typed text.
 pub fn ask_password(question: &str) -> io::Result<Secret> {
     let stdin = io::stdin();

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use urd_base::go::CODE_NAMES;
+use urd_client::call::needs_login;
 use urd_proto::http2::frame::ErrorCode;
 use urd_proto::http2::hpack::Fields;
 
@@ -36,7 +37,7 @@ pub const RETRIES_MAX: u8 = 10;
 impl CallError {
     /// Whether the request may be accepted with a new token.
     pub fn needs_login(&self) -> bool {
-        matches!(self, CallError::Status { message, .. } if crate::login::is_about_token(message))
+        matches!(self, CallError::Status { message, .. } if needs_login(message, true))
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_lite::{FutureExt, future};
 use prost::Message;
+use urd_client::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use urd_runtime::Timer;
 
@@ -17,7 +18,6 @@ use super::status::CallError;
 use super::transport::TransportError;
 use crate::login::{Credentials, Secret};
 
-const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// For a login the server hashes a password. Many clients may log in at the same time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a task checks whether another task's login has ended.
@@ -57,7 +57,7 @@ pub async fn call<Q: Message, R: Message + Default>(
 }
 
 /// Calls the first path of `dial`.
-pub async fn call_at<Q: Message, R: Message + Default>(
+async fn call_at<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
     timeout: Duration,
@@ -168,7 +168,7 @@ async fn authenticate(
     match call_at::<_, AuthenticateResponse>(&dial, &request, LOGIN_TIMEOUT).await {
         Ok(response) => Ok(Some(Arc::new(response.token.into()))),
         Err(UnaryError::Call(CallError::Status { message, .. }))
-            if message.contains("authentication is not enabled") =>
+            if message.contains(AUTH_NOT_ENABLED) =>
         {
             Ok(None)
         }

@@ -74,7 +74,6 @@ methods! {
     AUTH_ENABLE: "Auth" / "AuthEnable", AuthEnableRequest -> AuthEnableResponse, Change;
     AUTH_DISABLE: "Auth" / "AuthDisable", AuthDisableRequest -> AuthDisableResponse, Change;
     AUTH_STATUS: "Auth" / "AuthStatus", AuthStatusRequest -> AuthStatusResponse, Read;
-    AUTHENTICATE: "Auth" / "Authenticate", AuthenticateRequest -> AuthenticateResponse, Read;
     USER_ADD: "Auth" / "UserAdd", AuthUserAddRequest -> AuthUserAddResponse, Change;
     USER_GET: "Auth" / "UserGet", AuthUserGetRequest -> AuthUserGetResponse, Read;
     USER_LIST: "Auth" / "UserList", AuthUserListRequest -> AuthUserListResponse, Read;

@@ -11,7 +11,6 @@ use super::client::{Broken, Client};
 use super::methods::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE};
 use crate::failure::Failure;
 
-#[derive(Debug)]
 pub(crate) struct Session {
     client: Rc<Client>,
     pub lease: i64,

@@ -20,7 +20,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 const REQUESTS_QUEUED_MAX: usize = 16;
 
 /// One watch.
-#[derive(Debug)]
 pub(crate) struct Watching {
     client: Rc<Client>,
     /// The request. Its revision is that of the next event.

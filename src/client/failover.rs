@@ -1,0 +1,315 @@
+//! The connection to one of a cluster's endpoints: selection, new logins, and failover.
+//!
+//! All calls use the current connection. If there is none, the endpoints are tried in turn. A request whose token is refused is
+//! sent again with a new token. If the connection breaks during a read, the next endpoint gets the read. A write is not sent
+//! again, because it may have been carried out.
+//!
+//! [`Client`](crate::Client) and `urdctl` differ in a [`Policy`] and in their [`Timeout`]:
+//!
+//! | | `Client` | `urdctl` |
+//! |---|---|---|
+//! | learners, and members without a leader | skipped | used: an operator must reach them |
+//! | the timeout limits | the whole call | each attempt |
+//! | a read is repeated | until the deadline, also after a temporary error | once for each endpoint |
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::Mutex;
+use tonic::{Code, Status};
+
+use crate::call::{Link, is_broken, needs_login};
+
+/// Logins for one request. Each change of users and roles makes a new one necessary.
+const LOGINS_MAX: usize = 10;
+/// Oldest token for a new stream. etcd checks the token only when the stream sends a request.
+const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
+/// The resolution of tokio's timers. As in etcdctl, a shorter timeout is over before the request is sent.
+const TIMEOUT_MIN: Duration = Duration::from_millis(1);
+
+/// Which endpoints a client accepts, how it logs in, and how it reports failures.
+// The futures stay on one thread, so they need not be `Send`.
+#[allow(async_fn_in_trait)]
+pub trait Policy {
+    /// An endpoint.
+    type Target: Clone;
+    type Error;
+    /// Pause after all endpoints have failed, and before a refused read is repeated.
+    const PAUSE: Duration;
+
+    /// The endpoints in the order in which to try them. Not empty.
+    fn targets(&self) -> Vec<Self::Target>;
+
+    /// Connects to an endpoint and checks it, within the dial timeout.
+    async fn dial(&self, target: &Self::Target) -> Result<Link<Self::Target>, Unusable<Self::Error>>;
+
+    /// Runs before `link` becomes the current connection. `skipped` has the endpoints that have failed before it, with the
+    /// reasons. It is empty after the first round over the endpoints.
+    async fn accept(
+        &self,
+        link: &mut Link<Self::Target>,
+        skipped: &[(Self::Target, String)],
+    ) -> Result<(), Self::Error>;
+
+    /// The error if no endpoint can be used in time. `reasons` is empty if the first round has not ended.
+    fn unreachable(&self, reasons: &[(Self::Target, String)]) -> Self::Error;
+
+    /// Whether [`Policy::log_in`] gets a new token.
+    fn has_password(&self) -> bool;
+
+    /// Requests a token, within a timeout. `None` without a user, or if authentication is not enabled.
+    async fn log_in(&self, link: &Link<Self::Target>) -> Result<Option<Bytes>, Unusable<Self::Error>>;
+
+    /// The cause of a failed call, for messages.
+    fn reason(&self, link: &Link<Self::Target>, status: &Status) -> String;
+
+    /// Whether the member has refused the request and changed nothing, so that the next endpoint should get it.
+    fn is_for_another(&self, _status: &Status) -> bool {
+        false
+    }
+
+    /// Runs when the client gives up its current connection.
+    fn report_leaving(&self, _link: &Link<Self::Target>, _reason: &str) {}
+
+    /// Runs each time that a connection breaks during a read. `breaks` counts these times, and an error ends the call.
+    fn check_repeat(&self, _link: &Link<Self::Target>, _reason: &str, _breaks: usize) -> Result<(), Self::Error> {
+        Ok(())
+    }
+}
+
+/// Why there is no connection to an endpoint.
+pub enum Unusable<E> {
+    /// Another endpoint may work.
+    Endpoint(String),
+    /// The call ends with this error, for example after a wrong password.
+    Refused(E),
+}
+
+/// Why a call has no response.
+pub enum Failed<P: Policy> {
+    /// The policy has ended the call, for example because no endpoint can be reached.
+    Ended(P::Error),
+    /// The server has responded with this error.
+    Refused(Status),
+    /// The request may have been carried out.
+    TimedOut(Link<P::Target>),
+    /// The connection broke for this reason during a write, which may have been carried out.
+    Broken(P::Target, String),
+}
+
+/// How long a call may take.
+#[derive(Clone, Copy)]
+pub enum Timeout {
+    /// The end of all attempts, including connections. Until then, a read is also repeated after a temporary error.
+    Deadline(Instant),
+    /// No round over the endpoints begins after `connect`. Each attempt then has the time of `response`.
+    Each { connect: Duration, response: Option<Duration> },
+}
+
+impl Timeout {
+    /// Runs one attempt. `None` after the timeout.
+    pub async fn limit<T>(self, attempt: impl Future<Output = T>) -> Option<T> {
+        match self {
+            Timeout::Deadline(deadline) => within(deadline, attempt).await,
+            Timeout::Each { response: None, .. } => Some(attempt.await),
+            Timeout::Each { response: Some(time), .. } if time < TIMEOUT_MIN => None,
+            Timeout::Each { response: Some(time), .. } => tokio::time::timeout(time, attempt).await.ok(),
+        }
+    }
+}
+
+/// `None` after the deadline.
+pub(crate) async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout_at(deadline.into(), work).await.ok()
+}
+
+/// The current connection, which the tasks of one thread share.
+pub struct Failover<P: Policy> {
+    pub policy: P,
+    /// Index of the connected endpoint, or of the one to try first, modulo the number of endpoints.
+    next: Cell<usize>,
+    current: RefCell<Option<Link<P::Target>>>,
+    /// Number of connections so far.
+    links: Cell<u64>,
+    /// Held during a connection attempt or a login, so that waiting calls share its result.
+    connecting: Mutex<()>,
+    /// Why the endpoints have failed in the last round.
+    reasons: RefCell<Vec<(P::Target, String)>>,
+}
+
+impl<P: Policy> Failover<P> {
+    /// The first call connects.
+    pub fn new(policy: P) -> Self {
+        Failover {
+            policy,
+            next: Cell::new(0),
+            current: RefCell::default(),
+            links: Cell::new(0),
+            connecting: Mutex::default(),
+            reasons: RefCell::default(),
+        }
+    }
+
+    /// Makes a call with one request and one response. `is_read`: the request changes nothing, so it may be sent again.
+    pub async fn call<Q, A>(
+        &self,
+        timeout: Timeout,
+        path: &'static str,
+        is_read: bool,
+        request: &Q,
+    ) -> Result<A, Failed<P>>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let (mut logins, mut breaks) = (0, 0);
+        loop {
+            let link = self.link(timeout).await.map_err(Failed::Ended)?;
+            let called = timeout.limit(link.unary(path, &link.metadata, request.clone())).await;
+            let status = match called {
+                Some(Ok(response)) => return Ok(response),
+                Some(Err(status)) => status,
+                None => return Err(Failed::TimedOut(link)),
+            };
+            if needs_login(status.message(), self.policy.has_password()) && logins < LOGINS_MAX {
+                logins += 1;
+                self.renew(&link).await.map_err(Failed::Ended)?;
+            } else if self.policy.is_for_another(&status) {
+                self.leave(&link, status.message());
+            } else if is_broken(&status) {
+                let reason = self.policy.reason(&link, &status);
+                self.leave(&link, &reason);
+                if !is_read {
+                    return Err(Failed::Broken(link.target, reason));
+                }
+                breaks += 1;
+                self.policy.check_repeat(&link, &reason, breaks).map_err(Failed::Ended)?;
+            } else {
+                // A read may be repeated after a temporary error, such as "leader changed".
+                let is_temporary = is_read && status.code() == Code::Unavailable;
+                if is_temporary && let Timeout::Deadline(deadline) = timeout {
+                    tokio::time::sleep(P::PAUSE).await;
+                    if Instant::now() < deadline {
+                        continue;
+                    }
+                }
+                return Err(Failed::Refused(status));
+            }
+        }
+    }
+
+    /// The current connection, or a new one.
+    pub async fn link(&self, timeout: Timeout) -> Result<Link<P::Target>, P::Error> {
+        if let Some(link) = &*self.current.borrow() {
+            return Ok(link.clone());
+        }
+        let connected = match timeout {
+            Timeout::Deadline(deadline) => within(deadline, self.connect(Duration::MAX)).await.flatten(),
+            Timeout::Each { connect, .. } => self.connect(connect).await,
+        };
+        connected.unwrap_or_else(|| Err(self.policy.unreachable(&self.reasons.borrow())))
+    }
+
+    /// The current connection or a new one, with a token that is young enough for a new stream.
+    pub async fn link_for_stream(&self, timeout: Timeout) -> Result<Link<P::Target>, P::Error> {
+        let link = self.link(timeout).await?;
+        if link.metadata.token.is_none() || link.since.elapsed() <= TOKEN_AGE_MAX {
+            return Ok(link);
+        }
+        self.renew(&link).await?;
+        self.link(timeout).await
+    }
+
+    /// Tries the endpoints in rounds. `None` if a round fails after `timeout`.
+    async fn connect(&self, timeout: Duration) -> Option<Result<Link<P::Target>, P::Error>> {
+        let begin = Instant::now();
+        let _connecting = self.connecting.lock().await;
+        if let Some(link) = &*self.current.borrow() {
+            return Some(Ok(link.clone()));
+        }
+        let mut is_first_round = true;
+        loop {
+            let (targets, first) = (self.policy.targets(), self.next.get());
+            let mut reasons = Vec::new();
+            for at in (first..first + targets.len()).map(|nth| nth % targets.len()) {
+                // If the call ends during this attempt, the next call begins with the next endpoint.
+                self.next.set(at + 1);
+                match self.policy.dial(&targets[at]).await {
+                    Ok(link) => {
+                        let skipped = if is_first_round { &reasons[..] } else { &[] };
+                        return Some(self.make_current(at, link, skipped).await);
+                    }
+                    Err(Unusable::Refused(error)) => return Some(Err(error)),
+                    Err(Unusable::Endpoint(reason)) => reasons.push((targets[at].clone(), reason)),
+                }
+            }
+            self.reasons.replace(reasons);
+            if begin.elapsed() >= timeout {
+                return None;
+            }
+            is_first_round = false;
+            tokio::time::sleep(P::PAUSE).await;
+        }
+    }
+
+    async fn make_current(
+        &self,
+        at: usize,
+        mut link: Link<P::Target>,
+        skipped: &[(P::Target, String)],
+    ) -> Result<Link<P::Target>, P::Error> {
+        self.policy.accept(&mut link, skipped).await?;
+        self.links.set(self.links.get() + 1);
+        link.number = self.links.get();
+        self.next.set(at);
+        self.reasons.borrow_mut().clear();
+        self.current.replace(Some(link.clone()));
+        Ok(link)
+    }
+
+    /// Replaces the token of `link`, unless another call has already done so.
+    async fn renew(&self, link: &Link<P::Target>) -> Result<(), P::Error> {
+        let _connecting = self.connecting.lock().await;
+        let is_current = |it: &Link<P::Target>| it.number == link.number && it.since == link.since;
+        if !self.current.borrow().as_ref().is_some_and(is_current) {
+            return Ok(());
+        }
+        match self.policy.log_in(link).await {
+            Ok(token) => {
+                if let Some(current) = self.current.borrow_mut().as_mut() {
+                    current.set_token(token);
+                }
+            }
+            Err(Unusable::Endpoint(reason)) => self.leave(link, &reason),
+            Err(Unusable::Refused(error)) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Gives up the connection, unless another call has already done so. The next call connects to the next endpoint.
+    pub fn leave(&self, link: &Link<P::Target>, reason: &str) {
+        if self.current.borrow().as_ref().is_some_and(|current| current.number == link.number) {
+            self.policy.report_leaving(link, reason);
+            self.advance();
+        }
+    }
+
+    /// Makes the next call connect to the next endpoint.
+    pub fn advance(&self) {
+        self.disconnect();
+        self.next.set(self.next.get() + 1);
+    }
+
+    /// Makes the next call connect again, first to the same endpoint.
+    pub(crate) fn disconnect(&self) {
+        self.current.take();
+    }
+
+    /// The connected endpoint, or the one that the next call tries first.
+    pub fn target(&self) -> P::Target {
+        let mut targets = self.policy.targets();
+        targets.swap_remove(self.next.get() % targets.len())
+    }
+}
