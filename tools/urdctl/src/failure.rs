@@ -1,6 +1,6 @@
 //! Errors of commands with the exit codes of etcdctl.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io;
 use std::process::ExitCode;
 
@@ -65,6 +65,13 @@ impl Failure {
 
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.code)
+    }
+}
+
+impl Display for Failure {
+    /// Writes nothing if the error is printed already.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text().unwrap_or_default())
     }
 }
 

@@ -96,11 +96,8 @@ pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
 }
 
 pub(crate) fn flag_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("{} is neither true nor false", quote(text.as_bytes()))),
-    }
+    let refused = |_| format!("{} is neither true nor false", quote(text.as_bytes()));
+    urd_base::values::boolean(text).map_err(refused)
 }
 
 /// A JSON string.

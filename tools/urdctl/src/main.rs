@@ -5,8 +5,8 @@
 //! | v3, gRPC | default, as in etcdctl 3.7 | [`v3`] |
 //! | v2, HTTP | `ETCDCTL_API=2` or `--api 2`, as in etcdctl 3.4 | [`v2`] |
 //!
-//! Both use [`options`] (flags and environment), [`failure`] (exit codes), [`go`] (text in Go's forms), [`process`]
-//! (programs run for an event or under a lock), [`prompt`] (passwords) and `urd_tools::tls`.
+//! Both use [`options`] (flags and environment), [`output`], [`failure`] (exit codes), [`go`] (text in Go's forms),
+//! [`process`] (programs run for an event or under a lock), [`prompt`] (passwords) and `urd_tools::tls`.
 //!
 //! Where etcdctl 3.4 and 3.7 differ, v3 follows 3.7. Only tables have the ASCII rules of 3.4, which etcd's
 //! documentation shows and scripts expect.
@@ -17,6 +17,7 @@ mod discovery;
 mod failure;
 mod go;
 mod options;
+mod output;
 mod process;
 mod prompt;
 mod v2;

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Args, Command};
+use clap::{Arg, ArgMatches, Args, Command, Parser};
 pub(crate) use urd_base::command_line::accept_go_flags;
 
 use crate::failure::Failure;
@@ -40,6 +40,11 @@ pub(crate) struct RoleName {
 /// The only one of `words`, or `refusal`.
 pub(crate) fn one(words: &[String], refusal: impl FnOnce() -> Failure) -> Result<&str, Failure> {
     if let [word] = words { Ok(word) } else { Err(refusal()) }
+}
+
+/// Parses a command line whose flags may have Go's forms.
+pub(crate) fn parse<C: Parser>(words: Vec<OsString>) -> Result<C, clap::Error> {
+    C::from_arg_matches(&accept_go_flags(C::command()).try_get_matches_from(words)?)
 }
 
 /// Makes the environment the default of global flags.

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::process::{Command, ExitStatus};
 
+use crate::failure::Failure;
 use crate::go;
 
 /// How a program ended, or why it did not start.
@@ -24,6 +25,15 @@ pub(crate) fn run(words: &[OsString], variables: &[(&str, OsString)]) -> Ended {
         Ok(status) => Ended::Badly(status),
         Err(error) => Ended::NotStarted(error),
     }
+}
+
+/// Runs a program in a thread of tokio, so that the connection stays alive meanwhile.
+pub(crate) async fn run_in_thread(
+    words: &[OsString],
+    variables: Vec<(&'static str, OsString)>,
+) -> Result<Ended, Failure> {
+    let words = words.to_vec();
+    tokio::task::spawn_blocking(move || run(&words, &variables)).await.map_err(Failure::error)
 }
 
 impl Ended {

@@ -91,8 +91,7 @@ impl Client {
         let answer = self.send(&HttpRequest::new("GET", "/v2/members"))?;
         expect(&answer, &[200])?;
         let members = json(&answer)?;
-        let members = members["members"].as_array().cloned().unwrap_or_default();
-        Ok(members.iter().map(Member::read).collect())
+        Ok(members["members"].as_array().into_iter().flatten().map(Member::read).collect())
     }
 
     /// Sends a request within the command's timeout.
@@ -192,14 +191,16 @@ pub(crate) fn json(answer: &Answer) -> Result<Value, Failure> {
 
 /// Fails with the server's error unless the status is one of `statuses`.
 pub(crate) fn expect(answer: &Answer, statuses: &[u16]) -> Result<(), Failure> {
-    if statuses.contains(&answer.status) {
-        return Ok(());
-    }
+    if statuses.contains(&answer.status) { Ok(()) } else { Err(refusal(answer)) }
+}
+
+/// The server's error that is not about keys.
+pub(crate) fn refusal(answer: &Answer) -> Failure {
     let message = serde_json::from_slice::<Value>(&answer.body)
         .ok()
         .and_then(|document| document["message"].as_str().map(str::to_owned));
     let text = message.unwrap_or_else(|| format!("unexpected status code {}", answer.status));
-    Err(Failure::with_code(4, text))
+    Failure::with_code(4, text)
 }
 
 /// A member in `/v2/members`.

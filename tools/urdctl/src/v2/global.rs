@@ -136,6 +136,11 @@ pub(super) fn plain_error(text: impl std::fmt::Display) -> Failure {
     Failure::silent(1)
 }
 
+/// Prints a failure after `prefix` instead of `Error:`, as etcdctl 3.4 does for members, users and roles.
+pub(super) fn plainly(prefix: &str) -> impl Fn(Failure) -> Failure {
+    move |failure| plain_error(format!("{prefix}{}", failure.to_string().trim_start()))
+}
+
 /// Wrong arguments.
 pub(super) fn wrong(text: &str) -> Failure {
     // etcdctl prints two spaces after the colon.

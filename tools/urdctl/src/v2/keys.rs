@@ -7,8 +7,9 @@ use urd_tools::http::{HttpRequest, escape_path, form};
 
 use super::client::Client;
 use super::global::{Global, plain_error, wrong};
-use super::node::{Node, Response, print};
+use super::node::{Node, Response};
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 const PREFIX: &str = "/v2/keys";

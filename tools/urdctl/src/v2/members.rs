@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use urd_tools::http::{self, HttpRequest};
 
 use super::client::{Client, Member, expect, json as json_of, json_request};
-use super::global::{Global, plain_error};
-use super::node::print;
+use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 use crate::options::NoArguments;
 
@@ -69,26 +69,16 @@ pub(crate) fn run(global: &Global, command: &MemberCommand) -> Result<(), Failur
     }
 }
 
-/// Removes the `Error:` before the message, as etcdctl does for these commands.
-fn unprefixed<T>(result: Result<T, Failure>) -> Result<T, Failure> {
-    result.map_err(|failure| plain_error(failure.text().unwrap_or_default().trim_start()))
-}
-
 fn list(global: &Global) -> Result<(), Failure> {
     let client = Client::synced(global)?;
-    let members = unprefixed(client.members())?;
-    let leader = leader(&client).map_err(|failure| {
-        plain_error(format!(
-            "Failed to get leader:  {}",
-            failure.text().unwrap_or_default().trim_start()
-        ))
-    })?;
+    let members = client.members().map_err(plainly(""))?;
+    let leader = leader(&client).map_err(plainly("Failed to get leader:  "))?;
     for member in members {
         let (id, peers) = (&member.id, member.peer_urls.join(","));
         if member.name.is_empty() {
-            print(&format!("{id}[unstarted]: peerURLs={peers}\n"))?;
+            print(format!("{id}[unstarted]: peerURLs={peers}\n"))?;
         } else {
-            print(&format!(
+            print(format!(
                 "{id}: name={} peerURLs={peers} clientURLs={} isLeader={}\n",
                 member.name,
                 member.client_urls.join(","),
@@ -108,19 +98,19 @@ fn leader(client: &Client) -> Result<String, Failure> {
 fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
     let client = Client::synced(global)?;
     let added = json_request("POST", "/v2/members", &json!({ "peerURLs": [url] }));
-    let added = unprefixed(client.send(&added).and_then(|response| {
+    let added = client.send(&added).and_then(|response| {
         expect(&response, &[201])?;
         json_of(&response)
-    }))?;
-    let id = Member::read(&added).id;
-    print(&format!("Added member named {name} with ID {id} to cluster\n"))?;
-    let members = unprefixed(client.members())?;
+    });
+    let id = Member::read(&added.map_err(plainly(""))?).id;
+    print(format!("Added member named {name} with ID {id} to cluster\n"))?;
+    let members = client.members().map_err(plainly(""))?;
     let peers = members.iter().flat_map(|member| {
         let name = if member.id == id { name } else { &member.name };
         member.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
     let peers = peers.collect::<Vec<_>>().join(",");
-    print(&format!(
+    print(format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
         go::quote(name.as_bytes()),
         go::quote(peers.as_bytes())
@@ -129,10 +119,7 @@ fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
 
 fn remove(global: &Global, id: &str) -> Result<(), Failure> {
     let client = Client::synced(global)?;
-    let members = client.members().map_err(|failure| {
-        let text = failure.text().unwrap_or_default().trim_start().to_owned();
-        plain_error(format!("Error while verifying ID against known members: {text}"))
-    })?;
+    let members = client.members().map_err(plainly("Error while verifying ID against known members: "))?;
     for member in members.iter().filter(|member| member.name == id) {
         eprintln!(
             "Found a member named {}; if this is correct, please use its ID, eg:\n\turdctl member remove {}\n",
@@ -146,11 +133,8 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
     }
     let removed = client.send(&HttpRequest::new("DELETE", &format!("/v2/members/{id}")));
     let removed = removed.and_then(|response| expect(&response, &[204, 410]));
-    removed.map_err(|failure| {
-        let text = failure.text().unwrap_or_default().trim_start().to_owned();
-        plain_error(format!("Received an error trying to remove member {id}: {text}"))
-    })?;
-    print(&format!("Removed member {id} from cluster\n"))
+    removed.map_err(plainly(&format!("Received an error trying to remove member {id}: ")))?;
+    print(format!("Removed member {id} from cluster\n"))
 }
 
 fn update(global: &Global, id: &str, urls: &str) -> Result<(), Failure> {
@@ -158,8 +142,8 @@ fn update(global: &Global, id: &str, urls: &str) -> Result<(), Failure> {
     let path = format!("/v2/members/{}", http::escape_path(id));
     let client = Client::synced(global)?;
     let updated = client.send(&json_request("PUT", &path, &json!({ "peerURLs": urls })));
-    unprefixed(updated.and_then(|response| expect(&response, &[204])))?;
-    print(&format!("Updated member with ID {id} in cluster\n"))
+    updated.and_then(|response| expect(&response, &[204])).map_err(plainly(""))?;
+    print(format!("Updated member with ID {id} in cluster\n"))
 }
 
 pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> {
@@ -194,29 +178,29 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
 fn is_healthy(client: &Client, member: &Member) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {
-        print(&format!("member {id} is unreachable: no available published client urls\n"))?;
+        print(format!("member {id} is unreachable: no available published client urls\n"))?;
         return Ok(false);
     }
     for url in &member.client_urls {
         let response = match client.get_at(url, "/health") {
             Ok(response) => response,
             Err(error) => {
-                print(&format!("failed to check the health of member {id} on {url}: {error}\n"))?;
+                print(format!("failed to check the health of member {id} on {url}: {error}\n"))?;
                 continue;
             }
         };
         let Ok(document) = serde_json::from_slice::<Value>(&response.body) else {
-            print(&format!(
+            print(format!(
                 "failed to check the health of member {id} on {url}: the response is not JSON\n"
             ))?;
             continue;
         };
         let is_healthy = document["health"] == "true" || document["health"] == true;
         let verdict = if is_healthy { "healthy" } else { "unhealthy" };
-        print(&format!("member {id} is {verdict}: got {verdict} result from {url}\n"))?;
+        print(format!("member {id} is {verdict}: got {verdict} result from {url}\n"))?;
         return Ok(is_healthy);
     }
     let urls = member.client_urls.join(" ");
-    print(&format!("member {id} is unreachable: [{urls}] are all unreachable\n"))?;
+    print(format!("member {id} is unreachable: [{urls}] are all unreachable\n"))?;
     Ok(false)
 }

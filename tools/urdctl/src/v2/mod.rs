@@ -17,7 +17,7 @@ mod watch;
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use self::global::Global;
 use crate::failure::Failure;
@@ -85,10 +85,7 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
         println!("urdctl version: {}\nAPI version: 2", env!("CARGO_PKG_VERSION"));
         return Ok(());
     }
-    let command: Command = options::accept_go_flags(Cli::command());
-    let parsed =
-        command.try_get_matches_from(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
-    match parsed {
+    match options::parse::<Cli>(arguments) {
         Ok(cli) => dispatch(&cli.global, cli.command),
         Err(error) => {
             let code = if error.kind() == ErrorKind::InvalidSubcommand { 3 } else { 1 };

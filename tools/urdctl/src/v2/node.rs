@@ -6,6 +6,7 @@ use urd_tools::http::Answer;
 use super::client;
 use crate::failure::Failure;
 use crate::go::json_string;
+use crate::output::print;
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Response {
@@ -47,7 +48,7 @@ impl Response {
     pub(crate) fn read(answer: &Answer) -> Result<Response, Failure> {
         if !matches!(answer.status, 200 | 201) {
             let Ok(refusal) = serde_json::from_slice::<Refusal>(&answer.body) else {
-                return Err(refused_otherwise(answer));
+                return Err(client::refusal(answer));
             };
             let Refusal { code, message, cause, index } = refusal;
             let text = format!(" {code}: {message} ({cause}) [{index}]");
@@ -105,14 +106,6 @@ impl Response {
     }
 }
 
-/// An error that is not about keys.
-fn refused_otherwise(answer: &Answer) -> Failure {
-    let status = answer.status;
-    client::expect(answer, &[])
-        .err()
-        .unwrap_or_else(|| Failure::with_code(4, format!("status {status}")))
-}
-
 impl Node {
     fn json(&self) -> String {
         let dir = if self.dir { ",\"dir\":true" } else { "" };
@@ -134,16 +127,5 @@ impl Node {
             self.created_index,
             self.modified_index
         )
-    }
-}
-
-/// Prints at once, as a watch continues after it.
-pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    use std::io::Write;
-    let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        // The reader has closed the pipe, as `head` does.
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(Failure::silent(1)),
-        other => Ok(other?),
     }
 }

@@ -7,9 +7,9 @@ use urd_tools::http::{HttpRequest, escape_path};
 use super::client::{Client, strings};
 use super::global::{Global, plain_error};
 use super::keys::canonical;
-use super::node::print;
 use super::users::ask;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::options::{NoArguments, RoleName, one};
 
 #[derive(Debug, Subcommand)]
@@ -55,7 +55,7 @@ pub(crate) fn run(global: &Global, command: &RoleCommand) -> Result<(), Failure>
                 let paths = strings(&role["permissions"]["kv"][kind]);
                 paths.iter().map(|path| format!("\t{path}\n")).collect()
             };
-            print(&format!(
+            print(format!(
                 "Role: {}\nKV Read:\n{}KV Write:\n{}",
                 role["role"].as_str().unwrap_or_default(),
                 permitted("read"),
@@ -67,12 +67,12 @@ pub(crate) fn run(global: &Global, command: &RoleCommand) -> Result<(), Failure>
             let roles = ask(&Client::synced(global)?, "GET", "/v2/auth/roles", None)?;
             let roles = roles["roles"].as_array().into_iter().flatten();
             let names = roles.filter_map(|role| role["role"].as_str());
-            print(&names.map(|name| format!("{name}\n")).collect::<String>())
+            print(names.map(|name| format!("{name}\n")).collect::<String>())
         }
         RoleCommand::Remove(role) => {
             let name = name_of(role)?;
             ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
-            print(&format!("Role {name} removed\n"))
+            print(format!("Role {name} removed\n"))
         }
         RoleCommand::Grant(args) => change(global, args, "grant"),
         RoleCommand::Revoke(args) => change(global, args, "revoke"),
@@ -95,7 +95,7 @@ fn add(global: &Global, name: &str) -> Result<(), Failure> {
         return Err(plain_error(format!("Role {name} already exists")));
     }
     ask(&client, "PUT", &path, Some(&document(name)))?;
-    print(&format!("Role {name} created\n"))
+    print(format!("Role {name} created\n"))
 }
 
 fn document(name: &str) -> Value {
@@ -124,5 +124,5 @@ fn change(global: &Global, args: &PermissionArgs, verb: &str) -> Result<(), Fail
         "write": paths(args.write || args.readwrite),
     }});
     ask(&client, "PUT", &path_of(name), Some(&role))?;
-    print(&format!("Role {name} updated\n"))
+    print(format!("Role {name} updated\n"))
 }

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use urd_tools::http::{HttpRequest, escape_path};
 
 use super::client::{Client, expect, json as json_of, json_request};
-use super::global::{Global, plain_error};
-use super::node::print;
+use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
+use crate::output::print;
 use crate::options::{NoArguments, one};
 use crate::prompt;
 
@@ -87,7 +87,7 @@ pub(crate) fn ask(
         expect(&response, &[200, 201])?;
         if response.body.is_empty() { Ok(Value::Null) } else { json_of(&response) }
     });
-    asked.map_err(|failure| plain_error(failure.text().unwrap_or_default().trim_start()))
+    asked.map_err(plainly(""))
 }
 
 fn path_of(name: &str) -> String {
@@ -109,7 +109,7 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
             };
             let user = json!({ "user": name, "password": password, "roles": null });
             ask(&client, "PUT", &path_of(name), Some(&user))?;
-            print(&format!("User {name} created\n"))
+            print(format!("User {name} created\n"))
         }
         UserCommand::Get { words } => get(global, name_of(words)?),
         UserCommand::List(none) => {
@@ -117,12 +117,12 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
             let users = ask(&Client::synced(global)?, "GET", "/v2/auth/users", None)?;
             let users = users["users"].as_array().into_iter().flatten();
             let names = users.filter_map(|user| user["user"].as_str());
-            print(&names.map(|name| format!("{name}\n")).collect::<String>())
+            print(names.map(|name| format!("{name}\n")).collect::<String>())
         }
         UserCommand::Remove { words } => {
             let name = name_of(words)?;
             ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
-            print(&format!("User {name} removed\n"))
+            print(format!("User {name} removed\n"))
         }
         UserCommand::Grant { words, roles } => change_roles(global, words, "grant", roles),
         UserCommand::Revoke { words, roles } => change_roles(global, words, "revoke", roles),
@@ -137,9 +137,8 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
 }
 
 fn new_password() -> Result<String, Failure> {
-    prompt::password("New password: ").map(|new| new.reveal().to_owned()).map_err(|failure| {
-        plain_error(format!("Error reading password: {}", failure.text().unwrap_or_default()))
-    })
+    let new = prompt::password("New password: ").map_err(plainly("Error reading password: "))?;
+    Ok(new.reveal().to_owned())
 }
 
 fn get(global: &Global, name: &str) -> Result<(), Failure> {
@@ -149,7 +148,7 @@ fn get(global: &Global, name: &str) -> Result<(), Failure> {
     let spaces = " ".repeat(roles.clone().filter(|role| role.is_object()).count());
     let roles = roles.filter_map(|role| role["role"].as_str().or(role.as_str()));
     let roles = format!("{spaces}{}", roles.collect::<Vec<_>>().join(" "));
-    print(&format!("User: {}\nRoles: {roles}\n", user["user"].as_str().unwrap_or_default()))
+    print(format!("User: {}\nRoles: {roles}\n", user["user"].as_str().unwrap_or_default()))
 }
 
 fn change_roles(
@@ -164,5 +163,5 @@ fn change_roles(
     let name = name_of(words)?;
     let user = json!({ "user": name, "roles": null, (verb): roles });
     ask(&Client::synced(global)?, "PUT", &path_of(name), Some(&user))?;
-    print(&format!("User {name} updated\n"))
+    print(format!("User {name} updated\n"))
 }

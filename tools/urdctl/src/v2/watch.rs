@@ -8,8 +8,9 @@ use urd_tools::http::{HttpRequest, form};
 use super::client::Client;
 use super::global::{Global, wrong};
 use super::keys::{key_of, path_of};
-use super::node::{Response, print};
+use super::node::Response;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 use crate::process::{self, Ended};
 
@@ -93,7 +94,7 @@ pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
             continue;
         }
         if args.recursive {
-            print(&format!("[{}] {}\n", response.action, response.node.key))?;
+            print(format!("[{}] {}\n", response.action, response.node.key))?;
         }
         response.print(&global.output)?;
         if !args.forever {

@@ -11,8 +11,9 @@ use super::methods::{
     AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS, Method, ROLE_ADD, USER_ADD, USER_DELETE,
     USER_GRANT_ROLE,
 };
-use super::print::{Named, put_text};
+use super::print::Named;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::options::NoArguments;
 
 #[derive(Debug, Subcommand)]
@@ -49,11 +50,11 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
                 prepare_root(&client).await?;
             }
             enable(&client).await?;
-            put_text("Authentication Enabled\n")
+            print("Authentication Enabled\n")
         }
         AuthCommand::Disable(_) => {
             client.call(&AUTH_DISABLE, &pb::AuthDisableRequest {}).await?;
-            put_text("Authentication Disabled\n")
+            print("Authentication Disabled\n")
         }
         AuthCommand::Status(_) => {
             let status = client.call(&AUTH_STATUS, &pb::AuthStatusRequest {}).await?;

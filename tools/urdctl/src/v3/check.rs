@@ -9,8 +9,8 @@ use super::datascale;
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::load::{After, Load, Outcome, clean_up, expect_empty, size_of};
-use super::print::put_text;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 #[derive(Debug, Subcommand)]
@@ -71,24 +71,24 @@ fn judge(outcome: &Outcome, rate: u32) -> Result<(), Failure> {
     let throughput = outcome.rate();
     if throughput / f64::from(rate) <= 0.9 {
         passed = false;
-        put_text(&format!("FAIL: Throughput too low: {} writes/s\n", throughput as u64 + 1))?;
+        print(format!("FAIL: Throughput too low: {} writes/s\n", throughput as u64 + 1))?;
     } else {
-        put_text(&format!("PASS: Throughput is {} writes/s\n", throughput as u64 + 1))?;
+        print(format!("PASS: Throughput is {} writes/s\n", throughput as u64 + 1))?;
     }
     let slowest = outcome.slowest();
     if slowest > 0.5 {
         passed = false;
-        put_text(&format!("Slowest request took too long: {slowest:.6}s\n"))?;
+        print(format!("Slowest request took too long: {slowest:.6}s\n"))?;
     } else {
-        put_text(&format!("PASS: Slowest request took {slowest:.6}s\n"))?;
+        print(format!("PASS: Slowest request took {slowest:.6}s\n"))?;
     }
     let deviation = outcome.standard_deviation();
     if deviation > 0.1 {
         passed = false;
-        put_text(&format!("Stddev too high: {deviation:.6}s\n"))?;
+        print(format!("Stddev too high: {deviation:.6}s\n"))?;
     } else {
-        put_text(&format!("PASS: Stddev is {deviation:.6}s\n"))?;
+        print(format!("PASS: Stddev is {deviation:.6}s\n"))?;
     }
-    put_text(if passed { "PASS\n" } else { "FAIL\n" })?;
+    print(if passed { "PASS\n" } else { "FAIL\n" })?;
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }

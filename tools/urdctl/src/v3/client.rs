@@ -181,19 +181,6 @@ impl Client {
         })
     }
 
-    /// Opens a stream of responses to one request.
-    pub(crate) async fn server_stream<Q, A>(
-        &self,
-        method: &Method<Q, A>,
-        request: Q,
-    ) -> Result<Streaming<A>, Broken>
-    where
-        Q: Message + Default + Send + 'static,
-        A: Message + Default + Send + 'static,
-    {
-        self.stream(method, tokio_stream::once(request), false).await
-    }
-
     /// Makes the next call use the next endpoint.
     pub(crate) fn disconnect(&self) {
         self.0.advance();
@@ -348,7 +335,7 @@ impl Broken {
 
     pub(crate) fn text(&self) -> String {
         match self {
-            Broken::Unreachable(failure) => failure.text().unwrap_or_default().to_owned(),
+            Broken::Unreachable(failure) => failure.to_string(),
             Broken::Status(endpoint, status) if is_broken(status) => {
                 format!("the connection to {endpoint} broke: {}", reason(status))
             }

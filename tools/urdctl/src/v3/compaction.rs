@@ -6,8 +6,8 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::COMPACT;
-use super::print;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// Remove the history before a revision
@@ -30,5 +30,5 @@ pub(crate) async fn run(global: &Global, args: CompactionArgs) -> Result<(), Fai
     global.printer()?;
     let request = pb::CompactionRequest { revision, physical: args.physical };
     Client::new(global)?.call(&COMPACT, &request).await?;
-    print::put_text(&format!("compacted revision {revision}\n"))
+    print(format!("compacted revision {revision}\n"))
 }

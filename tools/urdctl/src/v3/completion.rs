@@ -4,8 +4,8 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 use urd_base::command_line::is_called;
 
-use super::print;
 use crate::failure::Failure;
+use crate::output::print;
 
 /// Print a completion script for a shell
 ///
@@ -20,5 +20,5 @@ pub(crate) fn run(args: &CompletionArgs, mut command: Command) -> Result<(), Fai
     let mut script = Vec::new();
     let name = if is_called("etcdctl") { "etcdctl" } else { "urdctl" };
     clap_complete::generate(args.shell, &mut command, name, &mut script);
-    print::put_bytes(&script)
+    print(&script)
 }

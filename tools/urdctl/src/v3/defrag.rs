@@ -9,8 +9,8 @@ use super::client::Client;
 use super::endpoint::endpoints;
 use super::global::Global;
 use super::methods::DEFRAGMENT;
-use super::print;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// Give the space of a member's compacted data back to the file system
@@ -36,13 +36,12 @@ pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure
         let done = client.only(&endpoint)?.call(&DEFRAGMENT, &request).await;
         let took = go::GoDuration(begin.elapsed());
         match done {
-            Ok(_) => print::put_text(&format!(
+            Ok(_) => print(format!(
                 "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
             ))?,
             Err(failure) => {
                 has_failed = true;
-                let text = failure.text().unwrap_or_default();
-                eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({text})");
+                eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})");
             }
         }
     }

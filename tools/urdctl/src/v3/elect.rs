@@ -16,9 +16,8 @@ use super::global::Global;
 use super::interrupts::Interrupts;
 use super::methods::RANGE;
 use super::print::Printer;
-use super::queue::{Place, prefix_of};
-use super::session::Session;
-use super::watching::{Watching, why_canceled};
+use super::queue::{hold_first_place, prefix_of};
+use super::watching::Watching;
 use super::words::bytes_of;
 use crate::failure::Failure;
 
@@ -54,33 +53,15 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
             interrupts.unless(observe(&client, printer, &name)).await.unwrap_or(Ok(()))
         }
         Some(_) if args.listen => Err(Failure::bad_arguments("proposal given but -l is set")),
-        Some(proposal) => campaign(client, printer, &name, proposal).await,
+        Some(proposal) => {
+            hold_first_place(client, TTL, (&name, proposal), async |own, session, interrupts| {
+                printer.get(&own)?;
+                let lost = interrupts.unless(session.lost()).await;
+                lost.map_or(Ok(()), |()| Err(Failure::error("elect: session expired")))
+            })
+            .await
+        }
     }
-}
-
-async fn campaign(
-    client: Rc<Client>,
-    printer: Printer,
-    name: &[u8],
-    proposal: Bytes,
-) -> Result<(), Failure> {
-    let mut interrupts = Interrupts::new()?;
-    let session = Session::start(Rc::clone(&client), TTL).await?;
-    let place = Place::enter(client, &session, name, proposal).await?;
-    let result = match interrupts.unless(place.wait()).await {
-        None => Err(Failure::error("context canceled")),
-        Some(Err(failure)) => Err(failure),
-        Some(Ok(own)) => match printer.get(&own) {
-            Err(failure) => Err(failure),
-            Ok(()) => match interrupts.unless(session.lost()).await {
-                None => Ok(()),
-                Some(()) => Err(Failure::error("elect: session expired")),
-            },
-        },
-    };
-    let left = place.leave().await;
-    session.end().await;
-    result.and(left)
 }
 
 /// Prints the leader and each of its proposals.
@@ -114,10 +95,7 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
         };
         let mut watching = Watching::new(Rc::clone(client), request);
         'leads: loop {
-            let response = watching.next().await?;
-            if response.canceled {
-                return Err(Failure::error(why_canceled(&response)));
-            }
+            let response = watching.next_events().await?;
             for event in &response.events {
                 if event.r#type() == EventType::Delete {
                     break 'leads;
@@ -138,10 +116,7 @@ async fn first_put(client: &Rc<Client>, prefix: &Bytes, from: i64) -> Result<Key
     };
     let mut watching = Watching::new(Rc::clone(client), request);
     loop {
-        let response = watching.next().await?;
-        if response.canceled {
-            return Err(Failure::error(why_canceled(&response)));
-        }
+        let response = watching.next_events().await?;
         let put = response.events.into_iter().find(|event| event.r#type() == EventType::Put);
         if let Some(kv) = put.and_then(|event| event.kv) {
             return Ok(kv);

@@ -89,9 +89,7 @@ async fn ask_health(client: &Client, endpoint: String) -> Health {
     let denied = "etcdserver: permission denied";
     let error = match read {
         // A refused read has a response of a majority too.
-        Err(failure) if failure.text() != Some(denied) => {
-            Some(failure.text().unwrap_or_default().to_owned())
-        }
+        Err(failure) if failure.text() != Some(denied) => Some(failure.to_string()),
         _ => alarms(client).await,
     };
     Health { endpoint, took, error }
@@ -120,8 +118,7 @@ async fn status(global: &Global, client: &Client, endpoints: Vec<String>) -> Res
             Ok(status) => statuses.push(EndpointStatus { endpoint, status }),
             Err(failure) => {
                 has_failed = true;
-                let text = failure.text().unwrap_or_default();
-                eprintln!("Failed to get the status of endpoint {endpoint} ({text})");
+                eprintln!("Failed to get the status of endpoint {endpoint} ({failure})");
             }
         }
     }
@@ -140,8 +137,7 @@ async fn hash(
         match client.only(&endpoint)?.call(&HASH_KV, &pb::HashKvRequest { revision }).await {
             Ok(hash) => hashes.push(EndpointHash { endpoint, hash }),
             Err(failure) => {
-                let text = failure.text().unwrap_or_default();
-                eprintln!("Failed to get the hash of endpoint {endpoint} ({text})");
+                eprintln!("Failed to get the hash of endpoint {endpoint} ({failure})");
                 failed = Some(failure);
             }
         }

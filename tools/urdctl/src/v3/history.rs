@@ -12,9 +12,10 @@ use urd_proto::mvccpb::event::EventType;
 use super::client::Client;
 use super::global::Global;
 use super::kv::Span;
-use super::print::{Format, Printer, event_type, put_text};
+use super::print::{Format, Printer};
 use super::watching::{Watching, is_progress, why_canceled};
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// A server reports progress only after it has sent all events, and ignores earlier requests. So the request is repeated.
@@ -81,7 +82,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
             first = response.events.last().map_or(first, |event| revision(event) + 1);
             may_skip = false;
             response.events.retain(|event| revision(event) <= last);
-            print(printer, &response, args.values)?;
+            print_events(printer, &response, args.values)?;
         }
     }
     Ok(())
@@ -103,7 +104,7 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-fn print(printer: Printer, response: &pb::WatchResponse, values: bool) -> Result<(), Failure> {
+fn print_events(printer: Printer, response: &pb::WatchResponse, values: bool) -> Result<(), Failure> {
     if printer.format != Format::Simple && !response.events.is_empty() {
         return printer.watch(response);
     }
@@ -114,9 +115,10 @@ fn print(printer: Printer, response: &pb::WatchResponse, values: bool) -> Result
             EventType::Put if values => format!(" {}", quote(printer, &kv.value)),
             EventType::Put => format!(" ({} bytes)", kv.value.len()),
         };
-        format!("{} {} {}{value}\n", kv.mod_revision, event_type(event), quote(printer, &kv.key))
+        let kind = event.r#type().as_str_name();
+        format!("{} {kind} {}{value}\n", kv.mod_revision, quote(printer, &kv.key))
     };
-    put_text(&response.events.iter().map(line).collect::<String>())
+    print(response.events.iter().map(line).collect::<String>())
 }
 
 /// A key or a value in quotes, on one line.

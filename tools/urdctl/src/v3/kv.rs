@@ -147,7 +147,7 @@ async fn read_stream(
     timeout: Duration,
 ) -> Result<pb::RangeResponse, Failure> {
     let read = async {
-        let mut stream = client.server_stream(&RANGE_STREAM, request).await?;
+        let mut stream = client.stream(&RANGE_STREAM, tokio_stream::once(request), false).await?;
         let mut whole = pb::RangeResponse::default();
         let failed = |status| Failure::error(super::client::error_text(&status));
         while let Some(chunk) = stream.message().await.map_err(failed)? {

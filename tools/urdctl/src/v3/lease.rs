@@ -8,9 +8,10 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE};
-use super::print::{Format, put_text};
+use super::print::Format;
 use super::session::renew;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 use crate::options::NoArguments;
 
@@ -124,7 +125,7 @@ async fn keep_alive(global: &Global, words: &[String], once: bool) -> Result<(),
         return Err(Failure::connection("etcdserver: requested lease not found"));
     }
     match printer.format {
-        Format::Simple => put_text(&format!("lease {id:016x} expired or revoked.\n")),
+        Format::Simple => print(format!("lease {id:016x} expired or revoked.\n")),
         _ => Ok(()),
     }
 }

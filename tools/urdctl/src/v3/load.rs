@@ -18,8 +18,8 @@ use urd_tools::progress::Progress;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
-use super::print::put_text;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// A load, limited by time or number.
@@ -103,10 +103,7 @@ impl Load {
             let mut outcome = outcome.borrow_mut();
             match put {
                 Ok(_) => outcome.seconds.push(asked.elapsed().as_secs_f64()),
-                Err(failure) => {
-                    let text = failure.text().unwrap_or_default().to_owned();
-                    *outcome.errors.entry(text).or_default() += 1;
-                }
+                Err(failure) => *outcome.errors.entry(failure.to_string()).or_default() += 1,
             }
         }
     }
@@ -151,9 +148,9 @@ impl Outcome {
         if self.errors.is_empty() {
             return Ok(true);
         }
-        put_text("FAIL: too many errors\n")?;
+        print("FAIL: too many errors\n")?;
         for (error, count) in &self.errors {
-            put_text(&format!("FAIL: ERROR({error}) -> {count}\n"))?;
+            print(format!("FAIL: ERROR({error}) -> {count}\n"))?;
         }
         Ok(false)
     }
@@ -216,18 +213,18 @@ pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Re
         deleted.map_err(|failure| failure.context("Cleanup failed during key deletion"))?;
     if after.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
-        put_text(&format!("Compacting with revision {revision}\n"))?;
+        print(format!("Compacting with revision {revision}\n"))?;
         let request = pb::CompactionRequest { revision, physical: true };
         client.call_within(timeout, &COMPACT, &request).await?;
-        put_text(&format!("Compacted with revision {revision}\n"))?;
+        print(format!("Compacted with revision {revision}\n"))?;
     }
     if after.auto_defrag {
         for endpoint in client.endpoints() {
             let quoted = go::quote(endpoint.as_bytes());
-            put_text(&format!("Defragmenting {quoted}\n"))?;
+            print(format!("Defragmenting {quoted}\n"))?;
             let client = client.only(endpoint)?;
             client.call_within(timeout, &DEFRAGMENT, &pb::DefragmentRequest {}).await?;
-            put_text(&format!("Defragmented {quoted}\n"))?;
+            print(format!("Defragmented {quoted}\n"))?;
         }
     }
     Ok(())

@@ -1,15 +1,16 @@
 //! `lock`: holds a lock until interrupted, or while a program runs.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use clap::Args;
+use urd_proto::etcdserverpb::RangeResponse;
 
 use super::client::Client;
 use super::global::Global;
-use super::interrupts::Interrupts;
-use super::queue::Place;
-use super::session::Session;
+use super::queue::hold_first_place;
 use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::{go, process};
@@ -39,46 +40,27 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
     let program: Vec<OsString> = words.collect();
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);
-    let mut interrupts = Interrupts::new()?;
-    let session = Session::start(Rc::clone(&client), args.ttl).await?;
-    let place = Place::enter(client, &session, &name, bytes::Bytes::new()).await?;
-    let locked = interrupts.unless(place.wait()).await;
-    let result = match locked {
-        None => Err(Failure::error("context canceled")),
-        Some(Err(failure)) => Err(failure),
-        Some(Ok(own)) if program.is_empty() => match printer.get(&own) {
-            Ok(()) => hold(&session, &mut interrupts).await,
-            Err(failure) => Err(failure),
-        },
-        Some(Ok(own)) => {
-            let revision = own.header.unwrap_or_default().revision;
-            run_program(program, &place, revision).await
+    hold_first_place(client, args.ttl, (&name, Bytes::new()), async |own, session, interrupts| {
+        if !program.is_empty() {
+            return run_program(&program, &own).await;
         }
-    };
-    let left = place.leave().await;
-    session.end().await;
-    result.and(left)
+        printer.get(&own)?;
+        let lost = interrupts.unless(session.lost()).await;
+        lost.map_or(Ok(()), |()| Err(Failure::error("session expired")))
+    })
+    .await
 }
 
-/// Waits until interrupted, or until the lease has expired.
-async fn hold(session: &Session, interrupts: &mut Interrupts) -> Result<(), Failure> {
-    match interrupts.unless(session.lost()).await {
-        None => Ok(()),
-        Some(()) => Err(Failure::error("session expired")),
-    }
-}
-
-async fn run_program(program: Vec<OsString>, place: &Place, revision: i64) -> Result<(), Failure> {
-    use std::os::unix::ffi::OsStringExt;
-    let variables = [
-        ("ETCD_LOCK_KEY", OsString::from_vec(place.key.to_vec())),
-        ("ETCD_LOCK_REV", revision.to_string().into()),
+/// `own` has the key of the lock.
+async fn run_program(program: &[OsString], own: &RangeResponse) -> Result<(), Failure> {
+    let key = own.kvs.first().map(|kv| kv.key.to_vec()).unwrap_or_default();
+    let variables = vec![
+        ("ETCD_LOCK_KEY", OsString::from_vec(key)),
+        ("ETCD_LOCK_REV", own.header.unwrap_or_default().revision.to_string().into()),
     ];
-    let words = program.clone();
-    let ran = tokio::task::spawn_blocking(move || process::run(&words, &variables)).await;
-    let ended = ran.map_err(|error| Failure::error(format!("{error}")))?;
+    let ended = process::run_in_thread(program, variables).await?;
     match ended.code() {
         0 => Ok(()),
-        code => Err(Failure::with_code(code, ended.reason(&program))),
+        code => Err(Failure::with_code(code, ended.reason(program))),
     }
 }

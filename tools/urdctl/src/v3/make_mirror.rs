@@ -16,9 +16,9 @@ use urd_tools::tls::{ClientTls, HTTP_2, TlsFlags};
 use super::client::Client;
 use super::global::{Global, credentials, file};
 use super::methods::{PUT, RANGE, TXN};
-use super::print::put_text;
-use super::watching::{Watching, why_canceled};
+use super::watching::Watching;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// Keys per request.
@@ -117,7 +117,7 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
 async fn report(copied: Rc<Cell<u64>>) {
     loop {
         tokio::time::sleep(REPORT_INTERVAL).await;
-        if put_text(&format!("{}\n", copied.get())).is_err() {
+        if print(format!("{}\n", copied.get())).is_err() {
             return;
         }
     }
@@ -184,10 +184,7 @@ impl Mirror {
         };
         let mut watching = Watching::new(Rc::clone(&self.source), request);
         loop {
-            let response = watching.next().await?;
-            if response.canceled {
-                return Err(Failure::error(why_canceled(&response)));
-            }
+            let response = watching.next_events().await?;
             let (mut operations, mut last) = (Vec::new(), 0);
             for event in &response.events {
                 let kv = event.kv.clone().unwrap_or_default();

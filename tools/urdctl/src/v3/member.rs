@@ -7,8 +7,9 @@ use super::client::Client;
 use super::global::Global;
 use super::kv::is_serializable;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE};
-use super::print::{Format, put_text};
+use super::print::Format;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 #[derive(Debug, Subcommand)]
@@ -132,7 +133,7 @@ async fn add(
         let name = if one.id == member.id { name } else { &one.name };
         one.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
-    put_text(&format!(
+    print(format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
         go::quote(name.as_bytes()),

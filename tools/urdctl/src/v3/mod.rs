@@ -53,6 +53,7 @@ use urd_base::command_line::{commands_first, is_called};
 use urd_base::version::ETCD_VERSION;
 
 use crate::failure::Failure;
+use crate::output::print;
 use crate::options;
 
 /// A command-line client for etcd's v3 API, with etcdctl's commands and output.
@@ -191,7 +192,7 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
 fn print_options() -> Result<(), Failure> {
     let globals = Global::augment_args(Command::new("urdctl").disable_help_flag(true));
     let mut command = options::accept_go_flags(globals).help_template("{all-args}\n");
-    print::put_text(&command.render_help().to_string())
+    print(command.render_help().to_string())
 }
 
 fn print_version() -> Result<(), Failure> {
@@ -199,5 +200,5 @@ fn print_version() -> Result<(), Failure> {
         true => ("etcdctl", ETCD_VERSION),
         false => ("urdctl", env!("CARGO_PKG_VERSION")),
     };
-    print::put_text(&format!("{name} version: {version}\nAPI version: 3.7\n"))
+    print(format!("{name} version: {version}\nAPI version: 3.7\n"))
 }

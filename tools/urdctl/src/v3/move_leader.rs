@@ -6,8 +6,9 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
-use super::print::{Format, put_text};
+use super::print::Format;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// Transfer the leadership to another member. --endpoints must include the leader
@@ -44,7 +45,7 @@ pub(crate) async fn run(global: &Global, args: MoveLeaderArgs) -> Result<(), Fai
         let response = client.call(&MOVE_LEADER, &pb::MoveLeaderRequest { target_id }).await?;
         return match printer.format {
             Format::Simple => {
-                put_text(&format!("Leadership transferred from {leader:x} to {target_id:x}\n"))
+                print(format!("Leadership transferred from {leader:x} to {target_id:x}\n"))
             }
             _ => printer.show(&response, None, None),
         };

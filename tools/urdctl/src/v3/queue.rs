@@ -12,17 +12,17 @@ use urd_proto::mvccpb::event::EventType;
 use urd_tools::keys::prefix_end;
 
 use super::client::Client;
+use super::interrupts::Interrupts;
 use super::methods::{RANGE, TXN};
 use super::session::Session;
 use super::watching::Watching;
 use crate::failure::Failure;
 
 /// This session's key in the queue.
-#[derive(Debug)]
-pub(crate) struct Place {
+struct Place {
     client: Rc<Client>,
     prefix: Bytes,
-    pub key: Bytes,
+    key: Bytes,
     /// Create revision of the key.
     revision: i64,
 }
@@ -32,9 +32,30 @@ pub(crate) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
+/// Joins the queue `name` with a new session of `ttl` seconds, and runs `hold` once its key is the first. `hold` gets the
+/// response with that key. Leaves the queue in the end, also after an error or an interruption.
+pub(crate) async fn hold_first_place(
+    client: Rc<Client>,
+    ttl: i64,
+    (name, value): (&[u8], Bytes),
+    hold: impl AsyncFnOnce(pb::RangeResponse, &Session, &mut Interrupts) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut interrupts = Interrupts::new()?;
+    let session = Session::start(Rc::clone(&client), ttl).await?;
+    let place = Place::enter(client, &session, name, value).await?;
+    let result = match interrupts.unless(place.wait()).await {
+        None => Err(Failure::error("context canceled")),
+        Some(Err(failure)) => Err(failure),
+        Some(Ok(own)) => hold(own, &session, &mut interrupts).await,
+    };
+    let left = place.leave().await;
+    session.end().await;
+    result.and(left)
+}
+
 impl Place {
     /// Adds a key at the end of the queue.
-    pub(crate) async fn enter(
+    async fn enter(
         client: Rc<Client>,
         session: &Session,
         name: &[u8],
@@ -56,7 +77,7 @@ impl Place {
     }
 
     /// Waits until this key is the first. Returns the response with it.
-    pub(crate) async fn wait(&self) -> Result<pb::RangeResponse, Failure> {
+    async fn wait(&self) -> Result<pb::RangeResponse, Failure> {
         loop {
             let in_front = pb::RangeRequest {
                 key: self.prefix.clone(),
@@ -83,7 +104,7 @@ impl Place {
     }
 
     /// Deletes the key.
-    pub(crate) async fn leave(&self) -> Result<(), Failure> {
+    async fn leave(&self) -> Result<(), Failure> {
         let delete = pb::DeleteRangeRequest { key: self.key.clone(), ..Default::default() };
         let request = pb::TxnRequest {
             compare: vec![created_at(&self.key, self.revision)],
@@ -114,10 +135,7 @@ async fn wait_for_deletion(client: &Rc<Client>, key: &Bytes, from: i64) -> Resul
         pb::WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
     let mut watching = Watching::new(Rc::clone(client), request);
     loop {
-        let response = watching.next().await?;
-        if response.canceled {
-            return Err(Failure::error(super::watching::why_canceled(&response)));
-        }
+        let response = watching.next_events().await?;
         if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
             return Ok(());
         }

@@ -10,8 +10,8 @@ use super::client::Client;
 use super::endpoint::endpoints;
 use super::global::Global;
 use super::methods::{SCRUB, STATUS};
-use super::print;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::go;
 
 /// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
@@ -36,16 +36,14 @@ pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure>
         let took = go::GoDuration(begin.elapsed());
         has_failed |= !done.as_ref().is_ok_and(|response| response.damage.is_empty());
         match done {
-            Ok(response) if response.damage.is_empty() => print::put_text(&format!(
+            Ok(response) if response.damage.is_empty() => print(format!(
                 "{endpoint} has no damage: read {} bytes in {took}\n",
                 response.bytes
             ))?,
             Ok(response) => {
-                print::put_text(&format!("{endpoint} is damaged: {}\n", response.damage))?
+                print(format!("{endpoint} is damaged: {}\n", response.damage))?
             }
-            Err(failure) => {
-                eprintln!("cannot scrub {endpoint}: {}", failure.text().unwrap_or_default())
-            }
+            Err(failure) => eprintln!("cannot scrub {endpoint}: {failure}"),
         }
     }
     if has_failed { Err(Failure::silent(1)) } else { Ok(()) }

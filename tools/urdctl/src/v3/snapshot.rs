@@ -20,8 +20,8 @@ use super::client::{Client, error_text};
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::methods::SNAPSHOT;
-use super::print::put_text;
 use crate::failure::Failure;
+use crate::output::print;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -66,14 +66,14 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     // After a success the file has its final name.
     fs::remove_file(&part).ok();
     let version = saved.map_err(|failure| failure.code(5))?;
-    put_text(&format!("Snapshot saved at {}\n", path.display()))?;
-    if version.is_empty() { Ok(()) } else { put_text(&format!("Server version {version}\n")) }
+    print(format!("Snapshot saved at {}\n", path.display()))?;
+    if version.is_empty() { Ok(()) } else { print(format!("Server version {version}\n")) }
 }
 
 /// Returns the version that the server reports.
 async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = Writer::create(part)?;
-    let mut stream = client.server_stream(&SNAPSHOT, pb::SnapshotRequest {}).await?;
+    let mut stream = client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
     let (mut progress, mut version) = (Progress::new(), String::new());
     while let Some(chunk) =
         stream.message().await.map_err(|status| Failure::error(error_text(&status)))?

@@ -8,8 +8,9 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::TXN;
-use super::{print, txn_text};
+use super::txn_text;
 use crate::failure::Failure;
+use crate::output::print;
 
 /// Read a transaction from standard input and apply it
 ///
@@ -41,7 +42,7 @@ pub(crate) async fn run(global: &Global, args: TxnArgs) -> Result<(), Failure> {
     }
     let printer = global.printer()?;
     let client = Client::new(global)?;
-    let prompt = |text: &str| if args.interactive { print::put_text(text) } else { Ok(()) };
+    let prompt = |text: &str| if args.interactive { print(text) } else { Ok(()) };
     prompt("compares:\n")?;
     let mut compare = Vec::new();
     for line in section()? {

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request;
@@ -107,11 +107,7 @@ pub(crate) async fn operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     if words.len() < 2 {
         return Err(Failure::invalid_input(format!("invalid txn compare request: {text}")));
     }
-    let parsed = options::accept_go_flags(Line::command())
-        .try_get_matches_from(words)
-        .and_then(|matches| Line::from_arg_matches(&matches));
-    let parsed =
-        parsed.map_err(|_| Failure::invalid_input(format!("invalid txn request: {text}")))?;
+    let parsed: Line = options::parse(words).map_err(|_| Failure::invalid_input(format!("invalid txn request: {text}")))?;
     let request = match parsed.request {
         LineRequest::Get(args) => Request::RequestRange(args.request()?),
         LineRequest::Put(args) => Request::RequestPut(args.request()?),

@@ -11,8 +11,8 @@ use super::methods::{
     ROLE_GET, USER_ADD, USER_CHANGE_PASSWORD, USER_DELETE, USER_GET, USER_GRANT_ROLE, USER_LIST,
     USER_REVOKE_ROLE,
 };
-use super::print::put_text;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::options::{NoArguments, one};
 use crate::{go, prompt};
 
@@ -146,11 +146,11 @@ async fn get(global: &Global, name: String, detail: bool) -> Result<(), Failure>
     let client = Client::new(global)?;
     let response = client.call(&USER_GET, &pb::AuthUserGetRequest { name: name.clone() }).await?;
     if detail {
-        put_text(&format!("User: {name}\n"))?;
+        print(format!("User: {name}\n"))?;
         for role in &response.roles {
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             let permissions = client.call(&ROLE_GET, &request).await?;
-            put_text("\n")?;
+            print("\n")?;
             printer.role(role, &permissions)?;
         }
         return Ok(());

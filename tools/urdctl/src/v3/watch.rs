@@ -4,21 +4,23 @@ use std::ffi::OsString;
 use std::io::BufRead;
 use std::rc::Rc;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser};
+use clap::{Args, Parser};
 use tokio::sync::mpsc;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::keys::prefix_end;
 
 use super::client::Client;
 use super::global::Global;
-use super::print::{Printer, put_text};
+use super::print::Printer;
 use super::txn_text;
 use super::watching::{Requests, Watching, is_progress, why_canceled};
 use super::words::bytes_of;
 use crate::failure::Failure;
+use crate::output::print;
 use crate::{go, options, process};
 
 const NUMBER: &str = "bad number of arguments";
+const NO_PROGRAM: &str = "bad number of arguments (found separator --, but no commands)";
 
 /// Watch a key or a range of keys
 ///
@@ -110,9 +112,7 @@ pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<(), Failure>
         return interact(&client, printer, &environment).await;
     }
     if args.program.is_empty() && std::env::args_os().any(|argument| argument == "--") {
-        return Err(Failure::bad_arguments(
-            "bad number of arguments (found separator --, but no commands)",
-        ));
+        return Err(Failure::bad_arguments(NO_PROGRAM));
     }
     let request = request(environment.or(args.words)?, &args.flags)?;
     print_events(Watching::new(client, request), printer, &args.program).await?;
@@ -160,7 +160,7 @@ async fn print_events(
         }
         if is_progress(&response) {
             let revision = response.header.unwrap_or_default().revision;
-            put_text(&format!("progress notify: {revision}\n"))?;
+            print(format!("progress notify: {revision}\n"))?;
         }
         printer.watch(&response)?;
         if !program.is_empty() {
@@ -176,17 +176,14 @@ async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> R
     let revision = response.header.unwrap_or_default().revision;
     for event in &response.events {
         let kv = event.kv.clone().unwrap_or_default();
-        let kind = super::print::event_type(event);
-        let variables = [
+        let kind = event.r#type().as_str_name();
+        let variables = vec![
             ("ETCD_WATCH_REVISION", revision.to_string().into()),
             ("ETCD_WATCH_EVENT_TYPE", go::quote(kind.as_bytes()).into()),
             ("ETCD_WATCH_KEY", go::quote(&kv.key).into()),
             ("ETCD_WATCH_VALUE", go::quote(&kv.value).into()),
         ];
-        let words = program.to_vec();
-        // In a thread, so that the connection stays alive.
-        let ran = tokio::task::spawn_blocking(move || process::run(&words, &variables)).await;
-        let ended = ran.map_err(|error| Failure::error(format!("{error}")))?;
+        let ended = process::run_in_thread(program, variables).await?;
         if ended.code() != 0 {
             let words: Vec<String> =
                 program.iter().map(|word| go::quote(word.to_string_lossy().as_bytes())).collect();
@@ -225,10 +222,7 @@ async fn interact(
             Input::Nothing => {}
             Input::Progress => running.iter().for_each(Requests::progress),
             Input::Watch(line) => match request(environment.or(line.words)?, &line.flags) {
-                Err(failure) => {
-                    let why = failure.text().unwrap_or_default();
-                    eprintln!("Invalid command ({why})");
-                }
+                Err(failure) => eprintln!("Invalid command ({failure})"),
                 Ok(request) => {
                     let watching = Watching::new(Rc::clone(client), request);
                     running.push(watching.requests());
@@ -257,14 +251,9 @@ fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failur
         }
         Some("watch") => {
             if words.last().is_some_and(|word| word == "--") {
-                return Err(Failure::bad_arguments(
-                    "bad number of arguments (found separator --, but no commands)",
-                ));
+                return Err(Failure::bad_arguments(NO_PROGRAM));
             }
-            let parsed = options::accept_go_flags(Line::command())
-                .try_get_matches_from(words)
-                .and_then(|matches| Line::from_arg_matches(&matches));
-            let parsed = parsed.map_err(|error| {
+            let parsed: Line = options::parse(words).map_err(|error| {
                 let text = error.render().to_string();
                 Failure::bad_arguments(text.trim_start_matches("error: ").trim_end())
             })?;

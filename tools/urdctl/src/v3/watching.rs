@@ -85,6 +85,12 @@ impl Watching {
         }
     }
 
+    /// The next events or progress. The end of the watch is an error.
+    pub(crate) async fn next_events(&mut self) -> Result<pb::WatchResponse, Failure> {
+        let response = self.next().await?;
+        if response.canceled { Err(Failure::error(why_canceled(&response))) } else { Ok(response) }
+    }
+
     async fn open(&mut self) -> Result<(), Failure> {
         let (sender, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let request = RequestUnion::CreateRequest(self.request.clone());

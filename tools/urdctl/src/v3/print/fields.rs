@@ -5,7 +5,6 @@ use urd_proto::mvccpb::KeyValue;
 
 use super::endpoints::{EndpointHash, EndpointStatus, Health};
 use super::format::{Header, Printer};
-use super::simple::event_type;
 use crate::go;
 
 fn line(name: &str, value: impl std::fmt::Display) -> String {
@@ -81,7 +80,7 @@ pub(super) fn txn(printer: Printer, answer: &pb::TxnResponse) -> String {
 pub(super) fn watch(printer: Printer, answer: &pb::WatchResponse) -> String {
     let mut text = header(printer, &answer.header);
     for event in &answer.events {
-        text += &line("Type", event_type(event));
+        text += &line("Type", event.r#type().as_str_name());
         text += &event.prev_kv.iter().map(|kv| pair(printer, "Prev", kv)).collect::<String>();
         text += &pair(printer, "", &event.kv.clone().unwrap_or_default());
     }

@@ -11,9 +11,6 @@ mod simple;
 pub(crate) mod table;
 
 pub(crate) use format::{Format, Named, Printer};
-pub(crate) use simple::event_type;
-
-use std::io::{self, Write};
 
 use prost::Message;
 use urd_proto::etcdserverpb as pb;
@@ -21,6 +18,7 @@ use urd_proto::etcdserverpb as pb;
 use self::endpoints::{EndpointHash, EndpointStatus, Health};
 use self::format::Header;
 use crate::failure::Failure;
+use crate::output::print;
 
 /// The text of a response in one format. `None` if that format does not support it.
 type Shown = Option<String>;
@@ -28,37 +26,37 @@ type Shown = Option<String>;
 impl Printer {
     pub(crate) fn get(&self, response: &pb::RangeResponse) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::get(*self, response)),
+            Format::Simple => print(simple::get(*self, response)),
             _ => self.show(response, None, Some(fields::get(*self, response))),
         }
     }
 
     pub(crate) fn put(&self, response: &pb::PutResponse) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::put(*self, response)),
+            Format::Simple => print(simple::put(*self, response)),
             _ => self.show(response, None, Some(fields::put(*self, response))),
         }
     }
 
     pub(crate) fn delete(&self, response: &pb::DeleteRangeResponse) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::delete(*self, response)),
+            Format::Simple => print(simple::delete(*self, response)),
             _ => self.show(response, None, Some(fields::delete(*self, response))),
         }
     }
 
     pub(crate) fn txn(&self, response: &pb::TxnResponse) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::txn(*self, response)),
+            Format::Simple => print(simple::txn(*self, response)),
             _ => self.show(response, None, Some(fields::txn(*self, response))),
         }
     }
 
     pub(crate) fn watch(&self, response: &pb::WatchResponse) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::watch(*self, response)),
-            Format::Fields => put_text(&fields::watch(*self, response)),
-            Format::Json => put_text(&json::watch(response)),
+            Format::Simple => print(simple::watch(*self, response)),
+            Format::Fields => print(fields::watch(*self, response)),
+            Format::Json => print(json::watch(response)),
             Format::Protobuf => {
                 // etcdctl prints only these fields.
                 let response = pb::WatchResponse {
@@ -69,7 +67,7 @@ impl Printer {
                     events: response.events.clone(),
                     ..Default::default()
                 };
-                put_bytes(&response.encode_to_vec())
+                print(response.encode_to_vec())
             }
             Format::Table => Err(unsupported("table")),
         }
@@ -101,7 +99,7 @@ impl Printer {
         keys: bool,
     ) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::time_to_live(response, keys)),
+            Format::Simple => print(simple::time_to_live(response, keys)),
             _ => self.show_texts(
                 &response.header,
                 String::new(),
@@ -118,9 +116,9 @@ impl Printer {
 
     pub(crate) fn member_list(&self, response: &pb::MemberListResponse) -> Result<(), Failure> {
         match self.format {
-            Format::Table => put_text(&table::members(response).ruled()),
+            Format::Table => print(table::members(response).ruled()),
             Format::Json if self.hex => {
-                put_text(&json::hex_members(&response.header, None, &response.members))
+                print(json::hex_members(&response.header, None, &response.members))
             }
             _ => {
                 let simple = table::members(response).lines();
@@ -139,7 +137,7 @@ impl Printer {
         members: &[pb::Member],
     ) -> Result<(), Failure> {
         if self.format == Format::Json && self.hex {
-            return put_text(&json::hex_members(&response.header(), member, members));
+            return print(json::hex_members(&response.header(), member, members));
         }
         self.show(response, Some(simple), None)
     }
@@ -150,30 +148,30 @@ impl Printer {
 
     pub(crate) fn health(&self, endpoints: &[Health]) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_text(&simple::health(endpoints)),
-            Format::Fields => put_text(&fields::health(endpoints)),
-            Format::Json => put_text(&json::health(endpoints)),
-            Format::Table => put_text(&table::health(endpoints).ruled()),
+            Format::Simple => print(simple::health(endpoints)),
+            Format::Fields => print(fields::health(endpoints)),
+            Format::Json => print(json::health(endpoints)),
+            Format::Table => print(table::health(endpoints).ruled()),
             Format::Protobuf => Err(unsupported("protobuf")),
         }
     }
 
     pub(crate) fn statuses(&self, endpoints: &[EndpointStatus]) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_text(&table::statuses(endpoints).lines()),
-            Format::Fields => put_text(&fields::statuses(*self, endpoints)),
-            Format::Json => put_text(&json::statuses(endpoints)),
-            Format::Table => put_text(&table::statuses(endpoints).ruled()),
+            Format::Simple => print(table::statuses(endpoints).lines()),
+            Format::Fields => print(fields::statuses(*self, endpoints)),
+            Format::Json => print(json::statuses(endpoints)),
+            Format::Table => print(table::statuses(endpoints).ruled()),
             Format::Protobuf => Err(unsupported("protobuf")),
         }
     }
 
     pub(crate) fn hashes(&self, endpoints: &[EndpointHash]) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_text(&table::hashes(endpoints).lines()),
-            Format::Fields => put_text(&fields::hashes(*self, endpoints)),
-            Format::Json => put_text(&json::hashes(endpoints)),
-            Format::Table => put_text(&table::hashes(endpoints).ruled()),
+            Format::Simple => print(table::hashes(endpoints).lines()),
+            Format::Fields => print(fields::hashes(*self, endpoints)),
+            Format::Json => print(json::hashes(endpoints)),
+            Format::Table => print(table::hashes(endpoints).ruled()),
             Format::Protobuf => Err(unsupported("protobuf")),
         }
     }
@@ -189,7 +187,7 @@ impl Printer {
         response: &pb::AuthRoleGetResponse,
     ) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_bytes(&simple::role(name, response)),
+            Format::Simple => print(simple::role(name, response)),
             _ => self.show(response, None, Some(fields::role(*self, response))),
         }
     }
@@ -207,10 +205,10 @@ impl Printer {
         fields: Shown,
     ) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_text(&simple.ok_or_else(|| unsupported("simple"))?),
-            Format::Fields => put_text(&fields.ok_or_else(|| unsupported("fields"))?),
-            Format::Json => put_text(&(json::message(response) + "\n")),
-            Format::Protobuf => put_bytes(&response.encode_to_vec()),
+            Format::Simple => print(simple.ok_or_else(|| unsupported("simple"))?),
+            Format::Fields => print(fields.ok_or_else(|| unsupported("fields"))?),
+            Format::Json => print(json::message(response) + "\n"),
+            Format::Protobuf => print(response.encode_to_vec()),
             Format::Table => Err(unsupported("table")),
         }
     }
@@ -224,10 +222,10 @@ impl Printer {
         json: &str,
     ) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => put_text(&simple),
-            Format::Fields => put_text(&fields),
-            Format::Json => put_text(json),
-            Format::Protobuf => put_bytes(&header.unwrap_or_default().encode_to_vec()),
+            Format::Simple => print(simple),
+            Format::Fields => print(fields),
+            Format::Json => print(json),
+            Format::Protobuf => print(header.unwrap_or_default().encode_to_vec()),
             Format::Table => Err(unsupported("table")),
         }
     }
@@ -235,19 +233,4 @@ impl Printer {
 
 fn unsupported(format: &str) -> Failure {
     Failure::bad_feature(format!("{format} not supported as output format"))
-}
-
-pub(crate) fn put_text(text: &str) -> Result<(), Failure> {
-    put_bytes(text.as_bytes())
-}
-
-/// Writes to standard output at once, as the command may continue.
-pub(crate) fn put_bytes(bytes: &[u8]) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
-    let written = out.write_all(bytes).and_then(|()| out.flush());
-    match written {
-        // The reader has closed the pipe, as `head` does.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::silent(1)),
-        other => Ok(other?),
-    }
 }

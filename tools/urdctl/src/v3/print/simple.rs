@@ -2,7 +2,7 @@
 
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
-use urd_proto::mvccpb::{Event, KeyValue, event::EventType};
+use urd_proto::mvccpb::KeyValue;
 use urd_tools::keys::prefix_end;
 
 use super::endpoints::Health;
@@ -45,18 +45,11 @@ pub(super) fn txn(printer: Printer, answer: &pb::TxnResponse) -> Vec<u8> {
 pub(super) fn watch(printer: Printer, answer: &pb::WatchResponse) -> Vec<u8> {
     let mut out = Vec::new();
     for event in &answer.events {
-        out.extend(format!("{}\n", event_type(event)).into_bytes());
+        out.extend(format!("{}\n", event.r#type().as_str_name()).into_bytes());
         pairs(printer, event.prev_kv.as_slice(), &mut out);
         pairs(printer, &[event.kv.clone().unwrap_or_default()], &mut out);
     }
     out
-}
-
-pub(crate) fn event_type(event: &Event) -> &'static str {
-    match event.r#type() {
-        EventType::Put => "PUT",
-        EventType::Delete => "DELETE",
-    }
 }
 
 fn pairs(printer: Printer, pairs: &[KeyValue], out: &mut Vec<u8>) {

@@ -19,8 +19,9 @@ use super::global::Global;
 use super::history::quote;
 use super::kv::Span;
 use super::methods::TXN;
-use super::print::{Format, Printer, put_text};
+use super::print::{Format, Printer};
 use crate::failure::Failure;
+use crate::output::print;
 
 /// Bounds of a transaction, within a server's default limits.
 const CHANGES_MAX: usize = 128;
@@ -61,7 +62,7 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     let Plan { changes, ended } =
         plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
     for change in &changes {
-        put_text(&format!("{}\n", change.describe(&quote(printer, change.key()))))?;
+        print(format!("{}\n", change.describe(&quote(printer, change.key()))))?;
     }
     for key in &ended {
         let key = quote(printer, key);
@@ -73,7 +74,7 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     let mut writer = Writer { client, printer, reverted: 0 };
     let written = writer.write(&changes).await;
     let (reverted, all) = (writer.reverted, changes.len() + ended.len());
-    put_text(&format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
+    print(format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
     written.map_err(|failure| failure.context("repeat the command for the other keys"))?;
     if reverted < all { Err(Failure::silent(1)) } else { Ok(()) }
 }
