@@ -22,8 +22,6 @@ use urd_tools::runtime::Timer;
 
 /// Pause after a failed attempt. Short compared with an election.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
-/// Timeout of an attempt at one member: a stopped process accepts connections and never responds.
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection with open calls that receives nothing for this time has failed. etcd itself ends a request after 7 s,
 /// with a more precise error.
@@ -135,8 +133,7 @@ impl Failover {
             false => self.place_after(dial),
         };
         let (_, dial) = &self.plan.places[place];
-        let brief = Dial { timeout: dial.timeout.min(CONNECT_TIMEOUT_MAX), ..dial.clone() };
-        let (transport, connection) = brief.connect().await.map_err(|error| error.to_string())?;
+        let (transport, connection) = dial.connect_briefly().await.map_err(|error| error.to_string())?;
         Ok((dial.clone(), transport, connection))
     }
 

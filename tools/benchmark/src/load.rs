@@ -22,6 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use urd_tools::grpc::channel::remember;
 use urd_tools::grpc::connection::{Connection, Finished, Keep};
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::status::{CallError, RETRIES_MAX};
@@ -507,10 +508,6 @@ impl Line {
     }
 
     fn sleep(&self, cx: &Context<'_>) {
-        let mut waker = self.waker.borrow_mut();
-        match &*waker {
-            Some(waker) if waker.will_wake(cx.waker()) => {}
-            _ => *waker = Some(cx.waker().clone()),
-        }
+        remember(&mut self.waker.borrow_mut(), cx);
     }
 }

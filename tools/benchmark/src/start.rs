@@ -76,12 +76,20 @@ pub(crate) async fn connect_all<T: 'static, F: Future<Output = Result<T, Transpo
             let (connect, dial) = (connect.clone(), plan.dial.clone());
             runtime::spawn_local(async move { connect(dial).await })
         };
-        let connecting: Vec<_> = chunk.iter().map(begin).collect();
-        for connection in connecting {
-            connected.push(connection.await.map_err(|error| error.to_string())?);
-        }
+        connected.extend(try_join(chunk.iter().map(begin)).await.map_err(|error| error.to_string())?);
     }
     Ok(connected)
+}
+
+/// Starts all tasks, then waits for each in turn. The first error cancels the rest.
+pub(crate) async fn try_join<T: 'static, E: 'static>(
+    tasks: impl IntoIterator<Item = runtime::Task<Result<T, E>>>,
+) -> Result<Vec<T>, E> {
+    let mut results = Vec::new();
+    for task in Vec::from_iter(tasks) {
+        results.push(task.await?);
+    }
+    Ok(results)
 }
 
 /// User and system time of all threads, with those of the kernel's ring workers.

@@ -84,11 +84,6 @@ impl Target {
             }
         }
     }
-
-    /// The `:authority` of requests.
-    pub fn authority(&self) -> &str {
-        self.server.authority()
-    }
 }
 
 /// `host:port` without the port, and without the brackets of an IPv6 address.

@@ -5,7 +5,6 @@
 
 use crate::failure::Failure;
 use crate::process::{Process, State};
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::Write;
@@ -156,8 +155,7 @@ impl Cluster {
 fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(LOCK_FILE);
     let file = File::create(&path).map_err(Failure::at(&path))?;
-    let locked = flock(&file, FlockOperation::LockExclusive);
-    locked.map_err(|errno| Failure::at(&path)(errno.into()))?;
+    file.lock().map_err(Failure::at(&path))?;
     Ok(file)
 }
 

@@ -46,14 +46,10 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
     let responses = ask::all(&cluster)?;
     let rows: Vec<Row> = cluster.settings.members.iter().zip(responses).map(row).collect();
     match args.write_out {
-        Format::Json => writeln!(out, "{}", serde_json::to_value(&rows).map_err(json_failure)?)?,
+        Format::Json => writeln!(out, "{}", serde_json::json!(rows))?,
         Format::Table => print_table(&rows, out)?,
     }
     Ok(())
-}
-
-fn json_failure(error: serde_json::Error) -> Failure {
-    Failure::Failed(error.to_string())
 }
 
 fn row((member, response): (&Member, Option<Answer>)) -> Row {

@@ -1,6 +1,5 @@
 //! `urdutl import`: creates a member of Urd from the data directory of an etcd member.
 
-use std::fmt::Write as _;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -118,22 +117,18 @@ fn flags_needed(own: Option<&Member>, report: &Report) -> String {
     if let Some(own) = own.filter(|own| !own.peer_urls.is_empty()) {
         let urls = own.peer_urls.join(",");
         let cluster = cluster_of_one(&own.name, &urls);
-        write!(
-            text,
+        text += &format!(
             ". For a cluster that begins with this member alone: --name={} --initial-cluster={cluster} \
              --initial-advertise-peer-urls={urls}",
             own.name
-        )
-        .expect("invariant: a String takes any text");
+        );
     }
     if members > 1 {
-        write!(
-            text,
+        text += &format!(
             ". Its log ends with entry {} of term {}: of all members, the one with the highest term, and then the highest \
              entry, has all acknowledged writes",
             last.index, last.term
-        )
-        .expect("invariant: a String takes any text");
+        );
     }
     text
 }

@@ -54,15 +54,9 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
             Ok(())
         };
         last = Some(version.key);
-        match written {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => ControlFlow::Break(error),
-        }
+        written.map_or_else(ControlFlow::Break, ControlFlow::Continue)
     });
-    match ended {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error.into()),
-    }
+    ended.break_value().map_or(Ok(()), |error| Err(error.into()))
 }
 
 fn write_version(version: &Version<'_>, out: &mut impl Write) -> io::Result<()> {

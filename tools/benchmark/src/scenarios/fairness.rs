@@ -9,7 +9,7 @@ use super::{Running, Scenario};
 use crate::args::{Consistency, Limits};
 use crate::arrivals::Arrival;
 use crate::generate::value;
-use crate::start::executor;
+use crate::start::{executor, try_join};
 use bytes::Bytes;
 use clap::Args;
 use futures_lite::FutureExt;
@@ -132,10 +132,7 @@ impl Fairness {
                 Ok::<_, String>(())
             })
         };
-        for filling in (0..FILL_CLIENTS).map(fill).collect::<Vec<_>>() {
-            filling.await?;
-        }
-        Ok(())
+        try_join((0..FILL_CLIENTS).map(fill)).await.map(drop)
     }
 
     /// Connects the clients that list. They wait for [`Listers::begins`].

@@ -6,6 +6,7 @@
 use super::site::{Client, Method, Site, within};
 use super::{Running, Scenario};
 use crate::args::{Amount, Common};
+use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
 use prost::Message;
@@ -134,11 +135,7 @@ impl Scenario for LeaseKeepalive {
                 let (this, site, client) = (self.clone(), site.clone(), client.clone());
                 runtime::spawn_local(async move { this.grant(&site, &client).await })
             };
-            let granting: Vec<_> = site.clients().iter().map(grant).collect();
-            let mut keepers = Vec::new();
-            for granted in granting {
-                keepers.push(granted.await?);
-            }
+            let keepers = try_join(site.clients().iter().map(grant)).await?;
             site.begin()?;
             site.drive(async move |_: &Site, client: &Client, _| {
                 ("keepalive", keepers[client.nth].keep_alive().await)

@@ -9,6 +9,7 @@ use super::watching::{
 use super::{Running, Scenario};
 use crate::args::Limits;
 use crate::generate::{below, check_key_size, key, mixed, value};
+use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
 use std::collections::BTreeMap;
@@ -16,7 +17,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_tools::keys::prefix_end;
-use urd_tools::runtime;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {
@@ -108,42 +108,23 @@ impl Watch {
     }
 
     /// The watchers of stream `stream`.
-    fn watchers(&self, stream: u64) -> impl Iterator<Item = WatcherPlan> {
-        let per_stream = self.args.watch_per_stream;
-        (stream * per_stream..(stream + 1) * per_stream).map(|nth| {
-            let (key, target) = self.key(nth);
-            let (key, range_end) = match self.args.prefix {
+    fn watchers(self: &Arc<Self>, stream: u64) -> impl Iterator<Item = WatcherPlan> + use<> {
+        let (this, per_stream) = (self.clone(), self.args.watch_per_stream);
+        (stream * per_stream..(stream + 1) * per_stream).map(move |nth| {
+            let (key, target) = this.key(nth);
+            let (key, range_end) = match this.args.prefix {
                 true => (Self::PREFIX.into(), prefix_end(Self::PREFIX.as_bytes())),
                 false => (key, Bytes::new()),
             };
             let request = WatchCreateRequest {
                 key,
                 range_end,
-                prev_kv: self.args.prevkv,
-                progress_notify: self.args.progress_notify,
+                prev_kv: this.args.prevkv,
+                progress_notify: this.args.progress_notify,
                 ..WatchCreateRequest::default()
             };
             WatcherPlan { request, target }
         })
-    }
-
-    /// Opens the streams of one thread and creates their watchers.
-    async fn watch(self: &Arc<Self>, site: &Rc<Site>) -> Result<Vec<Feed>, String> {
-        let create = |(nth, stream): (usize, u64)| {
-            let (this, site) = (self.clone(), site.clone());
-            runtime::spawn_local(async move {
-                let feed = Feed::open(&site, nth);
-                let timeout = this.args.watching.event_timeout;
-                feed.create(&site, &this.writes, this.watchers(stream), timeout).await?;
-                Ok::<_, String>(feed)
-            })
-        };
-        let creating: Vec<_> = site.share(self.args.streams).enumerate().map(create).collect();
-        let mut feeds = Vec::with_capacity(creating.len());
-        for created in creating {
-            feeds.push(created.await?);
-        }
-        Ok(feeds)
     }
 }
 
@@ -151,7 +132,9 @@ impl Scenario for Watch {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             self.writes.writer_comes();
-            let feeds = self.watch(&site).await?;
+            let streams = (self.args.streams, self.args.watching);
+            let plans = |stream| self.watchers(stream);
+            let feeds = try_join(Feed::open_all(&site, &self.writes, streams, plans)).await?;
             site.begin()?;
             self.memory.count(&site, self.args.streams * self.args.watch_per_stream);
             let following = Following::begin(&site, &self.writes, feeds);
@@ -176,9 +159,9 @@ mod tests {
     use crate::cli::WorkloadArgs;
     use std::collections::BTreeSet;
 
-    fn watch(line: &str) -> Result<Watch, String> {
+    fn watch(line: &str) -> Result<Arc<Watch>, String> {
         let WorkloadArgs::Watch(args) = parsed(line).workload else { panic!("{line}") };
-        Watch::new(&args, 1)
+        Watch::new(&args, 1).map(Arc::new)
     }
 
     fn different_keys(watch: &Watch) -> usize {

@@ -10,6 +10,7 @@ use super::watching::{CREATE, Feed, Following, Measure, WatcherPlan, WatchingArg
 use super::{Running, Scenario};
 use crate::args::Limits;
 use clap::Args;
+use std::iter::repeat_n;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -80,28 +81,17 @@ impl WatchGet {
         watchers / streams + u64::from(stream < watchers % streams)
     }
 
-    async fn watch(&self, site: &Site, nth: usize, stream: u64) -> Result<Feed, String> {
-        let feed = Feed::open(site, nth);
+    /// Creates this thread's watchers and waits until they have all events.
+    async fn catch_up(self: Arc<Self>, site: Rc<Site>) {
         let request = WatchCreateRequest {
             key: WATCHED_KEY.into(),
             start_revision: self.revision.load(Ordering::SeqCst),
             ..WatchCreateRequest::default()
         };
-        let plan = |_| WatcherPlan { request: request.clone(), target: 0 };
-        let plans = (0..self.watchers_of(stream)).map(plan);
-        feed.create(site, &self.writes, plans, self.args.watching.event_timeout).await?;
-        Ok(feed)
-    }
-
-    /// Creates this thread's watchers and waits until they have all events.
-    async fn catch_up(self: Arc<Self>, site: Rc<Site>) {
-        let watch = |(nth, stream): (usize, u64)| {
-            let (this, site) = (self.clone(), site.clone());
-            runtime::spawn_local(async move { this.watch(&site, nth, stream).await })
-        };
-        let creating: Vec<_> = site.share(self.args.streams).enumerate().map(watch).collect();
+        let plan = WatcherPlan { request, target: 0 };
+        let plans = |stream| repeat_n(plan.clone(), self.watchers_of(stream) as usize);
         let mut feeds = Vec::new();
-        for created in creating {
+        for created in Feed::open_all(&site, &self.writes, (self.args.streams, self.args.watching), plans) {
             match created.await {
                 Ok(feed) => feeds.push(feed),
                 Err(error) => site.failed(CREATE, error),

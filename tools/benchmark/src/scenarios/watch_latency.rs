@@ -12,14 +12,16 @@ use super::watching::{
 use super::{Running, Scenario};
 use crate::args::Limits;
 use crate::generate::value;
+use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
+use std::iter::repeat_n;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_tools::grpc::channel::Channel;
-use urd_tools::runtime::{self, Timer};
+use urd_tools::runtime::Timer;
 
 const PUT: &str = "put";
 /// From when a put was due until all watchers have its event.
@@ -78,34 +80,10 @@ impl WatchLatency {
         Ok(WatchLatency { args: args.clone(), key, value, writes, memory })
     }
 
-    fn watchers(&self) -> impl Iterator<Item = WatcherPlan> {
-        (0..self.args.watchers_per_stream).map(|_| {
-            let request = WatchCreateRequest {
-                key: self.key.clone(),
-                prev_kv: self.args.prevkv,
-                ..WatchCreateRequest::default()
-            };
-            WatcherPlan { request, target: 0 }
-        })
-    }
-
-    /// Opens the streams of one thread and creates their watchers.
-    async fn watch(self: &Arc<Self>, site: &Rc<Site>) -> Result<Vec<Feed>, String> {
-        let create = |(nth, _)| {
-            let (this, site) = (self.clone(), site.clone());
-            runtime::spawn_local(async move {
-                let feed = Feed::open(&site, nth);
-                let timeout = this.args.watching.event_timeout;
-                feed.create(&site, &this.writes, this.watchers(), timeout).await?;
-                Ok::<_, String>(feed)
-            })
-        };
-        let creating: Vec<_> = site.share(self.args.streams).enumerate().map(create).collect();
-        let mut feeds = Vec::with_capacity(creating.len());
-        for created in creating {
-            feeds.push(created.await?);
-        }
-        Ok(feeds)
+    fn watchers(&self) -> impl Iterator<Item = WatcherPlan> + use<> {
+        let (key, prev_kv) = (self.key.clone(), self.args.prevkv);
+        let request = WatchCreateRequest { key, prev_kv, ..WatchCreateRequest::default() };
+        repeat_n(WatcherPlan { request, target: 0 }, self.args.watchers_per_stream as usize)
     }
 
     /// Puts on schedule, each after all events of the previous one.
@@ -143,7 +121,9 @@ impl Scenario for WatchLatency {
             if puts.is_some() {
                 self.writes.writer_comes();
             }
-            let feeds = self.watch(&site).await?;
+            let plans = |_| self.watchers();
+            let streams = (self.args.streams, self.args.watching);
+            let feeds = try_join(Feed::open_all(&site, &self.writes, streams, plans)).await?;
             site.begin()?;
             self.memory.count(&site, self.args.streams * self.args.watchers_per_stream);
             let following = Following::begin(&site, &self.writes, feeds);

@@ -173,6 +173,7 @@ pub(super) fn value_due(due_ns: u64, letters: &Bytes) -> Bytes {
 }
 
 /// A watcher to create: its request and its target.
+#[derive(Clone)]
 pub(super) struct WatcherPlan {
     pub(super) request: WatchCreateRequest,
     pub(super) target: usize,
@@ -193,14 +194,26 @@ struct Watcher {
 }
 
 impl Feed {
-    /// Opens stream number `nth` of the thread.
-    pub(super) fn open(site: &Site, nth: usize) -> Feed {
-        let stream = site.channel(nth).open(Method::Watch.path());
-        Feed { stream, watchers: RefCell::default() }
+    /// Opens this thread's part of `streams` streams. A task for each creates the watchers that `plans` returns for its number.
+    pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
+        site: &Rc<Site>,
+        writes: &Arc<Writes>,
+        (streams, args): (u64, WatchingArgs),
+        plans: impl Fn(u64) -> P,
+    ) -> Vec<runtime::Task<Result<Feed, String>>> {
+        let open = |(nth, stream): (usize, u64)| {
+            let (site, writes, plans) = (site.clone(), writes.clone(), plans(stream));
+            runtime::spawn_local(async move {
+                let stream = site.channel(nth).open(Method::Watch.path());
+                let feed = Feed { stream, watchers: RefCell::default() };
+                feed.create(&site, &writes, plans, args.event_timeout).await.map(|()| feed)
+            })
+        };
+        site.share(streams).enumerate().map(open).collect()
     }
 
     /// Creates watchers, one after the other.
-    pub(super) async fn create(
+    async fn create(
         &self,
         site: &Site,
         writes: &Writes,

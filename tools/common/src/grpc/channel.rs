@@ -32,9 +32,6 @@ use super::transport::{Transport, TransportError};
 const RECEIVES_PER_TURN: usize = 16;
 /// Pause after a failed attempt to connect to one of several servers.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Timeout of an attempt to connect to one of several servers. A stopped process accepts connections and never
-/// responds.
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The end of a call.
 #[derive(Debug)]
@@ -471,9 +468,7 @@ impl Places {
         let deadline = Instant::now() + patience;
         loop {
             self.current.set((self.current.get() + 1) % self.dials.len());
-            let dial = &self.dials[self.current.get()];
-            let brief = Dial { timeout: dial.timeout.min(CONNECT_TIMEOUT_MAX), ..dial.clone() };
-            match brief.connect().await {
+            match self.dials[self.current.get()].connect_briefly().await {
                 Ok(connected) => return Ok(connected),
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => {
@@ -496,7 +491,9 @@ fn fail(calls: impl Iterator<Item = Rc<Call>>, reason: &str) {
     }
 }
 
-fn remember(slot: &mut Option<Waker>, cx: &Context<'_>) {
+/// Stores the waker of the current task, unless `slot` has it already.
+#[inline]
+pub fn remember(slot: &mut Option<Waker>, cx: &Context<'_>) {
     match slot {
         Some(waker) if waker.will_wake(cx.waker()) => {}
         _ => *slot = Some(cx.waker().clone()),

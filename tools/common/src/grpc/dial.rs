@@ -16,6 +16,8 @@ use crate::tls::Encryption;
 /// Pauses between attempts to connect again. They double from the first to the last.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Timeout of an attempt at one of several servers. A stopped process accepts connections and never responds.
+const BRIEF_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// A server to connect to, the calls to make there, and a timeout.
 #[derive(Clone, Debug)]
@@ -33,6 +35,7 @@ pub struct Dial {
 
 impl Dial {
     /// Without TLS and without a user.
+    #[cfg(test)]
     pub fn plain(address: Address, head: RequestHead, timeout: Duration) -> Dial {
         Dial { address, name: None, head, timeout, encryption: None, login: None }
     }
@@ -40,6 +43,11 @@ impl Dial {
     /// Connects and waits for the server's settings.
     pub async fn connect<T>(&self) -> Result<(Transport, Connection<T>), TransportError> {
         self.connect_within(self.timeout).await
+    }
+
+    /// Connects with a timeout that is short enough to try another server afterwards.
+    pub async fn connect_briefly<T>(&self) -> Result<(Transport, Connection<T>), TransportError> {
+        self.connect_within(self.timeout.min(BRIEF_TIMEOUT_MAX)).await
     }
 
     /// Connects again after a loss, until the timeout. After a connection that was not `used` there is a pause first:

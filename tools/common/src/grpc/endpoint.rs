@@ -57,7 +57,7 @@ impl Endpoint {
         let encryption = tls.encryption(&target, &target);
         let encryption = encryption.map_err(|error| EndpointError::Tls(text.into(), error))?;
         let authority = match &target.server {
-            ServerAddress::Unix(_) => target.authority().to_owned(),
+            ServerAddress::Unix(_) => target.server.authority().to_owned(),
             ServerAddress::Tcp(authority) => {
                 with_port(authority).ok_or_else(|| EndpointError::Malformed(text.into()))?
             }

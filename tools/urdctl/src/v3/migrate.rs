@@ -1,6 +1,5 @@
 //! `migrate status`, `finish`, `release` and `abort`: the migration of a cluster that was started with `--migrate-from`.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -168,18 +167,16 @@ fn outcome(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     let mut text = String::new();
     for urdpb::Check { name, passed, text: found } in &response.checks {
         let verdict = if *passed { "ok" } else { "FAILED" };
-        writeln!(text, "{verdict}: {name}: {found}").expect("write to a string");
+        text += &format!("{verdict}: {name}: {found}\n");
     }
     if response.raised_revision > 0 {
         return text + &outcome_without_source(response, is_dry_run);
     }
     if !is_dry_run {
-        writeln!(
-            text,
-            "Finished at revision {}. Nobody could write for {} ms. This cluster takes writes now, and etcd none",
+        text += &format!(
+            "Finished at revision {}. Nobody could write for {} ms. This cluster takes writes now, and etcd none\n",
             response.revision, response.pause_ms
-        )
-        .expect("write to a string");
+        );
     }
     if response.held_leases > 0 {
         let held = response.held_leases;

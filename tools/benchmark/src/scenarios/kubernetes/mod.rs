@@ -33,6 +33,7 @@ use super::watching::{EVENT, LOOK};
 use super::{Running, Scenario};
 use crate::arrivals::Arrival;
 use crate::generate::mixed;
+use crate::start::try_join;
 use bytes::Bytes;
 use cache::Cache;
 use objects::{Object, Objects};
@@ -318,10 +319,7 @@ impl Scenario for Kubernetes {
                 lease: Cell::new(None),
             });
             let fill = |client: &Client| runtime::spawn_local(part.clone().fill(client.clone()));
-            let filling: Vec<_> = site.clients().iter().map(fill).collect();
-            for filled in filling {
-                filled.await?;
-            }
+            try_join(site.clients().iter().map(fill)).await?;
             let mut caches = Vec::new();
             for nth in site.share(self.args.watchers) {
                 caches.push(Cache::open(&self, &site, nth).await?);
