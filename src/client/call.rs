@@ -97,7 +97,10 @@ impl<T> Link<T> {
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<Streaming<A>, Status> {
         let (mut grpc, path) = (self.ready().await?, PathAndQuery::from_static(path));
-        Ok(grpc.streaming(metadata.request(requests), path, ProstCodec::default()).await?.into_inner())
+        Ok(grpc
+            .streaming(metadata.request(requests), path, ProstCodec::default())
+            .await?
+            .into_inner())
     }
 
     /// Requests the status of the member.
@@ -106,7 +109,10 @@ impl<T> Link<T> {
     }
 
     /// Requests a token. `None` if authentication is not enabled.
-    pub async fn authenticate(&self, login: pb::AuthenticateRequest) -> Result<Option<Bytes>, Status> {
+    pub async fn authenticate(
+        &self,
+        login: pb::AuthenticateRequest,
+    ) -> Result<Option<Bytes>, Status> {
         match self.unary(AUTHENTICATE, &Metadata::default(), login).await {
             Ok(pb::AuthenticateResponse { token, .. }) => Ok(Some(token.into())),
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(None),

@@ -130,7 +130,9 @@ impl Connector {
     /// Tries the addresses of the host in turn, each for `time`.
     pub(super) async fn open_socket(&self, time: Duration) -> io::Result<Socket> {
         let mut authority = match &self.server {
-            ServerAddress::Unix(path) => return Ok(Socket(Box::pin(UnixStream::connect(path).await?))),
+            ServerAddress::Unix(path) => {
+                return Ok(Socket(Box::pin(UnixStream::connect(path).await?)));
+            }
             ServerAddress::Tcp(authority) => authority.clone(),
         };
         if authority.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
@@ -139,7 +141,9 @@ impl Connector {
         let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in lookup_host(authority).await? {
             failed = match timeout(time, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| Socket(Box::pin(stream))),
+                Ok(Ok(stream)) => {
+                    return stream.set_nodelay(true).map(|()| Socket(Box::pin(stream)));
+                }
                 Ok(Err(error)) => error,
                 Err(_) => io::Error::new(io::ErrorKind::TimedOut, "connection timed out"),
             };

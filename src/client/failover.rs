@@ -43,7 +43,10 @@ pub trait Policy {
     fn targets(&self) -> Vec<Self::Target>;
 
     /// Connects to an endpoint and checks it, within the dial timeout.
-    async fn dial(&self, target: &Self::Target) -> Result<Link<Self::Target>, Unusable<Self::Error>>;
+    async fn dial(
+        &self,
+        target: &Self::Target,
+    ) -> Result<Link<Self::Target>, Unusable<Self::Error>>;
 
     /// Runs before `link` becomes the current connection. `skipped` has the endpoints that have failed before it, with the
     /// reasons. It is empty after the first round over the endpoints.
@@ -60,7 +63,10 @@ pub trait Policy {
     fn has_password(&self) -> bool;
 
     /// Requests a token, within a timeout. `None` without a user, or if authentication is not enabled.
-    async fn log_in(&self, link: &Link<Self::Target>) -> Result<Option<Bytes>, Unusable<Self::Error>>;
+    async fn log_in(
+        &self,
+        link: &Link<Self::Target>,
+    ) -> Result<Option<Bytes>, Unusable<Self::Error>>;
 
     /// The cause of a failed call, for messages.
     fn reason(&self, link: &Link<Self::Target>, status: &Status) -> String;
@@ -74,7 +80,12 @@ pub trait Policy {
     fn report_leaving(&self, _link: &Link<Self::Target>, _reason: &str) {}
 
     /// Runs each time that a connection breaks during a read. `breaks` counts these times, and an error ends the call.
-    fn check_repeat(&self, _link: &Link<Self::Target>, _reason: &str, _breaks: usize) -> Result<(), Self::Error> {
+    fn check_repeat(
+        &self,
+        _link: &Link<Self::Target>,
+        _reason: &str,
+        _breaks: usize,
+    ) -> Result<(), Self::Error> {
         Ok(())
     }
 }
@@ -94,7 +105,7 @@ pub enum Failed<P: Policy> {
     /// The server has responded with this error.
     Refused(Status),
     /// The request may have been carried out.
-    TimedOut(Link<P::Target>),
+    TimedOut(Box<Link<P::Target>>),
     /// The connection broke for this reason during a write, which may have been carried out.
     Broken(P::Target, String),
 }
@@ -115,7 +126,9 @@ impl Timeout {
             Timeout::Deadline(deadline) => within(deadline, attempt).await,
             Timeout::Each { response: None, .. } => Some(attempt.await),
             Timeout::Each { response: Some(time), .. } if time < TIMEOUT_MIN => None,
-            Timeout::Each { response: Some(time), .. } => tokio::time::timeout(time, attempt).await.ok(),
+            Timeout::Each { response: Some(time), .. } => {
+                tokio::time::timeout(time, attempt).await.ok()
+            }
         }
     }
 }
@@ -171,7 +184,7 @@ impl<P: Policy> Failover<P> {
             let status = match called {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(status)) => status,
-                None => return Err(Failed::TimedOut(link)),
+                None => return Err(Failed::TimedOut(Box::new(link))),
             };
             if needs_login(status.message(), self.policy.has_password()) && logins < LOGINS_MAX {
                 logins += 1;
@@ -206,7 +219,9 @@ impl<P: Policy> Failover<P> {
             return Ok(link.clone());
         }
         let connected = match timeout {
-            Timeout::Deadline(deadline) => within(deadline, self.connect(Duration::MAX)).await.flatten(),
+            Timeout::Deadline(deadline) => {
+                within(deadline, self.connect(Duration::MAX)).await.flatten()
+            }
             Timeout::Each { connect, .. } => self.connect(connect).await,
         };
         connected.unwrap_or_else(|| Err(self.policy.unreachable(&self.reasons.borrow())))

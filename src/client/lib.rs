@@ -67,8 +67,8 @@ use urd_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
 };
 
-use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 pub use self::call::Metadata;
+use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 use self::failover::Timeout;
 use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER, ServerPolicy};
 pub use self::link::{LEARNER, StartError};

@@ -173,7 +173,9 @@ impl ServerPolicy {
         let Some(login) = &self.login else { return Ok(None) };
         link.authenticate(login.clone()).await.map_err(|status| match status {
             _ if self.is_of_learner(&status) => unusable(LEARNER),
-            _ if is_broken(&status) || status.code() == Code::Unavailable => unusable(reason(&status)),
+            _ if is_broken(&status) || status.code() == Code::Unavailable => {
+                unusable(reason(&status))
+            }
             _ => Unusable::Refused(status),
         })
     }

@@ -133,7 +133,8 @@ impl Failover {
             false => self.place_after(dial),
         };
         let (_, dial) = &self.plan.places[place];
-        let (transport, connection) = dial.connect_briefly().await.map_err(|error| error.to_string())?;
+        let (transport, connection) =
+            dial.connect_briefly().await.map_err(|error| error.to_string())?;
         Ok((dial.clone(), transport, connection))
     }
 

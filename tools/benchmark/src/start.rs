@@ -76,7 +76,8 @@ pub(crate) async fn connect_all<T: 'static, F: Future<Output = Result<T, Transpo
             let (connect, dial) = (connect.clone(), plan.dial.clone());
             runtime::spawn_local(async move { connect(dial).await })
         };
-        connected.extend(try_join(chunk.iter().map(begin)).await.map_err(|error| error.to_string())?);
+        connected
+            .extend(try_join(chunk.iter().map(begin)).await.map_err(|error| error.to_string())?);
     }
     Ok(connected)
 }

@@ -133,7 +133,8 @@ mod tests {
         let timeouts = Timeouts { response: Duration::from_millis(20), ..DEFAULT };
         let (tls, request) = (ClientTls::none(HTTP_1), HttpRequest::new("PUT", "/"));
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let error = runtime.block_on(async { send(&address, &tls, request, timeouts) }).unwrap_err();
+        let error =
+            runtime.block_on(async { send(&address, &tls, request, timeouts) }).unwrap_err();
         assert!(matches!(error, Error::Broken(_)), "{error:?}");
         assert_eq!(error.to_string(), "timed out");
     }

@@ -91,7 +91,9 @@ impl WatchGet {
         let plan = WatcherPlan { request, target: 0 };
         let plans = |stream| repeat_n(plan.clone(), self.watchers_of(stream) as usize);
         let mut feeds = Vec::new();
-        for created in Feed::open_all(&site, &self.writes, (self.args.streams, self.args.watching), plans) {
+        for created in
+            Feed::open_all(&site, &self.writes, (self.args.streams, self.args.watching), plans)
+        {
             match created.await {
                 Ok(feed) => feeds.push(feed),
                 Err(error) => site.failed(CREATE, error),

@@ -9,8 +9,8 @@ use super::client::Client;
 use super::global::{Global, plain_error, wrong};
 use super::node::{Node, Response};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 const PREFIX: &str = "/v2/keys";
 

@@ -9,9 +9,9 @@ use urd_tools::http::{self, HttpRequest};
 use super::client::{Client, Member, expect, json as json_of, json_request};
 use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
 use crate::options::NoArguments;
+use crate::output::print;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -119,7 +119,8 @@ fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
 
 fn remove(global: &Global, id: &str) -> Result<(), Failure> {
     let client = Client::synced(global)?;
-    let members = client.members().map_err(plainly("Error while verifying ID against known members: "))?;
+    let members =
+        client.members().map_err(plainly("Error while verifying ID against known members: "))?;
     for member in members.iter().filter(|member| member.name == id) {
         eprintln!(
             "Found a member named {}; if this is correct, please use its ID, eg:\n\turdctl member remove {}\n",

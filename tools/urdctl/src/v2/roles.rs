@@ -9,8 +9,8 @@ use super::global::{Global, plain_error};
 use super::keys::canonical;
 use super::users::ask;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::options::{NoArguments, RoleName, one};
+use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {

@@ -7,8 +7,8 @@ use urd_tools::http::{HttpRequest, escape_path};
 use super::client::{Client, expect, json as json_of, json_request};
 use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::options::{NoArguments, one};
+use crate::output::print;
 use crate::prompt;
 
 #[derive(Debug, Subcommand)]

@@ -10,8 +10,8 @@ use super::global::{Global, wrong};
 use super::keys::{key_of, path_of};
 use super::node::Response;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 use crate::process::{self, Ended};
 
 #[derive(Debug, Args)]

@@ -13,8 +13,8 @@ use super::methods::{
 };
 use super::print::Named;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::options::NoArguments;
+use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {

@@ -10,8 +10,8 @@ use super::global::Global;
 use super::interrupts::Interrupts;
 use super::load::{After, Load, Outcome, clean_up, expect_empty, size_of};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {

@@ -141,7 +141,8 @@ impl Client {
     {
         self.check_size(request)?;
         let (policy, effect) = (&self.0.policy, method.effect);
-        let called = self.0.call(policy.timeout(timeout), method.path, effect == Effect::Read, request);
+        let called =
+            self.0.call(policy.timeout(timeout), method.path, effect == Effect::Read, request);
         called.await.inspect(|_| policy.answered.set(true)).map_err(|failed| match failed {
             Failed::Ended(failure) => failure,
             Failed::TimedOut(link) => no_answer(&link.target, timeout, effect),
@@ -228,7 +229,9 @@ impl CommandPolicy {
         let (name, password) = match &self.credentials {
             Credentials::None => return Ok(None),
             Credentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
-            Credentials::Password { user, password } => (user.clone(), password.reveal().to_owned()),
+            Credentials::Password { user, password } => {
+                (user.clone(), password.reveal().to_owned())
+            }
         };
         let asked = link.authenticate(pb::AuthenticateRequest { name, password });
         let timeout = Some(self.command_timeout);

@@ -7,8 +7,8 @@ use super::client::Client;
 use super::global::Global;
 use super::methods::COMPACT;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// Remove the history before a revision
 #[derive(Debug, Args)]

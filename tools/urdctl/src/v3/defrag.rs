@@ -10,8 +10,8 @@ use super::endpoint::endpoints;
 use super::global::Global;
 use super::methods::DEFRAGMENT;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// Give the space of a member's compacted data back to the file system
 ///
@@ -36,9 +36,9 @@ pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure
         let done = client.only(&endpoint)?.call(&DEFRAGMENT, &request).await;
         let took = go::GoDuration(begin.elapsed());
         match done {
-            Ok(_) => print(format!(
-                "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
-            ))?,
+            Ok(_) => {
+                print(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n"))?
+            }
             Err(failure) => {
                 has_failed = true;
                 eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})");

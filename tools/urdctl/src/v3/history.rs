@@ -15,8 +15,8 @@ use super::kv::Span;
 use super::print::{Format, Printer};
 use super::watching::{Watching, is_progress, why_canceled};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// A server reports progress only after it has sent all events, and ignores earlier requests. So the request is repeated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
@@ -104,7 +104,11 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-fn print_events(printer: Printer, response: &pb::WatchResponse, values: bool) -> Result<(), Failure> {
+fn print_events(
+    printer: Printer,
+    response: &pb::WatchResponse,
+    values: bool,
+) -> Result<(), Failure> {
     if printer.format != Format::Simple && !response.events.is_empty() {
         return printer.watch(response);
     }

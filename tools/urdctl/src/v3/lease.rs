@@ -11,9 +11,9 @@ use super::methods::{LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
 use super::print::Format;
 use super::session::renew;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
 use crate::options::NoArguments;
+use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {

@@ -19,8 +19,8 @@ use super::client::Client;
 use super::global::Global;
 use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// A load, limited by time or number.
 #[derive(Debug, Clone)]

@@ -18,8 +18,8 @@ use super::global::{Global, credentials, file};
 use super::methods::{PUT, RANGE, TXN};
 use super::watching::Watching;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// Keys per request.
 const PAGE_KEYS: i64 = 1000;

@@ -9,8 +9,8 @@ use super::kv::is_serializable;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE};
 use super::print::Format;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {

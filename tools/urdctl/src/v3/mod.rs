@@ -53,8 +53,8 @@ use urd_base::command_line::{commands_first, is_called};
 use urd_base::version::ETCD_VERSION;
 
 use crate::failure::Failure;
-use crate::output::print;
 use crate::options;
+use crate::output::print;
 
 /// A command-line client for etcd's v3 API, with etcdctl's commands and output.
 ///

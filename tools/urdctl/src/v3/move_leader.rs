@@ -8,8 +8,8 @@ use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
 use super::print::Format;
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// Transfer the leadership to another member. --endpoints must include the leader
 #[derive(Debug, Args)]

@@ -11,8 +11,8 @@ use super::endpoint::endpoints;
 use super::global::Global;
 use super::methods::{SCRUB, STATUS};
 use crate::failure::Failure;
-use crate::output::print;
 use crate::go;
+use crate::output::print;
 
 /// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
 #[derive(Debug, Args)]
@@ -40,9 +40,7 @@ pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure>
                 "{endpoint} has no damage: read {} bytes in {took}\n",
                 response.bytes
             ))?,
-            Ok(response) => {
-                print(format!("{endpoint} is damaged: {}\n", response.damage))?
-            }
+            Ok(response) => print(format!("{endpoint} is damaged: {}\n", response.damage))?,
             Err(failure) => eprintln!("cannot scrub {endpoint}: {failure}"),
         }
     }

@@ -73,7 +73,8 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
 /// Returns the version that the server reports.
 async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = Writer::create(part)?;
-    let mut stream = client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
+    let mut stream =
+        client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
     let (mut progress, mut version) = (Progress::new(), String::new());
     while let Some(chunk) =
         stream.message().await.map_err(|status| Failure::error(error_text(&status)))?

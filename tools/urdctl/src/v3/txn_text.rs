@@ -107,7 +107,8 @@ pub(crate) async fn operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     if words.len() < 2 {
         return Err(Failure::invalid_input(format!("invalid txn compare request: {text}")));
     }
-    let parsed: Line = options::parse(words).map_err(|_| Failure::invalid_input(format!("invalid txn request: {text}")))?;
+    let parsed: Line = options::parse(words)
+        .map_err(|_| Failure::invalid_input(format!("invalid txn request: {text}")))?;
     let request = match parsed.request {
         LineRequest::Get(args) => Request::RequestRange(args.request()?),
         LineRequest::Put(args) => Request::RequestPut(args.request()?),

@@ -12,8 +12,8 @@ use super::methods::{
     USER_REVOKE_ROLE,
 };
 use crate::failure::Failure;
-use crate::output::print;
 use crate::options::{NoArguments, one};
+use crate::output::print;
 use crate::{go, prompt};
 
 #[derive(Debug, Subcommand)]

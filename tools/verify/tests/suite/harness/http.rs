@@ -28,7 +28,8 @@ impl Answer {
 
 pub(crate) fn get(endpoint: &str, path: &str) -> std::io::Result<Answer> {
     let timeouts = Timeouts { connect: super::READY_TIMEOUT, response: super::READY_TIMEOUT };
-    let sent = http::send(endpoint, &ClientTls::none(HTTP_1), HttpRequest::new("GET", path), timeouts);
+    let sent =
+        http::send(endpoint, &ClientTls::none(HTTP_1), HttpRequest::new("GET", path), timeouts);
     let http::Answer { status, headers, body } = sent.map_err(std::io::Error::other)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value.as_bytes())));
@@ -126,15 +127,20 @@ impl Poll {
 /// A response without its body. The names of its headers are in lower case.
 fn read_head(reader: &mut impl BufRead) -> std::io::Result<Answer> {
     let status = read_line(reader)?;
-    let status = status.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
+    let status =
+        status.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
     let status = status.ok_or_else(|| std::io::Error::other("not an HTTP/1.1 response"))?;
     let mut headers = Vec::new();
     loop {
         let line = read_line(reader)?;
         match line.split_once(':') {
-            Some((name, value)) => headers.push((name.to_ascii_lowercase(), value.trim().to_owned())),
+            Some((name, value)) => {
+                headers.push((name.to_ascii_lowercase(), value.trim().to_owned()))
+            }
             None if line.is_empty() => return Ok(Answer { status, headers, body: String::new() }),
-            None => return Err(std::io::Error::other("a line of the response's head has no colon")),
+            None => {
+                return Err(std::io::Error::other("a line of the response's head has no colon"));
+            }
         }
     }
 }
