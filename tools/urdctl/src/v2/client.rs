@@ -88,11 +88,10 @@ impl Client {
     }
 
     pub(crate) fn members(&self) -> Result<Vec<Member>, Failure> {
-        let answer = self.send(&request("GET", "/v2/members"))?;
+        let answer = self.send(&HttpRequest::new("GET", "/v2/members"))?;
         expect(&answer, &[200])?;
         let members = json(&answer)?;
-        let members = members["members"].as_array().cloned().unwrap_or_default();
-        Ok(members.iter().map(Member::read).collect())
+        Ok(members["members"].as_array().into_iter().flatten().map(Member::read).collect())
     }
 
     /// Sends a request within the command's timeout.
@@ -118,9 +117,9 @@ impl Client {
             }
             let timeouts = Timeouts {
                 connect: if waits { self.timeout } else { self.timeout.min(left) },
-                response: if waits { None } else { Some(left) },
+                response: if waits { Duration::MAX } else { left },
             };
-            match http::send(endpoint, &self.tls, &request, timeouts) {
+            match http::send(endpoint, &self.tls, request.clone(), timeouts) {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
                 }
@@ -172,16 +171,12 @@ fn unavailable(reasons: &[String]) -> Failure {
     Failure::with_code(4, text.trim_end())
 }
 
-pub(crate) fn request(method: &'static str, path: &str) -> HttpRequest {
-    HttpRequest { method, path: path.to_owned(), ..Default::default() }
-}
-
 pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -> HttpRequest {
     HttpRequest {
         method,
         path: path.to_owned(),
         headers: vec![("Content-Type", "application/json".to_owned())],
-        body: document.to_string().into_bytes(),
+        body: document.to_string().into(),
     }
 }
 
@@ -196,14 +191,16 @@ pub(crate) fn json(answer: &Answer) -> Result<Value, Failure> {
 
 /// Fails with the server's error unless the status is one of `statuses`.
 pub(crate) fn expect(answer: &Answer, statuses: &[u16]) -> Result<(), Failure> {
-    if statuses.contains(&answer.status) {
-        return Ok(());
-    }
+    if statuses.contains(&answer.status) { Ok(()) } else { Err(refusal(answer)) }
+}
+
+/// The server's error that is not about keys.
+pub(crate) fn refusal(answer: &Answer) -> Failure {
     let message = serde_json::from_slice::<Value>(&answer.body)
         .ok()
         .and_then(|document| document["message"].as_str().map(str::to_owned));
     let text = message.unwrap_or_else(|| format!("unexpected status code {}", answer.status));
-    Err(Failure::with_code(4, text))
+    Failure::with_code(4, text)
 }
 
 /// A member in `/v2/members`.

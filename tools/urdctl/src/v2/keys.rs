@@ -7,9 +7,10 @@ use urd_tools::http::{HttpRequest, escape_path, form};
 
 use super::client::Client;
 use super::global::{Global, plain_error, wrong};
-use super::node::{Node, Response, print};
+use super::node::{Node, Response};
 use crate::failure::Failure;
 use crate::go;
+use crate::output::print;
 
 const PREFIX: &str = "/v2/keys";
 
@@ -166,11 +167,7 @@ fn read(
         ("recursive", recursive.to_string()),
         ("sorted", sorted.to_string()),
     ]);
-    let request = HttpRequest {
-        method: "GET",
-        path: format!("{}?{query}", path_of(key)),
-        ..Default::default()
-    };
+    let request = HttpRequest::new("GET", &format!("{}?{query}", path_of(key)));
     Response::read(&Client::synced(global)?.send(&request)?)
 }
 
@@ -270,7 +267,7 @@ fn write(
         method,
         path,
         headers: vec![("Content-Type", "application/x-www-form-urlencoded".to_owned())],
-        body: form(body).into_bytes(),
+        body: form(body).into(),
     };
     Response::read(&Client::synced(global)?.send(&request)?)
 }

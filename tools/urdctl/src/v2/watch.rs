@@ -8,9 +8,10 @@ use urd_tools::http::{HttpRequest, form};
 use super::client::Client;
 use super::global::{Global, wrong};
 use super::keys::{key_of, path_of};
-use super::node::{Response, print};
+use super::node::Response;
 use crate::failure::Failure;
 use crate::go;
+use crate::output::print;
 use crate::process::{self, Ended};
 
 #[derive(Debug, Args)]
@@ -70,11 +71,7 @@ impl Watcher {
                 ("wait", "true".to_owned()),
                 ("waitIndex", self.index.to_string()),
             ]);
-            let request = HttpRequest {
-                method: "GET",
-                path: format!("{}?{query}", self.path),
-                ..Default::default()
-            };
+            let request = HttpRequest::new("GET", &format!("{}?{query}", self.path));
             let answer = self.client.send_for(&request, true)?;
             // The server ends a long poll with an empty response.
             if answer.status == 200 && answer.body.trim_ascii().is_empty() {
@@ -97,7 +94,7 @@ pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
             continue;
         }
         if args.recursive {
-            print(&format!("[{}] {}\n", response.action, response.node.key))?;
+            print(format!("[{}] {}\n", response.action, response.node.key))?;
         }
         response.print(&global.output)?;
         if !args.forever {

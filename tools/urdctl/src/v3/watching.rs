@@ -20,7 +20,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 const REQUESTS_QUEUED_MAX: usize = 16;
 
 /// One watch.
-#[derive(Debug)]
 pub(crate) struct Watching {
     client: Rc<Client>,
     /// The request. Its revision is that of the next event.
@@ -84,6 +83,12 @@ impl Watching {
                 }
             }
         }
+    }
+
+    /// The next events or progress. The end of the watch is an error.
+    pub(crate) async fn next_events(&mut self) -> Result<pb::WatchResponse, Failure> {
+        let response = self.next().await?;
+        if response.canceled { Err(Failure::error(why_canceled(&response))) } else { Ok(response) }
     }
 
     async fn open(&mut self) -> Result<(), Failure> {
