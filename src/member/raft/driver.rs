@@ -2,6 +2,7 @@
 
 mod applying;
 mod checkpoints;
+mod clock;
 mod elections;
 mod incoming;
 mod membership;
@@ -30,6 +31,7 @@ use urd_store::{Store, View};
 
 use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
+use self::clock::Clock;
 use self::elections::ElectionTimeout;
 use self::membership::Removal;
 use self::node::Node;
@@ -66,13 +68,6 @@ pub struct Driver<D: Disk, P, R> {
     /// The leader at the last [`Driver::advance`]; 0 for none.
     last_leader: u64,
     clock: Clock,
-}
-
-/// Time and timeouts in ticks.
-struct Clock {
-    now: u64,
-    request_timeout: u64,
-    read_timeout: u64,
 }
 
 /// Adds the log's entries after the store to the window, and applies the committed ones. Returns their bytes.
@@ -145,11 +140,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let config = options.raft_config(store.applied().0);
         let node = Node(RawNode::new(&config, window, &logging::logger())?);
         let queue = ApplyQueue::new((node.raft.raft_log.last_term(), last));
-        let clock = Clock {
-            now: 0,
-            request_timeout: options.request_ticks,
-            read_timeout: options.election_ticks as u64,
-        };
         let mut driver = Self {
             node,
             log,
@@ -165,7 +155,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             removal,
             election_timeout: ElectionTimeout::new(options),
             last_leader: 0,
-            clock,
+            clock: Clock::new(options),
         };
         driver.election_timeout.apply(&mut driver.node.raft, false);
         Ok(driver)

@@ -3,7 +3,7 @@
 //! | rule | reason |
 //! |---|---|
 //! | modules import in one direction ([`DIRECTIONS`]) | a part can be understood, tested and simulated without those above it |
-//! | no circles between the files of the root crate ([`circles`]) | the files can be read in an order |
+//! | no circles between the files of a crate ([`circles`]) | the files can be read in an order |
 //! | `engine`, `store` and `tree` name no clock, socket, randomness or hash map ([`FORBIDDEN_IN_THE_STATE_MACHINE`]) | all members must have the same data |
 //! | glommio only in `runtime` and the log's disk ([`GLOMMIO_FILES`]) | everything else also runs on epoll |
 //! | `unsafe` only in [`UNSAFE_FILES`] | these files can be reviewed again |
@@ -384,10 +384,10 @@ fn imports_point_down(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The names of a path, such as `["crate", "net", "serve"]`.
+/// The names of a path, such as `["crate", "net", "serve"]`. A module's own path begins with the directory of its crate.
 type Names<'a> = Vec<&'a str>;
 
-/// A file of the root crate.
+/// What a file imports and needs.
 #[derive(Default)]
 struct Module<'a> {
     /// The paths of its `use` declarations, by the names that they declare.
@@ -399,25 +399,31 @@ struct Module<'a> {
 impl<'a> Module<'a> {
     fn parse(code: &'a str) -> Self {
         let (mut module, mut rest) = (Self::default(), code);
-        let (mut before, mut extended) = ("", Vec::new());
+        let mut before = "";
         while let Some(at) = rest.find(is_of_word) {
             let is_public = rest[..at].contains(')') || before == "pub";
             rest = &rest[at..];
             let paths = take_paths(&mut rest, Vec::new());
             let word = paths.first().map_or("", |(name, _)| *name);
-            match before {
-                "use" | "pub use" => module.imports.extend(paths.iter().cloned()),
-                "impl" if rest.starts_with(" {") => extended.push(word),
-                _ => {}
+            if ["use", "pub use"].contains(&before) {
+                module.imports.extend(paths.iter().cloned());
             }
             if before != "pub use" {
                 module.needs.extend(paths.into_iter().map(|(_, path)| path));
             }
             before = if word == "use" && is_public { "pub use" } else { word };
         }
+        let extended: Vec<&str> = code.split("\nimpl").skip(1).filter_map(extended_type).collect();
         module.needs.retain(|path| path.last().is_some_and(|name| !extended.contains(name)));
         module
     }
+}
+
+/// The type to which a block adds methods, from the text after its `impl`. `None` if it implements a trait.
+fn extended_type(block: &str) -> Option<&str> {
+    let header = block.split_once('{')?.0;
+    let named = if header.starts_with('<') { header.split_once("> ")?.1 } else { header };
+    (!header.contains(" for ")).then(|| split_word(named.trim_start()).0)
 }
 
 /// Takes a path or a group of paths from `rest`. Returns each path with its last name or its alias.
@@ -461,7 +467,7 @@ fn definer<'a>(
     for (number, name) in path.iter().enumerate() {
         let child = [&at[..], &[*name]].concat();
         match (*name, modules.get(&at)?.imports.get(name)) {
-            ("crate", _) => at.clear(),
+            ("crate", _) => at.truncate(1),
             ("super", _) => drop(at.pop()),
             ("self", _) => {}
             _ if modules.contains_key(&child) => at = child,
@@ -474,16 +480,22 @@ fn definer<'a>(
     None
 }
 
-/// Complaints about the files of the root crate that need each other.
+/// Complaints about the files of a crate that need each other.
 fn circles(sources: &[Source]) -> Vec<String> {
-    let mut modules = BTreeMap::from([(Vec::new(), Module::default())]);
+    let roots = sources.iter().filter_map(|source| {
+        source.path.strip_suffix("/lib.rs").or(source.path.strip_suffix("/main.rs"))
+    });
+    let roots: BTreeSet<&str> = roots.collect();
+    let mut modules = BTreeMap::new();
     for source in sources.iter().filter(|source| !source.is_test()) {
-        let Some(path) = source.path.strip_prefix("src/") else { continue };
-        let names: Names<'_> =
-            path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        if DIRECTIONS.iter().any(|(module, _)| *module == names[0]) {
-            modules.insert(names, Module::parse(source.product_code()));
-        }
+        // Crates are nested, and the innermost one is last.
+        let inner = |root| Some((root, source.path.strip_prefix(root)?.strip_prefix('/')?));
+        let Some((root, file)) = roots.iter().copied().rev().find_map(inner) else { continue };
+        let names = file.trim_end_matches(".rs").split('/');
+        let names = names.filter(|name| !["lib", "main", "mod"].contains(name));
+        let path: Names<'_> = [root].into_iter().chain(names).collect();
+        // The sources are sorted: beside a `lib.rs`, which comes first, `main.rs` is another crate.
+        modules.entry(path).or_insert_with(|| Module::parse(source.product_code()));
     }
     let mut needs = BTreeSet::new();
     for (from, module) in &modules {
@@ -851,14 +863,21 @@ fn wrong_directions_are_seen() {
 #[test]
 fn circles_are_seen() {
     let has_circle = |parent: &str, child: &str| {
-        let files = [("src/net/mod.rs", parent), ("src/net/a.rs", child)];
+        let files = [
+            ("a/lib.rs", ""),
+            ("a/b/lib.rs", ""),
+            ("a/b/net/mod.rs", parent),
+            ("a/b/net/a.rs", child),
+        ];
         !circles(&files.map(|(path, text)| Source::parse(path, text))).is_empty()
     };
     assert!(has_circle("fn f() { a::g() }", "use super::{self, f};"));
     assert!(has_circle("use self::a::G;", "use crate::net; fn g() { net::f() }"));
     assert!(!has_circle("pub use self::a::G;", "use super::f;"));
     assert!(!has_circle("pub(crate) use self::a::G;", "use super::f;"));
-    assert!(!has_circle("use self::a::G;", "use super::F; impl F { }"));
+    assert!(!has_circle("use self::a::G;", "use super::F;\nimpl F { }"));
+    assert!(!has_circle("use self::a::G;", "use super::F;\nimpl<T: U> F<T> { }"));
+    assert!(has_circle("use self::a::G;", "use super::F;\nimpl<T: U> F<T> for G { }"));
 }
 
 #[test]

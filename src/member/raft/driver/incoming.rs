@@ -8,7 +8,8 @@ use urd_wal::disk::Disk;
 use super::super::fatal::{Fatal, InvalidEntry};
 use super::super::pending::UnknownOutcome;
 use super::super::replay;
-use super::{Clock, Driver};
+use super::Driver;
+use super::clock::Clock;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Advances all timeouts by a tick. Returns proposals whose outcome stays unknown, and reads that need another read

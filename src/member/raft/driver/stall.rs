@@ -18,11 +18,12 @@ use urd_base::ids::Index;
 use urd_wal::disk::Disk;
 use urd_wal::{Log, WriteNumber};
 
+use super::Driver;
+use super::clock::Clock;
 use super::node::Node;
 use super::proposals::ENTRY_HEAD_BYTES;
 use super::speeds::Speeds;
 use super::writes::LogWrites;
-use super::{Clock, Driver};
 
 /// Measurements of this member's disk and of its followers' disks.
 #[derive(Debug, Default)]
