@@ -129,6 +129,15 @@ impl Engine {
         self.set(key, None)
     }
 
+    /// Removes the records from `from` to before `end`.
+    pub fn remove_range(&mut self, from: &[u8], end: &[u8]) {
+        let keys: Vec<_> =
+            self.cursor_in(from, end.to_vec()).map(|(key, _)| key.to_vec()).collect();
+        for key in keys {
+            self.remove(&key);
+        }
+    }
+
     /// Inserts a record without a value that the tables do not have, or removes one that they have. It needs no look-up.
     pub fn flip(&mut self, key: &[u8], is_live: bool) {
         debug_assert_eq!(

@@ -72,7 +72,7 @@ impl Reader {
         entry.filter(|entry| entry.is_live).map(|entry| entry.payload)
     }
 
-    /// A cursor at the first record at or after `key`.
+    /// A cursor over the records from `key` on.
     pub fn cursor_at(&self, key: &[u8]) -> Cursor<'_> {
         Cursor::new(&self.tables, key, None)
     }
@@ -80,11 +80,6 @@ impl Reader {
     /// A cursor over the records from `key` to before `end`. It does not search the deleted records after `end`.
     pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Cursor<'_> {
         Cursor::new(&self.tables, key, Some(end))
-    }
-
-    /// The number of records.
-    pub fn records(&self) -> u64 {
-        self.tables.live
     }
 }
 
@@ -110,15 +105,10 @@ impl Reader {
     /// The changes that are kept, sorted by key from `from` on, the newest first. Unpublished changes may be missing.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (swept, mut folded_key) = (self.history.swept, None);
-        self.entries(from).filter(move |entry| {
+        merged(&self.keys, from).filter(move |entry| {
             entry.id.revision >= swept
                 || folded_key.replace(entry.key) != Some(entry.key) && entry.is_live
         })
-    }
-
-    /// All entries of all runs.
-    pub(crate) fn entries(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> + use<'_> {
-        merged(&self.keys, from)
     }
 
     /// The number of keys that are live now, from `from` on and before `to`.

@@ -159,10 +159,11 @@ fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
 
 /// Copies records from `key` on until the engine is full. Returns the key of the next one.
 fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
-    let mut cursor = data.cursor_at(key);
-    while cursor.valid() && !engine.is_full() {
-        engine.insert(cursor.key(), cursor.value());
-        cursor.next();
+    for (key, value) in data.cursor_at(key) {
+        if engine.is_full() {
+            return Some(key.to_vec());
+        }
+        engine.insert(key, value);
     }
-    cursor.valid().then(|| cursor.key().to_vec())
+    None
 }

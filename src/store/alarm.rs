@@ -27,13 +27,8 @@ pub(super) struct Raised {
 
 impl Raised {
     pub(super) fn read(reader: &Reader) -> Self {
-        let mut raised = Self::default();
-        for_each(reader, |alarm| match alarm.alarm() {
-            AlarmType::Nospace => raised.no_space = true,
-            AlarmType::Corrupt => raised.corrupt = true,
-            AlarmType::None => {}
-        });
-        raised
+        let is_raised = |kind| !list(reader, kind).is_empty();
+        Self { no_space: is_raised(AlarmType::Nospace), corrupt: is_raised(AlarmType::Corrupt) }
     }
 
     /// The error if an alarm forbids a request.
@@ -96,23 +91,9 @@ pub(super) fn apply(
 }
 
 fn list(reader: &Reader, wanted: AlarmType) -> Vec<AlarmMember> {
-    let mut alarms = Vec::new();
-    for_each(reader, |alarm| {
-        if wanted == AlarmType::None || wanted == alarm.alarm() {
-            alarms.push(alarm);
-        }
-    });
-    alarms
-}
-
-fn for_each(reader: &Reader, mut show: impl FnMut(AlarmMember)) {
-    let mut cursor = reader.cursor_at(&keys::alarm(0, 0));
-    while cursor.valid()
-        && let Some((alarm, member_id)) = keys::alarm_key(cursor.key())
-    {
-        show(AlarmMember { member_id, alarm });
-        cursor.next();
-    }
+    let keys = reader.cursor_at(&keys::alarm(0, 0)).map_while(|(key, _)| keys::alarm_key(key));
+    let alarms = keys.map(|(alarm, member_id)| AlarmMember { member_id, alarm });
+    alarms.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
 }
 
 impl View {

@@ -52,12 +52,10 @@ pub fn check(view: &View) -> Vec<Fault> {
 /// # Errors
 /// The first one that cannot be read.
 pub fn check_records(view: &View) -> Result<(), Fault> {
-    let mut cursor = view.snapshot().cursor_at(&[]);
-    while cursor.valid() {
-        if !is_readable(cursor.key(), cursor.value()) {
-            return Err(Fault::new(&unreadable(cursor.key())));
-        }
-        cursor.next();
+    if let Some((key, _)) =
+        view.snapshot().cursor_at(&[]).find(|(key, value)| !is_readable(key, value))
+    {
+        return Err(Fault::new(&unreadable(key)));
     }
     for change in view.snapshot().changes(Default::default()) {
         let (id, key) = (ChangeId::from(change.id), change.key.escape_ascii());
@@ -180,14 +178,8 @@ impl Check<'_> {
 
     /// Table `attached`: it has the right records, given their number and [`Check::attached`].
     fn attachments(&mut self) {
-        let mut place = Vec::new();
-        keys::attached(&mut place, LeaseId(i64::MIN), &[]);
-        let mut cursor = self.view.snapshot().cursor_at(&place);
-        let mut attached = 0;
-        while cursor.valid() && keys::attached_key(cursor.key()).is_some() {
-            attached += 1;
-            cursor.next();
-        }
+        let records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN);
+        let attached = records.map_while(|(key, _)| keys::attached_key(key)).count() as u64;
         if attached != self.leased {
             self.fault(format!("{attached} keys are attached, {} have a lease", self.leased));
         }

@@ -215,13 +215,12 @@ impl TreeHash {
             }
             has_budget
         };
-        if let Some(mut cursor) = next.take().map(|from| view.snapshot().cursor_at(&from)) {
-            while cursor.valid() {
-                if !add(&[cursor.key(), cursor.value()]) {
-                    *next = Some(cursor.key().to_vec());
+        if let Some(from) = next.take() {
+            for (key, value) in view.snapshot().cursor_at(&from) {
+                if !add(&[key, value]) {
+                    *next = Some(key.to_vec());
                     return None;
                 }
-                cursor.next();
             }
         }
         for change in view.snapshot().changes(*next_change) {

@@ -54,6 +54,9 @@ const V2_NUMBERS: u8 = 0x13;
 const LEASE_KEY_BYTES: usize = 1 + 8;
 
 pub(super) const META_KEY: &[u8] = &[META];
+pub(super) const LEASES_BEGIN: &[u8] = &[LEASE];
+pub(super) const ATTACHED_BEGIN: &[u8] = &[ATTACHED];
+pub(super) const ATTACHED_END: &[u8] = &[ATTACHED + 1];
 /// Around the tables `member` and `removed`.
 pub(super) const MEMBERS_BEGIN: &[u8] = &[MEMBER];
 pub(super) const MEMBERS_END: &[u8] = &[REMOVED + 1];
@@ -90,8 +93,8 @@ pub(super) fn member_key(key: &[u8]) -> Option<MemberId> {
     number(MEMBER, key).map(MemberId)
 }
 
-pub(super) fn removed(buffer: &mut Vec<u8>, id: MemberId) {
-    numbered(REMOVED, id.0)[..].clone_into(buffer);
+pub(super) fn removed(id: MemberId) -> [u8; 9] {
+    numbered(REMOVED, id.0)
 }
 
 /// `None` if the key is of another table.
@@ -184,7 +187,7 @@ pub(super) fn attached(buffer: &mut Vec<u8>, id: LeaseId, user_key: &[u8]) {
 /// The first key after those that are attached to a lease.
 pub(super) fn attached_end(id: LeaseId) -> Vec<u8> {
     id.0.checked_add(1)
-        .map_or(vec![ATTACHED + 1], |next| table_and_lease(ATTACHED, LeaseId(next)).to_vec())
+        .map_or(ATTACHED_END.to_vec(), |next| table_and_lease(ATTACHED, LeaseId(next)).to_vec())
 }
 
 /// `None` if the key is of another table.

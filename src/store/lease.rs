@@ -96,22 +96,16 @@ pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> bool {
     engine.remove(&keys::lease(id))
 }
 
-/// Calls `show` for the keys attached to a lease, from `from` on in key order, until it returns false.
-pub(super) fn walk_attached(
-    reader: &Reader,
+/// The keys that are attached to a lease, in ascending order from `from` on.
+pub(super) fn attached<'a>(
+    reader: &'a Reader,
     id: LeaseId,
     from: &[u8],
-    mut show: impl FnMut(&[u8]) -> bool,
-) {
+) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let mut place = Vec::new();
     keys::attached(&mut place, id, from);
-    let mut cursor = reader.cursor_in(&place, keys::attached_end(id));
-    while cursor.valid()
-        && let Some((_, user_key)) = keys::attached_key(cursor.key())
-        && show(user_key)
-    {
-        cursor.next();
-    }
+    let records = reader.cursor_in(&place, keys::attached_end(id));
+    records.map_while(|(key, _)| Some(keys::attached_key(key)?.1))
 }
 
 impl View {
@@ -126,17 +120,12 @@ impl View {
         leases_max: usize,
         mut show: impl FnMut(LeaseId, Lease),
     ) -> Option<LeaseId> {
-        let mut cursor = self.snapshot().cursor_at(&keys::lease(from));
-        let mut shown = 0;
-        while cursor.valid()
-            && let Some(id) = keys::lease_key(cursor.key())
-        {
+        for (shown, (key, value)) in self.snapshot().cursor_at(&keys::lease(from)).enumerate() {
+            let id = keys::lease_key(key)?;
             if shown == leases_max {
                 return Some(id);
             }
-            shown += 1;
-            show(id, Lease::read(cursor.value()));
-            cursor.next();
+            show(id, Lease::read(value));
         }
         None
     }
@@ -150,27 +139,20 @@ impl View {
         bytes_max: usize,
         mut show: impl FnMut(&[u8]),
     ) -> Option<Vec<u8>> {
-        let (mut next, mut bytes) = (None, 0);
-        walk_attached(self.snapshot(), id, from, |user_key| {
+        let mut bytes = 0;
+        for user_key in attached(self.snapshot(), id, from) {
             if bytes >= bytes_max {
-                next = Some(user_key.to_vec());
-                return false;
+                return Some(user_key.to_vec());
             }
             bytes += user_key.len() + ATTACHED_COST_BYTES;
             show(user_key);
-            true
-        });
-        next
+        }
+        None
     }
 
     /// Counts the keys attached to a lease, up to `max`.
     pub fn count_attached(&self, id: LeaseId, max: usize) -> usize {
-        let mut count = 0;
-        walk_attached(self.snapshot(), id, &[], |_| {
-            count += 1;
-            count < max
-        });
-        count
+        attached(self.snapshot(), id, &[]).take(max).count()
     }
 
     /// Whether a lease came from etcd in a migration, and may not expire yet.

@@ -39,16 +39,13 @@ impl Members {
     /// `None` if a record is invalid.
     pub(super) fn read(reader: &Reader) -> Option<Self> {
         let mut members = Vec::new();
-        let mut cursor = reader.cursor_at(&keys::member(MemberId(0)));
-        while cursor.valid()
-            && let Some(id) = keys::member_key(cursor.key())
-        {
-            let member = Member::decode(cursor.value()).ok()?;
+        for (key, value) in reader.cursor_at(&keys::member(MemberId(0))) {
+            let Some(id) = keys::member_key(key) else { break };
+            let member = Member::decode(value).ok()?;
             if member.id != id.0 {
                 return None;
             }
             members.push(member);
-            cursor.next();
         }
         let version = match reader.get(keys::VERSION_KEY) {
             Some(value) => Version(*value.first()?),
@@ -146,9 +143,7 @@ pub fn is_started(member: &Member) -> bool {
 }
 
 pub(super) fn is_removed(reader: &Reader, id: MemberId) -> bool {
-    let mut key = Vec::new();
-    keys::removed(&mut key, id);
-    reader.get(&key).is_some()
+    reader.get(&keys::removed(id)).is_some()
 }
 
 pub(super) fn write(engine: &mut Engine, member: &Member) {
@@ -157,9 +152,7 @@ pub(super) fn write(engine: &mut Engine, member: &Member) {
 
 pub(super) fn remove(engine: &mut Engine, id: MemberId) {
     engine.remove(&keys::member(id));
-    let mut key = Vec::new();
-    keys::removed(&mut key, id);
-    engine.insert(&key, b"");
+    engine.insert(&keys::removed(id), b"");
 }
 
 /// Reads the members of a store that may be damaged.

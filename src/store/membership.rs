@@ -191,15 +191,7 @@ impl Store {
     /// Replaces all members, with the removed ones, by those of a new cluster that begins with this store. Readers see them at
     /// once. All new members must understand what this release does.
     pub fn begin_cluster(&mut self, members: &[Member]) {
-        let mut before = Vec::new();
-        let mut cursor = self.engine.cursor_at(keys::MEMBERS_BEGIN);
-        while cursor.valid() && cursor.key() < keys::MEMBERS_END {
-            before.push(cursor.key().to_vec());
-            cursor.next();
-        }
-        for key in &before {
-            self.engine.remove(key);
-        }
+        self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END);
         self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0]);
         self.engine.remove(keys::DOWNGRADE_KEY);
         if self.state.v2 == Numbers::default() {
@@ -243,9 +235,7 @@ impl Store {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
             remove(&mut self.engine, MemberId(other.id));
         }
-        let mut key = Vec::new();
-        keys::removed(&mut key, MemberId(member.id));
-        self.engine.remove(&key);
+        self.engine.remove(&keys::removed(MemberId(member.id)));
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write(&mut self.engine, &member);
         self.read_members();

@@ -160,17 +160,14 @@ impl<'a> Writer<'a> {
     /// Deletes the keys attached to a lease, in key order.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<()> {
         self.delete_rounds(work, |engine, victims, work| {
-            let mut progress = Poll::Ready(());
-            lease::walk_attached(engine, id, &[], |user_key| {
+            for user_key in lease::attached(engine, id, &[]) {
                 if *work == 0 && !victims.is_empty() {
-                    progress = Poll::Pending;
-                    return false;
+                    return Poll::Pending;
                 }
                 let units = newest(engine, user_key).map(|live| victims.push(&live));
                 spend(work, units.expect("invariant: an attached key is live"));
-                true
-            });
-            progress
+            }
+            Poll::Ready(())
         })
     }
 

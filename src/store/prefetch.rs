@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::command::{Batch, Command};
-use super::lease::{Lease, walk_attached};
+use super::lease::{Lease, attached};
 use super::v2;
 use super::view::View;
 use super::walk::{Bounds, newest, walk_newest};
@@ -195,10 +195,12 @@ impl Prefetch<'_> {
 
     fn revocation(&mut self, id: LeaseId) {
         self.lease(id);
-        walk_attached(self.view.snapshot(), id, &[], |user_key| {
+        for user_key in attached(self.view.snapshot(), id, &[]) {
             self.newest(user_key, false);
-            self.budget > 0
-        });
+            if self.budget == 0 {
+                return;
+            }
+        }
     }
 
     /// Returns false if the budget was already spent.

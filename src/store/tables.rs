@@ -60,34 +60,24 @@ impl View {
         let mut cursor = self.snapshot().cursor_at(&table.place(from));
         let mut is_first_half = table == Table::Leases && lease_of(from).0 >= 0;
         loop {
-            let found = cursor.valid().then(|| table.key(cursor.key(), &mut key)).flatten();
-            if found.is_none() {
+            let found = cursor.next().filter(|(stored, _)| table.key(stored, &mut key).is_some());
+            let Some((_, value)) = found else {
                 // The engine has negative ids before all others, etcd after them.
                 if !std::mem::take(&mut is_first_half) {
                     return;
                 }
                 cursor.seek(&keys::lease(LeaseId(i64::MIN)));
                 continue;
-            }
+            };
             let is_end = table == Table::Leases && !is_first_half && lease_of(&key).0 >= 0;
-            if is_end || !show(&key, cursor.value()) {
+            if is_end || !show(&key, value) {
                 return;
             }
-            cursor.next();
         }
     }
 
     pub fn removed_members(&self) -> Vec<MemberId> {
-        let mut place = Vec::new();
-        keys::removed(&mut place, MemberId(0));
-        let mut cursor = self.snapshot().cursor_at(&place);
-        let mut removed = Vec::new();
-        while cursor.valid()
-            && let Some(id) = keys::removed_key(cursor.key())
-        {
-            removed.push(id);
-            cursor.next();
-        }
-        removed
+        let records = self.snapshot().cursor_at(&keys::removed(MemberId(0)));
+        records.map_while(|(key, _)| keys::removed_key(key)).collect()
     }
 }

@@ -173,10 +173,9 @@ impl View {
             build.add(&mut part, key, value, is_counted).expect(SORTED);
             if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
         };
-        let (mut tables, mut record) = (reader.cursor_at(&[]), Vec::new());
-        while tables.valid() && tables.key() < &[REV][..] {
-            add(tables.key(), tables.value(), false)?;
-            tables.next();
+        let (mut tables, mut record) = (reader.cursor_at(&[]).peekable(), Vec::new());
+        while let Some((key, value)) = tables.next_if(|(key, _)| *key < &[REV][..]) {
+            add(key, value, false)?;
         }
         // The index need not have the deletions at the compacted revision.
         let mut deleted = Vec::new();
@@ -198,10 +197,7 @@ impl View {
                     .then(|| kv_key(change.key, id)),
             );
         }
-        while tables.valid() {
-            add(tables.key(), tables.value(), false)?;
-            tables.next();
-        }
+        tables.try_for_each(|(key, value)| add(key, value, false))?;
         deleted.sort_unstable_by(|one, other| other.cmp(one));
         let mut last_key = None;
         for entry in reader.versions(&[]) {

@@ -144,40 +144,28 @@ impl<'a> Iterator for Keys<'a> {
     }
 }
 
-/// A position at a record of the tables.
+/// The keys and values of the tables' records, in ascending order.
 pub struct Cursor<'a> {
     keys: Keys<'a>,
     end: Option<Vec<u8>>,
-    entry: Option<Entry<'a>>,
 }
 
 impl<'a> Cursor<'a> {
     pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Self {
-        let mut cursor = Self { keys: Keys::from(index, from, ChangeId::MAX), end, entry: None };
-        cursor.next();
-        cursor
+        Self { keys: Keys::from(index, from, ChangeId::MAX), end }
     }
 
-    /// Moves to the first record at or after `key`.
+    /// Continues with the first record at or after `key`.
     pub fn seek(&mut self, key: &[u8]) {
         self.keys.seek(key);
-        self.next();
     }
+}
 
-    /// False after the last record.
-    pub fn valid(&self) -> bool {
-        self.entry.is_some()
-    }
+impl<'a> Iterator for Cursor<'a> {
+    type Item = (&'a [u8], &'a [u8]);
 
-    pub fn key(&self) -> &'a [u8] {
-        self.entry.expect("invariant: the cursor is valid").key
-    }
-
-    pub fn value(&self) -> &'a [u8] {
-        self.entry.expect("invariant: the cursor is valid").payload
-    }
-
-    pub fn next(&mut self) {
-        self.entry = self.keys.next_live(self.end.as_deref());
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.keys.next_live(self.end.as_deref()).map(|entry| (entry.key, entry.payload))
     }
 }

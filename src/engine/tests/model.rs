@@ -89,13 +89,12 @@ impl Model {
         for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
             self.compare_keys(reader, until, (&key(random, keys), &key(random, keys)));
         }
-        let (mut cursor, mut records) = (reader.cursor_at(&[]), BTreeMap::new());
-        while cursor.valid() {
-            assert_eq!(reader.get(cursor.key()), Some(cursor.value()));
-            records.insert(cursor.key().to_vec(), cursor.value().to_vec());
-            cursor.next();
+        let mut records = BTreeMap::new();
+        for (key, value) in reader.cursor_at(&[]) {
+            assert_eq!(reader.get(key), Some(value));
+            records.insert(key.to_vec(), value.to_vec());
         }
-        assert!(records == self.tables && reader.records() == records.len() as u64);
+        assert!(records == self.tables && reader.tables.live == records.len() as u64);
 
         let compacted = reader.compacted();
         assert!(compacted <= self.compacted);

@@ -25,7 +25,7 @@ use super::ranges::Operation;
 use super::request::Request;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
-use crate::lease::{Lease, walk_attached};
+use crate::lease::{Lease, attached};
 use crate::view::View;
 
 /// Checks a request against the state of `reader`, while authentication is enabled.
@@ -130,14 +130,9 @@ impl<'a> Permit<'a> {
         }
         let mut from = Some(Vec::new());
         while let Some(place) = from.take() {
-            let mut attached = None;
-            walk_attached(self.reader, id, &place, |user_key| {
-                attached = Some(user_key.to_vec());
-                false
-            });
-            let Some(user_key) = attached else { return Ok(()) };
+            let Some(user_key) = attached(self.reader, id, &place).next() else { return Ok(()) };
             let Some(ranges) = self.access?.ranges(operation) else { return Ok(()) };
-            let end = ranges.end_at(&user_key).ok_or(Rejected::PermissionDenied)?;
+            let end = ranges.end_at(user_key).ok_or(Rejected::PermissionDenied)?;
             from = end.first_after().map(<[u8]>::to_vec);
         }
         Ok(())

@@ -409,20 +409,13 @@ impl Auth {
             auth.is_enabled = is_enabled != 0;
             auth.revision = u64::from_be_bytes(revision.try_into().ok()?);
         }
-        let mut cursor = reader.cursor_at(keys::USERS_BEGIN);
-        while cursor.valid()
-            && let Some(name) = keys::user_key(cursor.key())
-        {
-            let record = Bytes::copy_from_slice(cursor.value());
-            auth.set_user(User::decode(name, record)?);
-            cursor.next();
-        }
-        while cursor.valid()
-            && let Some(name) = keys::role_key(cursor.key())
-        {
-            let record = Bytes::copy_from_slice(cursor.value());
-            auth.set_role(Role::decode(name, record)?);
-            cursor.next();
+        for (key, value) in reader.cursor_at(keys::USERS_BEGIN) {
+            let record = || Bytes::copy_from_slice(value);
+            match (keys::user_key(key), keys::role_key(key)) {
+                (Some(name), _) => auth.set_user(User::decode(name, record())?),
+                (_, Some(name)) => auth.set_role(Role::decode(name, record())?),
+                _ => break,
+            }
         }
         Some(auth)
     }

@@ -165,10 +165,8 @@ impl Store {
                 mirror.cluster_id == request.cluster_id && mirror.phase() != Phase::Aborted;
             return if is_same { Ok(*mirror) } else { Err(Rejected::NotEmpty) };
         }
-        let has_leases = {
-            let cursor = self.engine.cursor_at(&keys::lease(LeaseId(i64::MIN)));
-            cursor.valid() && keys::lease_key(cursor.key()).is_some()
-        };
+        let first = self.engine.cursor_at(keys::LEASES_BEGIN).next();
+        let has_leases = first.is_some_and(|(key, _)| keys::lease_key(key).is_some());
         if self.revision() != Meta::default().revision
             || has_leases
             || self.state.auth.has_changed()
@@ -344,13 +342,8 @@ impl Store {
             let granted = lease::find(&self.engine, id).map_or(index, |lease| lease.granted);
             lease::insert(&mut self.engine, id, &Lease { ttl, remaining, granted });
         }
-        for &id in &request.gone {
-            let (id, mut has_keys) = (LeaseId(id), false);
-            lease::walk_attached(&self.engine, id, &[], |_| {
-                has_keys = true;
-                false
-            });
-            if !has_keys {
+        for id in request.gone.iter().copied().map(LeaseId) {
+            if lease::attached(&self.engine, id, &[]).next().is_none() {
                 lease::remove(&mut self.engine, id);
             }
         }
@@ -368,7 +361,7 @@ impl Store {
         self.drop_staged(mirror);
         self.remove_changes();
         if request.is_last {
-            self.remove_leases();
+            self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN);
         }
         mirror.set_phase(Phase::Copying);
         mirror.revision = if request.is_last { 0 } else { -1 };
@@ -378,33 +371,7 @@ impl Store {
     fn remove_changes(&mut self) {
         self.engine.clear_keys();
         self.state.meta.finished_compaction = Revision(-1);
-        let mut first = Vec::new();
-        keys::attached(&mut first, LeaseId(i64::MIN), &[]);
-        let mut cursor = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)));
-        let mut attached = Vec::new();
-        while cursor.valid() {
-            attached.push(cursor.key().to_vec());
-            cursor.next();
-        }
-        for key in attached {
-            self.engine.remove(&key);
-        }
-    }
-
-    fn remove_leases(&mut self) {
-        let mut ids = Vec::new();
-        {
-            let mut cursor = self.engine.cursor_at(&keys::lease(LeaseId(i64::MIN)));
-            while cursor.valid()
-                && let Some(id) = keys::lease_key(cursor.key())
-            {
-                ids.push(id);
-                cursor.next();
-            }
-        }
-        for id in ids {
-            lease::remove(&mut self.engine, id);
-        }
+        self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END);
     }
 }
 

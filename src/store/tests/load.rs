@@ -80,12 +80,8 @@ fn contents(view: &View) -> Contents {
 
 /// The keys of all records in the tables, but not the mark of compression: a store that is built compresses long values.
 fn table_keys(view: &View) -> Vec<Vec<u8>> {
-    let (mut found, mut cursor) = (Vec::new(), view.snapshot().cursor_at(&[]));
-    while cursor.valid() {
-        found.extend((cursor.key() != keys::COMPRESSED_KEY).then(|| cursor.key().to_vec()));
-        cursor.next();
-    }
-    found
+    let all = view.snapshot().cursor_at(&[]).map(|(key, _)| key.to_vec());
+    all.filter(|key| key != keys::COMPRESSED_KEY).collect()
 }
 
 #[test]

@@ -65,11 +65,8 @@ fn records(view: &View) -> Vec<String> {
     let changes = view.snapshot().changes(Default::default());
     let mut records: Vec<_> =
         changes.map(|it| format!("{:?}", (it.id, it.key, it.head, it.value))).collect();
-    let mut cursor = view.snapshot().cursor_in(&[0x01], vec![0x02]);
-    while cursor.valid() {
-        records.push(cursor.key().escape_ascii().to_string());
-        cursor.next();
-    }
+    let attached = view.snapshot().cursor_in(&[0x01], vec![0x02]);
+    records.extend(attached.map(|(key, _)| key.escape_ascii().to_string()));
     records
 }
 

@@ -29,12 +29,9 @@ fn random_feed(seed: u64, entries: u64) -> Feed {
 fn contents(store: &mut Store) -> impl PartialEq + std::fmt::Debug + use<> {
     assert_eq!(store.check(), []);
     while !store.sweep() {}
-    let (view, mut records) = (store.publish(), Vec::new());
-    let mut cursor = view.snapshot().cursor_at(&[]);
-    while cursor.valid() {
-        records.push((cursor.key().to_vec(), cursor.value().to_vec()));
-        cursor.next();
-    }
+    let view = store.publish();
+    let records = view.snapshot().cursor_at(&[]);
+    let records = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
     (Changes::of(&view), view.hash_kv(0), records, view.snapshot().kept_changes())
 }
 

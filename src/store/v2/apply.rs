@@ -8,7 +8,7 @@ use urd_engine::Engine;
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action as EventAction, Event, Node, Outcome};
-use super::get::find;
+use super::get::{find, first_expiring};
 use super::history;
 use super::keys;
 use super::meta::{Counts, Ends, Numbers};
@@ -89,13 +89,15 @@ impl Progress {
                 return Poll::Pending;
             }
             let mut round = Vec::new();
-            let mut cursor = engine.cursor_in(begin, keys::after_all(begin));
-            while cursor.valid() && round.len() < REMOVED_PER_ROUND && *work > 0 {
-                let record = Record::read(cursor.value());
-                let record = record.expect("invariant: a node's record was written here");
-                spend(work, work::DELETED_KEY + cursor.key().len() + cursor.value().len());
-                round.push((cursor.key().to_vec(), record.expiration, record.created));
-                cursor.next();
+            for (key, value) in
+                engine.cursor_in(begin, keys::after_all(begin)).take(REMOVED_PER_ROUND)
+            {
+                let record = Record::known(value);
+                spend(work, work::DELETED_KEY + key.len() + value.len());
+                round.push((key.to_vec(), record.expiration, record.created));
+                if *work == 0 {
+                    break;
+                }
             }
             if round.is_empty() {
                 self.content = None;
@@ -366,8 +368,7 @@ impl Change<'_> {
 
     fn is_empty(&self, path: &Path) -> bool {
         let begin = keys::content(&keys::node(path.as_str()));
-        let cursor = self.engine.cursor_in(&begin, keys::after_all(&begin));
-        !cursor.valid()
+        self.engine.cursor_in(&begin, keys::after_all(&begin)).next().is_none()
     }
 
     /// Removes a node, and leaves its contents to [`Progress::remove_content`].
@@ -388,11 +389,7 @@ impl Change<'_> {
     }
 
     fn first_expired(&self) -> Option<Path> {
-        let cursor = self.engine.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING));
-        if !cursor.valid() {
-            return None;
-        }
-        let (expiration, _, path) = keys::expiring_key(cursor.key())?;
+        let (expiration, _, path) = first_expiring(self.engine)?;
         (expiration <= self.now).then(|| Path::of_clean(path))
     }
 

@@ -29,14 +29,10 @@ pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 impl View {
     /// A hash of all v2 data, equal on all members at the same log index. The time is proportional to the data.
     pub fn v2_hash(&self) -> u32 {
-        let mut hash = crc32c::crc32c(&self.v2().encode());
-        let mut cursor = self.snapshot().cursor_at(keys::EXPIRING);
-        while cursor.valid() && keys::is_sound(cursor.key()) {
-            hash = crc32c::crc32c_append(hash, cursor.key());
-            hash = crc32c::crc32c_append(hash, cursor.value());
-            cursor.next();
-        }
-        hash
+        let records =
+            self.snapshot().cursor_at(keys::EXPIRING).take_while(|(key, _)| keys::is_sound(key));
+        let parts = records.flat_map(|(key, value)| [key, value]);
+        parts.fold(crc32c::crc32c(&self.v2().encode()), crc32c::crc32c_append)
     }
 }
 
@@ -55,11 +51,9 @@ pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) {
 fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     let snapshot = view.snapshot();
     let mut expiring = 0;
-    let mut cursor = snapshot.cursor_at(&keys::node("/"));
-    while cursor.valid()
-        && let Some(path) = keys::path(cursor.key())
-    {
-        let record = Record::read(cursor.value()).unwrap_or(Record::ROOT);
+    for (key, value) in snapshot.cursor_at(&keys::node("/")) {
+        let Some(path) = keys::path(key) else { break };
+        let record = Record::read(value).unwrap_or(Record::ROOT);
         if let Some((above, _)) = path.rsplit_once('/')
             && !above.is_empty()
             && above != path::AUTH
@@ -72,24 +66,19 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
         }
         if let Some(expiration) = record.expiration {
             expiring += 1;
-            let key = keys::expiring(expiration, record.created, cursor.key());
+            let key = keys::expiring(expiration, record.created, key);
             if snapshot.get(&key).is_none() {
                 fault(format!("v2 node {path:?} expires, but is not in the table of expirations"));
             }
         }
-        cursor.next();
     }
     expiring
 }
 
 /// Checks table `v2 expiring`: it has the right records, given their number and the checks of [`nodes`].
 fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
-    let mut cursor = view.snapshot().cursor_at(keys::EXPIRING);
-    let mut found = 0;
-    while cursor.valid() && keys::expiring_key(cursor.key()).is_some() {
-        found += 1;
-        cursor.next();
-    }
+    let records = view.snapshot().cursor_at(keys::EXPIRING);
+    let found = records.map_while(|(key, _)| keys::expiring_key(key)).count() as u64;
     if found != expiring {
         fault(format!("the table of v2 expirations has {found} nodes, {expiring} nodes expire"));
     }
@@ -97,17 +86,14 @@ fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
 
 fn events(view: &View, fault: &mut impl FnMut(String)) {
     let Numbers { index, first, bytes, .. } = *view.v2();
-    let mut cursor = view.snapshot().cursor_at(&keys::history(0));
     let (mut found, mut last) = (0, None);
-    while cursor.valid()
-        && let Some(at) = keys::history_key(cursor.key())
-    {
-        found += (cursor.key().len() + cursor.value().len()) as u64;
+    for (key, value) in view.snapshot().cursor_at(&keys::history(0)) {
+        let Some(at) = keys::history_key(key) else { break };
+        found += (key.len() + value.len()) as u64;
         if !(first..=index).contains(&at) || last.is_some_and(|last| at != last + 1) {
             fault(format!("v2 event {at} follows {last:?}, kept are {first} to {index}"));
         }
         last = Some(at);
-        cursor.next();
     }
     if last.is_some_and(|last| last != index) {
         fault(format!("the newest v2 event is {last:?}, the index {index}"));

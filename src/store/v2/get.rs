@@ -17,8 +17,7 @@ pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, E
         return Ok(Record::ROOT);
     }
     if let Some(record) = reader.get(&keys::node(path.as_str())) {
-        let record = Record::read(record);
-        return Ok(record.expect("invariant: a node's record was written here"));
+        return Ok(Record::known(record));
     }
     for above in path.ancestors() {
         match reader.get(&keys::node(above)) {
@@ -30,6 +29,11 @@ pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, E
         }
     }
     Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), index))
+}
+
+/// The expiration, the created index and the path of the node that expires first.
+pub(super) fn first_expiring(reader: &Reader) -> Option<(i64, u64, String)> {
+    keys::expiring_key(reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING)).next()?.0)
 }
 
 /// About the memory of a node in a listing and in its JSON, without its key and value.
@@ -78,28 +82,24 @@ impl Listing {
         let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
         let mut cursor = view.snapshot().cursor_in(next, end.clone());
         let (mut seen, bytes_max) = (0, *bytes + RANGE_SLICE_BYTES);
-        while cursor.valid() {
+        while let Some((key, value)) = cursor.next() {
             if seen == nodes_max || *bytes >= bytes_max {
                 next.clear();
-                next.extend_from_slice(cursor.key());
+                next.extend_from_slice(key);
                 return None;
             }
             seen += 1;
-            let path = keys::path(cursor.key()).expect("invariant: a node's key was written here");
+            let path = keys::path(key).expect("invariant: a node's key was written here");
             let path = Path::of_clean(path);
             let is_hidden = path.name().starts_with('_');
             if !is_hidden {
-                let record = Record::read(cursor.value());
-                let record = record.expect("invariant: a node's record was written here");
-                *bytes += path.as_str().len() + cursor.value().len();
+                *bytes += path.as_str().len() + value.len();
                 *nodes += 1;
-                close(open, cursor.key());
-                open.push((cursor.key().to_vec(), record.node(path.as_str(), *now)));
+                close(open, key);
+                open.push((key.to_vec(), Record::known(value).node(path.as_str(), *now)));
             }
-            if (is_hidden || !*recursive) && is_dir(cursor.value()) {
-                cursor.seek(&keys::after(cursor.key()));
-            } else {
-                cursor.next();
+            if (is_hidden || !*recursive) && is_dir(value) {
+                cursor.seek(&keys::after(key));
             }
         }
         next.clone_from(end);
@@ -152,10 +152,6 @@ impl View {
 
     /// The earliest expiration of any node, in nanoseconds of Unix time.
     pub fn v2_first_expiration(&self) -> Option<i64> {
-        let cursor = self.snapshot().cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING));
-        if !cursor.valid() {
-            return None;
-        }
-        keys::expiring_key(cursor.key()).map(|(expiration, ..)| expiration)
+        first_expiring(self.snapshot()).map(|(expiration, ..)| expiration)
     }
 }

@@ -158,22 +158,15 @@ impl View {
             let cause = format!("the requested history has been cleared [{first}/{since}]");
             return Err(Error::new(ErrorCode::EventIndexCleared, cause, index));
         }
-        let mut cursor = self.snapshot().cursor_at(&keys::history(since));
-        let mut shown = 0;
-        while cursor.valid()
-            && let Some(at) = keys::history_key(cursor.key())
-        {
+        for (shown, (key, record)) in self.snapshot().cursor_at(&keys::history(since)).enumerate() {
+            let Some(at) = keys::history_key(key) else { break };
             if shown == events_max {
                 return Ok(at);
             }
-            shown += 1;
-            let Ok(head) = Head::decode(cursor.value()) else {
-                unreachable!("invariant: an event's record was encoded here")
-            };
-            if !show(FoundEvent { index: at, head, record: cursor.value() }) {
+            let head = Head::decode(record).expect("invariant: an event's record was encoded here");
+            if !show(FoundEvent { index: at, head, record }) {
                 return Ok(at + 1);
             }
-            cursor.next();
         }
         Ok(since.max(index + 1))
     }

@@ -23,15 +23,7 @@ impl Store {
         if index > RECEIVED_NUMBER_MAX {
             return false;
         }
-        let mut records = Vec::new();
-        let mut cursor = self.engine.cursor_at(keys::EXPIRING);
-        while cursor.valid() && keys::is_sound(cursor.key()) {
-            records.push(cursor.key().to_vec());
-            cursor.next();
-        }
-        for key in &records {
-            self.engine.remove(key);
-        }
+        self.engine.remove_range(keys::EXPIRING, crate::keys::V2_NUMBERS_KEY);
         self.state.v2 = Numbers { index, first: index + 1, counts, ..Numbers::default() };
         true
     }
@@ -96,21 +88,16 @@ impl View {
 
     /// Whether v2 has any key, directory, user or role.
     pub fn v2_has_nodes(&self) -> bool {
-        let cursor = self.snapshot().cursor_at(&keys::node("/"));
-        cursor.valid() && keys::path(cursor.key()).is_some()
+        let first = self.snapshot().cursor_at(&keys::node("/")).next();
+        first.is_some_and(|(key, _)| keys::path(key).is_some())
     }
 
     /// Calls `show` for all nodes, hidden ones too: clients' first, then auth's, each directory before its contents. Keys are
     /// as in [`Store::put_v2_node`].
     pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) {
-        let mut cursor = self.snapshot().cursor_at(&keys::node("/"));
-        while cursor.valid()
-            && let Some(path) = keys::path(cursor.key())
-        {
-            let record = Record::read(cursor.value());
-            let record = record.expect("invariant: a node's record was written here");
-            show(record.node(&path, 0));
-            cursor.next();
+        for (key, value) in self.snapshot().cursor_at(&keys::node("/")) {
+            let Some(path) = keys::path(key) else { return };
+            show(Record::known(value).node(&path, 0));
         }
     }
 }

@@ -51,40 +51,37 @@ impl Prefetch<'_> {
 
     fn expiry(&mut self, request: &Expiry) {
         self.history();
-        let mut cursor = self.view.snapshot().cursor_at(keys::EXPIRING);
-        let mut nodes = 0;
-        while cursor.valid()
-            && self.spent < self.budget
-            && nodes < request.nodes_max
-            && let Some((expiration, _, path)) = keys::expiring_key(cursor.key())
-            && expiration <= request.cutoff
+        let records = self.view.snapshot().cursor_at(keys::EXPIRING);
+        for (nodes, (expiration, _, path)) in
+            (0..).zip(records.map_while(|(key, _)| keys::expiring_key(key)))
         {
-            let key = keys::node(&path);
-            self.nodes(&key, true);
-            nodes += 1;
-            cursor.next();
+            if self.spent >= self.budget
+                || nodes >= request.nodes_max
+                || expiration > request.cutoff
+            {
+                return;
+            }
+            self.nodes(&keys::node(&path), true);
         }
     }
 
     /// Reads the node at a key, or its place, and with `content` the directory's contents. Returns the created index.
     fn nodes(&mut self, key: &[u8], content: bool) -> Option<u64> {
-        let mut cursor = self.view.snapshot().cursor_at(key);
         let mut created = None;
-        while cursor.valid() && self.spent < self.budget {
-            let is_own = cursor.key() == key;
-            let is_content = || content && keys::is_within(cursor.key(), key);
-            if !is_own && !is_content() {
+        for (found, value) in self.view.snapshot().cursor_at(key) {
+            let is_own = found == key;
+            let is_content = || content && keys::is_within(found, key);
+            if self.spent >= self.budget || !is_own && !is_content() {
                 break;
             }
-            self.spent += LOOKUP_COST_BYTES + cursor.value().len();
-            if let Some(record) = Record::read(cursor.value()) {
-                self.expiration(&record, cursor.key());
+            self.spent += LOOKUP_COST_BYTES + value.len();
+            if let Some(record) = Record::read(value) {
+                self.expiration(&record, found);
                 created = created.or(is_own.then_some(record.created));
             }
             if is_own && !content {
                 break;
             }
-            cursor.next();
         }
         created
     }

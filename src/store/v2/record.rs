@@ -58,6 +58,11 @@ impl Record {
         Some(Self { dir, modified, created, expiration, value: Bytes::copy_from_slice(bytes) })
     }
 
+    /// Reads a record from the tables, which have only valid ones.
+    pub(super) fn known(bytes: &[u8]) -> Self {
+        Self::read(bytes).expect("invariant: a node's record was written here")
+    }
+
     /// Inserts the node at `path`, and its place in the table of expirations.
     pub(super) fn insert(&self, engine: &mut Engine, path: &str) {
         let (key, mut value) = (keys::node(path), Vec::new());

@@ -57,12 +57,8 @@ impl Bench {
         let expiring = Request { expiration, ..request(Action::Set, "/c") };
         feed.apply(expiring).expect("the request is valid");
         let view = feed.view();
-        let mut records = Vec::new();
-        let mut cursor = view.snapshot().cursor_at(&[]);
-        while cursor.valid() {
-            records.push((cursor.key().to_vec(), cursor.value().to_vec()));
-            cursor.next();
-        }
+        let records = view.snapshot().cursor_at(&[]);
+        let records = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
         Self { records, view }
     }
 
