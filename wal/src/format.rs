@@ -140,14 +140,8 @@ pub(crate) enum Kind {
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        match byte {
-            1 => Some(Kind::Write),
-            2 => Some(Kind::Start),
-            3 => Some(Kind::HardState),
-            4 => Some(Kind::Restart),
-            5 => Some(Kind::Entry),
-            _ => None,
-        }
+        let all = [Kind::Write, Kind::Start, Kind::HardState, Kind::Restart, Kind::Entry];
+        all.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
 

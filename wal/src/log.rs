@@ -26,7 +26,7 @@ use crate::error::{AppendError, CloseError, FileError, OpenError, WriteError};
 use crate::format::{self, HARD_STATE_BYTES_MAX, Position, SegmentHeader, SegmentId, Start};
 use crate::index::Index;
 use crate::options::{self, Options};
-use crate::recover::{self, Repaired};
+use crate::recover::{self, Scan};
 use crate::scan::SegmentScan;
 use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
@@ -183,13 +183,11 @@ impl<D: Disk> Log<D> {
         known_end: Position,
     ) -> Result<(Log<D>, Recovered), OpenError> {
         options.check(disk.block_bytes())?;
-        let scan = recover::scan(&disk).await?;
-        let decision = recover::decide(&scan);
-        let mut warnings = disk.warnings();
-        warnings.extend(recover::report(&disk, &scan, &decision)?);
+        let (scan, warnings) = recover::examine(&disk).await?;
+        let warnings = [disk.warnings(), warnings].concat();
         recover::check_end(&disk, &scan, known_end)?;
-        let repaired = recover::repair(&disk, scan).await?;
-        let mut log = Log::from_repaired(disk, options, repaired);
+        let id_next = recover::repair(&disk, &scan).await?;
+        let mut log = Log::from_repaired(disk, options, scan, id_next);
         log.begin().await?;
         let recovered = Recovered {
             first: log.first_index(),
@@ -201,22 +199,22 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
-    fn from_repaired(disk: D, options: Options, repaired: Repaired) -> Log<D> {
-        let tail = repaired.chain.last();
+    fn from_repaired(disk: D, options: Options, scan: Scan, id_next: SegmentId) -> Log<D> {
+        let tail = scan.chain.last();
         Log {
             disk,
             options,
-            segments: repaired.chain.iter().map(Segment::from_scan).collect(),
+            segments: scan.chain.iter().map(Segment::from_scan).collect(),
             chain: tail.map_or(0, SegmentScan::crc),
             ends_empty: true,
             last_written: tail.map_or(0, SegmentScan::last),
             restart_pending: false,
             restarted_by: WriteNumber(0),
-            window: Window::new(tail.map_or(Position::default(), SegmentScan::end_position)),
-            index: repaired.index,
-            hard_state: repaired.hard_state,
+            window: Window::new(scan.end()),
+            index: scan.index,
+            hard_state: scan.hard_state,
             files: Files::default(),
-            id_next: repaired.id_next,
+            id_next,
             failed: Rc::new(Cell::new(false)),
             space: Rc::default(),
         }
@@ -283,11 +281,6 @@ impl<D: Disk> Log<D> {
     /// The last hard state appended, durable or not.
     pub fn hard_state(&self) -> Option<&[u8]> {
         self.hard_state.as_deref()
-    }
-
-    /// The highest write that is durable with all before it.
-    pub fn durable(&self) -> WriteNumber {
-        self.window.durable()
     }
 
     /// The position before which all writes are durable. It never decreases, whatever is replaced,

@@ -1,5 +1,5 @@
-//! Recovery after a crash: [`scan`](mod@crate::scan) reads the files, [`decide`] decides by a
-//! table, [`report`] makes errors and warnings of the verdict, and [`repair`] puts the directory in
+//! Recovery after a crash: [`scan`](mod@crate::scan) reads the files, [`examine`] decides by a
+//! table and makes errors and warnings of the verdict, and [`repair`] puts the directory in
 //! order. Nothing is written before everything has been checked.
 //!
 //! # The principle
@@ -28,6 +28,7 @@ use crate::scan::{self, Event, Place, SegmentScan, SyncMarker};
 use crate::segment::{self, Keep, Name};
 
 /// Everything found in the files.
+#[derive(Default)]
 pub(crate) struct Scan {
     /// The segments that follow each other, oldest first.
     pub(crate) chain: Vec<SegmentScan>,
@@ -118,8 +119,9 @@ impl Scan {
 }
 
 /// The end of the chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Next {
+    #[default]
     Absent,
     /// A segment that holds writes, but not its first.
     Headless,
@@ -277,16 +279,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
     let listed = disk.list().await;
     let mut listed = listed.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut scan = Scan {
-        chain: Vec::new(),
-        later: Vec::new(),
-        next: Next::Absent,
-        index: Index::new(0),
-        hard_state: None,
-        unused: Vec::new(),
-        unknown: Vec::new(),
-        id_max: SegmentId(0),
-    };
+    let mut scan = Scan::default();
     // The names of segments sort as their ids do.
     for file in listed {
         match Name::parse(&file.name) {
@@ -340,41 +333,21 @@ fn scan_segment<D: ReadDisk>(
     Ok(scan::scan(map.as_ref(), header))
 }
 
-/// The row of the recovery table that applies to a segment, and the sync marker that an error names.
-pub(crate) struct Decision {
-    pub(crate) row: &'static Row,
-    marker: Option<SyncMarker>,
-}
-
-pub(crate) fn decide(scan: &Scan) -> Decision {
-    let (case, marker) = case(scan);
-    Decision { row: case.row(), marker }
-}
-
-/// The error that a verdict amounts to, or the warnings for the operator.
-pub(crate) fn report<D: ReadDisk>(
-    disk: &D,
-    scan: &Scan,
-    decision: &Decision,
-) -> Result<Vec<String>, OpenError> {
+/// Scans the files and decides by the table. Returns the warnings for the operator, or the error that the verdict amounts to.
+pub(crate) async fn examine<D: ReadDisk>(disk: &D) -> Result<(Scan, Vec<String>), OpenError> {
+    let scan = scan(disk).await?;
+    let (case, marker) = case(&scan);
     let mut warnings = Vec::new();
-    match decision.row.verdict {
+    match case.row().verdict {
         Verdict::Continue | Verdict::End => {}
-        Verdict::Cut => warnings.push(format!(
-            "{}: cut at offset {}: found {}: {}",
-            end_path(disk, scan),
-            end_offset(scan),
-            found(scan),
-            decision.row.why,
-        )),
-        Verdict::Damaged | Verdict::Contradiction | Verdict::Impossible => {
-            let damage = Damage {
-                file: end_path(disk, scan),
-                offset: end_offset(scan),
-                found: found(scan),
-                expected: expected(decision),
-            };
-            return Err(damage.into());
+        Verdict::Cut => {
+            let (Damage { file, offset, found, .. }, why) =
+                (damage(disk, &scan, None), case.row().why);
+            warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
+        }
+        Verdict::Damaged => return Err(damage(disk, &scan, marker).into()),
+        Verdict::Contradiction | Verdict::Impossible => {
+            return Err(damage(disk, &scan, None).into());
         }
     }
     // Hidden files and those of file systems are nothing to warn about.
@@ -382,7 +355,7 @@ pub(crate) fn report<D: ReadDisk>(
     for name in scan.unknown.iter().filter(is_plain) {
         warnings.push(format!("{}: not a file of the log, left alone", disk.path(name)));
     }
-    Ok(warnings)
+    Ok((scan, warnings))
 }
 
 /// Fails if the chain ends before `known`, a position that was durable once.
@@ -406,15 +379,6 @@ fn place_of(scan: &Scan) -> Option<&SegmentScan> {
     headless.or(scan.chain.last()).or(next)
 }
 
-fn end_path<D: ReadDisk>(disk: &D, scan: &Scan) -> String {
-    let name = place_of(scan).map(|segment| segment::segment_name(segment.id()));
-    disk.path(&name.unwrap_or_default())
-}
-
-fn end_offset(scan: &Scan) -> u64 {
-    place_of(scan).map_or(0, |segment| u64::from(segment.end()))
-}
-
 fn found(scan: &Scan) -> String {
     let Some(tail) = place_of(scan) else {
         return "nothing".to_owned();
@@ -433,21 +397,18 @@ fn found(scan: &Scan) -> String {
     found
 }
 
-fn expected(decision: &Decision) -> String {
-    match (decision.row.verdict, decision.marker) {
-        (Verdict::Damaged, Some(marker)) => format!(
+/// Describes the end of the log. `marker` proves that the log was durable beyond that end.
+fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Damage {
+    let expected = match marker {
+        Some(marker) => format!(
             "a write: the one at {} was made when the log was durable up to {}",
             marker.at, marker.durable
         ),
-        _ => "a write that continues the log".to_owned(),
-    }
-}
-
-pub(crate) struct Repaired {
-    pub(crate) chain: Vec<SegmentScan>,
-    pub(crate) index: Index,
-    pub(crate) hard_state: Option<Vec<u8>>,
-    pub(crate) id_next: SegmentId,
+        None => "a write that continues the log".to_owned(),
+    };
+    let name = place_of(scan).map(|segment| segment::segment_name(segment.id()));
+    let offset = place_of(scan).map_or(0, |segment| u64::from(segment.end()));
+    Damage { file: disk.path(&name.unwrap_or_default()), offset, found: found(scan), expected }
 }
 
 /// Makes durable what was found, and removes everything that is no part of the log, before anything
@@ -460,7 +421,9 @@ pub(crate) struct Repaired {
 /// 2. The segments after the end of the chain, durably, and unused files. Only then may a segment be
 ///    made, because two segments must never follow the same one. Making one syncs the directory, and
 ///    so all names seen here.
-pub(crate) async fn repair<D: Disk>(disk: &D, scan: Scan) -> Result<Repaired, OpenError> {
+///
+/// Returns the id of the next segment.
+pub(crate) async fn repair<D: Disk>(disk: &D, scan: &Scan) -> Result<SegmentId, OpenError> {
     let id_next = id_after(scan.id_max)?;
     let durable = scan.chain.iter().filter_map(|segment| segment.marker_in_run).max();
     let durable = durable.map_or(SegmentId(0), |marker| marker.durable.segment);
@@ -473,8 +436,7 @@ pub(crate) async fn repair<D: Disk>(disk: &D, scan: Scan) -> Result<Repaired, Op
     for name in &scan.unused {
         disk.remove(name).await.map_err(failed(disk, "remove", name))?;
     }
-    let Scan { chain, index, hard_state, .. } = scan;
-    Ok(Repaired { chain, index, hard_state, id_next })
+    Ok(id_next)
 }
 
 /// Syncs a file.

@@ -354,7 +354,8 @@ fn interpret(
     if first && link.is_none() {
         return Err(contradiction(Fault::Structure("a segment without a start frame")));
     }
-    Ok(Write { link, events, head: write, crc: last_crc(head, frames), last })
+    let crc = frames.last().map_or(head.crc, |(_, frame)| frame.crc);
+    Ok(Write { link, events, head: write, crc, last })
 }
 
 fn entry(frame: &Frame<'_>, offset: usize) -> Result<Event, Fault> {
@@ -364,10 +365,6 @@ fn entry(frame: &Frame<'_>, offset: usize) -> Result<Event, Fault> {
         offset: narrow(offset)?,
         bytes: narrow(frame.payload.len())?,
     })
-}
-
-fn last_crc(head: &Frame<'_>, frames: &[(usize, Frame<'_>)]) -> u32 {
-    frames.last().map_or(head.crc, |(_, frame)| frame.crc)
 }
 
 /// The part of a segment file that holds the frame of an entry.

@@ -133,15 +133,12 @@ async fn begin<D: Disk>(
 /// not keep a full disk full.
 async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
     let name = fill_name(header.id);
-    match fill_file(disk, &name, header).await {
-        Ok(()) => Ok(name),
-        Err(error) => match disk.remove(&name).await {
-            Ok(()) => Err(error),
-            Err(source) if source.kind() == io::ErrorKind::NotFound => Err(error),
-            // The first error is the cause. The next opening removes the file.
-            Err(_) => Err(error),
-        },
+    let filled = fill_file(disk, &name, header).await;
+    if filled.is_err() {
+        // The first error is the cause. The next opening removes the file.
+        disk.remove(&name).await.ok();
     }
+    filled.map(|()| name)
 }
 
 async fn fill_file<D: Disk>(disk: &D, name: &str, header: SegmentHeader) -> Step<()> {

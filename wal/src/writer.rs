@@ -15,12 +15,6 @@ use crate::index::Location;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteNumber(pub u64);
 
-impl WriteNumber {
-    fn next(self) -> WriteNumber {
-        WriteNumber(self.0 + 1)
-    }
-}
-
 impl fmt::Display for WriteNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -134,12 +128,6 @@ pub struct Completed {
     pub(crate) number: WriteNumber,
 }
 
-impl Completed {
-    pub fn number(&self) -> WriteNumber {
-        self.number
-    }
-}
-
 /// The accepted writes that are not yet known to be durable with all before them.
 #[derive(Debug)]
 pub(crate) struct Window {
@@ -185,10 +173,9 @@ impl Window {
         let write = write.expect("invariant: a write completes once, and after it was submitted");
         assert!(!write.done, "invariant: a write completes once");
         write.done = true;
-        while let Some(write) = self.in_flight.front().filter(|write| write.done) {
+        while let Some(write) = self.in_flight.pop_front_if(|write| write.done) {
             self.durable_end = write.end;
-            self.durable = self.durable.next();
-            self.in_flight.pop_front();
+            self.durable.0 += 1;
         }
         self.durable
     }

@@ -183,7 +183,7 @@ impl MemoryDisk {
             faults: BTreeMap::new(),
             capacity: u64::MAX,
             latency: Latency::default(),
-            random: Random(0),
+            random: Random::new(0),
             orphan_odds: 1,
             lies: false,
         };
@@ -221,7 +221,7 @@ impl MemoryDisk {
     pub fn set_latency(&self, polls: u32, seed: u64) {
         let mut state = self.state.borrow_mut();
         state.latency.write = polls;
-        state.random = Random(seed);
+        state.random = Random::new(seed);
     }
 
     /// Lets each flush take up to `polls` polls. Writes that complete meanwhile may miss the flush.
@@ -237,7 +237,7 @@ impl MemoryDisk {
     /// The directory as it is found after a power cut now.
     pub fn after_crash(&self, survival: Survival, seed: u64) -> MemoryDisk {
         let state = self.state.borrow();
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = MemoryDisk::new(state.block);
         {
             let mut after = disk.state.borrow_mut();
@@ -247,9 +247,7 @@ impl MemoryDisk {
             for inode in after.names.values().copied().collect::<Vec<_>>() {
                 let content = state.files.get(&inode).cloned().unwrap_or_default();
                 let bytes = content.after_crash(survival, &mut random);
-                let content =
-                    Content { written: bytes.clone(), durable: bytes, pieces: Vec::new() };
-                after.files.insert(inode, content);
+                after.files.insert(inode, Content::settled(bytes));
             }
         }
         disk
@@ -261,7 +259,7 @@ impl MemoryDisk {
     /// process does.
     pub fn after_kill(&self, seed: u64) -> MemoryDisk {
         let state = self.state.borrow();
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut files = state.files.clone();
         for content in files.values_mut() {
             content.pieces.retain_mut(|piece| {
@@ -319,9 +317,7 @@ impl MemoryDisk {
         let inode = state.inode();
         state.names.insert(name.to_owned(), inode);
         state.names_durable.insert(name.to_owned(), inode);
-        state
-            .files
-            .insert(inode, Content { written: bytes.clone(), durable: bytes, pieces: Vec::new() });
+        state.files.insert(inode, Content::settled(bytes));
     }
 
     /// Removes a file, durably.
@@ -340,17 +336,9 @@ impl MemoryDisk {
         self.put(name, bytes);
     }
 
-    /// Counts an operation and returns the fault injected into it.
-    fn begin(&self) -> Option<Fault> {
-        self.state.borrow_mut().begin()
-    }
-
     /// Changes the directory. The change may survive a power cut at this very operation.
     async fn change(&self, change: impl FnOnce(&mut State) -> io::Result<()>) -> io::Result<()> {
-        let fault = self.begin();
-        if fault.is_some() {
-            return Err(io::Error::other("injected fault"));
-        }
+        self.state.borrow_mut().begin_or_fail()?;
         let result = change(&mut self.state.borrow_mut());
         alive(&self.state).await;
         result
@@ -411,6 +399,11 @@ impl State {
         fault
     }
 
+    /// Begins an operation that every kind of fault makes fail.
+    fn begin_or_fail(&mut self) -> io::Result<()> {
+        self.begin().map_or(Ok(()), |_| Err(io::Error::other("injected fault")))
+    }
+
     /// Now and then lets a write of a dead process arrive.
     fn land_orphan(&mut self) {
         for content in self.files.values_mut() {
@@ -434,13 +427,15 @@ impl State {
 }
 
 impl Content {
+    fn settled(bytes: Vec<u8>) -> Content {
+        Content { written: bytes.clone(), durable: bytes, pieces: Vec::new() }
+    }
+
     fn put(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
         if image.len() < offset + data.len() {
             image.resize(offset + data.len(), 0);
         }
-        if let Some(range) = image.get_mut(offset..offset + data.len()) {
-            range.copy_from_slice(data);
-        }
+        image[offset..offset + data.len()].copy_from_slice(data);
     }
 
     /// Extends an image with zeros.
@@ -736,9 +731,7 @@ impl File for MemoryFile {
     async fn sync(&self) -> io::Result<()> {
         let (meant, bytes, polls) = {
             let mut state = self.state.borrow_mut();
-            if state.begin().is_some() {
-                return Err(io::Error::other("injected fault"));
-            }
+            state.begin_or_fail()?;
             let content = state.files.entry(self.inode).or_default();
             let done = content.pieces.iter().filter(|piece| piece.progress == Progress::Done);
             let meant: Vec<u64> = done.map(|piece| piece.number).collect();
@@ -761,9 +754,7 @@ impl File for MemoryFile {
     }
 
     async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        if self.state.borrow_mut().begin().is_some() {
-            return Err(io::Error::other("injected fault"));
-        }
+        self.state.borrow_mut().begin_or_fail()?;
         alive(&self.state).await;
         let mut state = self.state.borrow_mut();
         let has = state.files.get(&self.inode).map_or(0, |content| content.written.len());
@@ -777,9 +768,7 @@ impl File for MemoryFile {
     }
 
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
-        if self.state.borrow_mut().begin().is_some() {
-            return Err(io::Error::other("injected fault"));
-        }
+        self.state.borrow_mut().begin_or_fail()?;
         {
             let mut state = self.state.borrow_mut();
             let content = state.files.entry(self.inode).or_default();

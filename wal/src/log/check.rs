@@ -21,14 +21,7 @@ pub struct Checked {
 
 /// Verifies a closed log and changes nothing.
 pub async fn check<D: ReadDisk>(disk: &D) -> Result<Checked, OpenError> {
-    Ok(checked(&scan(disk).await?))
-}
-
-async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
-    let scan = recover::scan(disk).await?;
-    let decision = recover::decide(&scan);
-    recover::report(disk, &scan, &decision)?;
-    Ok(scan)
+    Ok(checked(&recover::examine(disk).await?.0))
 }
 
 pub(super) fn checked(scan: &Scan) -> Checked {
@@ -51,7 +44,7 @@ impl<D: Disk> Log<D> {
     /// Reads everything again and compares it with memory. While writes are in flight, only the
     /// durable end is compared. Must not run together with a [`Prepare`](crate::Prepare), which removes files.
     pub async fn check(&self) -> Result<Checked, CheckError> {
-        let scan = scan(&self.disk).await?;
+        let (scan, _) = recover::examine(&self.disk).await?;
         let durable_end = self.window.durable_end();
         same("durable end", &scan.end().min(durable_end), &durable_end)?;
         if self.in_flight() == 0 {

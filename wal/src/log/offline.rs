@@ -18,9 +18,7 @@ pub struct Offline<D> {
 impl<D: ReadDisk> Offline<D> {
     /// Reads and checks all files, and changes none.
     pub async fn open(disk: D) -> Result<Offline<D>, OpenError> {
-        let scan = recover::scan(&disk).await?;
-        let decision = recover::decide(&scan);
-        let warnings = recover::report(&disk, &scan, &decision)?;
+        let (scan, warnings) = recover::examine(&disk).await?;
         Ok(Offline { disk, scan, warnings })
     }
 
@@ -49,6 +47,11 @@ impl<D: ReadDisk> Offline<D> {
 
     pub fn entries(&self) -> Entries<'_, D> {
         let segments = self.scan.chain.iter().map(|segment| segment.header).collect();
-        Entries::new(&self.disk, &self.scan.index, segments, self.scan.end())
+        Entries {
+            disk: &self.disk,
+            index: &self.scan.index,
+            segments,
+            durable_end: self.scan.end(),
+        }
     }
 }

@@ -9,17 +9,17 @@ use crate::{scan, segment};
 
 /// The entries of an open log or of an [`Offline`](crate::Offline) one.
 pub struct Entries<'a, D> {
-    disk: &'a D,
-    index: &'a Index,
-    segments: Vec<SegmentHeader>,
+    pub(super) disk: &'a D,
+    pub(super) index: &'a Index,
+    pub(super) segments: Vec<SegmentHeader>,
     /// Frames that start before this position are durable.
-    durable_end: Position,
+    pub(super) durable_end: Position,
 }
 
 impl<D: Disk> Log<D> {
     pub fn entries(&self) -> Entries<'_, D> {
         let segments = self.segments.iter().map(|segment| segment.header).collect();
-        Entries::new(&self.disk, &self.index, segments, self.window.durable_end())
+        Entries { disk: &self.disk, index: &self.index, segments, durable_end: self.durable_end() }
     }
 
     /// Reads the durable entries in `lo..hi`, up to about `bytes_max`. It blocks the thread, as [`Entries::read`] does.
@@ -33,16 +33,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-impl<'a, D: ReadDisk> Entries<'a, D> {
-    pub(super) fn new(
-        disk: &'a D,
-        index: &'a Index,
-        segments: Vec<SegmentHeader>,
-        durable_end: Position,
-    ) -> Entries<'a, D> {
-        Entries { disk, index, segments, durable_end }
-    }
-
+impl<D: ReadDisk> Entries<'_, D> {
     /// The first entry; one more than [`last`](Entries::last) when there are none.
     pub fn first(&self) -> u64 {
         self.index.first()

@@ -1,23 +1,21 @@
 //! Random numbers of the disk in memory.
 
-/// splitmix64, so that a run depends on its seed alone.
+use urd_base::random::SplitMix64;
+
+/// A run depends on its seed alone.
 #[derive(Clone)]
-pub(super) struct Random(pub(super) u64);
+pub(super) struct Random(SplitMix64);
 
 impl Random {
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+    pub(super) fn new(seed: u64) -> Random {
+        Random(SplitMix64::new(seed))
     }
 
     pub(super) fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+        self.0.draw() % bound
     }
 
     pub(super) fn coin(&mut self) -> bool {
-        self.next() & 1 == 1
+        self.0.draw() & 1 == 1
     }
 }
