@@ -85,9 +85,8 @@ impl Blob {
         let bytes = blob.all().len();
         let fits = |(body, _): &(usize, u32)| *body < bytes && file_bytes(*body) == bytes;
         let Some((body_bytes, fingerprint)) = trailer(blob.all()).filter(fits) else {
-            let what = "the file does not end with a valid trailer".to_owned();
-            let offset = bytes.saturating_sub(TRAILER_BYTES) as u64;
-            return Err(Box::new(Damage { file: name, offset, what }));
+            let offset = bytes.saturating_sub(TRAILER_BYTES);
+            return Err(Damage::at(&name, offset, "the file does not end with a valid trailer"));
         };
         let verified = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
         let id = FileId { number, bytes: bytes as u64, fingerprint };
@@ -123,8 +122,7 @@ impl Blob {
 
     #[cold]
     pub(crate) fn damage(&self, offset: usize, what: &str) -> Box<Damage> {
-        let file = self.file.as_ref().map_or("memory", |file| &file.name).to_owned();
-        Box::new(Damage { file, offset: offset as u64, what: what.to_owned() })
+        Damage::at(self.file.as_ref().map_or("memory", |file| &file.name), offset, what)
     }
 
     /// Bytes of the body, for a caller that has its own checksum.

@@ -26,7 +26,7 @@ fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
 }
 
 fn mismatch(what: &str) -> Box<Damage> {
-    Box::new(Damage { file: "checkpoint".to_owned(), offset: 0, what: what.to_owned() })
+    Damage::at("checkpoint", 0, what)
 }
 
 impl Reader {

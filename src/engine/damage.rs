@@ -38,6 +38,11 @@ pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
 
 impl Damage {
     #[cold]
+    pub fn at(file: &str, offset: usize, what: &str) -> Box<Self> {
+        Box::new(Self { file: file.to_owned(), offset: offset as u64, what: what.to_owned() })
+    }
+
+    #[cold]
     #[track_caller]
     pub(crate) fn abort(&self) -> ! {
         match OBSERVER.get() {

@@ -114,11 +114,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let mut blobs = Vec::new();
     for file in &manifest.files {
         let name = file.role.file_name(file.id.number);
-        let missing = || {
-            let what = "the checkpoint lists this file, which is missing or empty".to_owned();
-            Box::new(Damage { file: disk.path(&name), offset: 0, what })
-        };
-        let storage = load(&name)?.ok_or_else(missing);
+        let what = "the checkpoint lists this file, which is missing or empty";
+        let storage = load(&name)?.ok_or_else(|| Damage::at(&disk.path(&name), 0, what));
         blobs.push(storage.and_then(|it| Blob::of_file(disk.path(&name), file.id.number, it)));
     }
     Ok(Some((own, manifest, blobs)))
@@ -136,9 +133,7 @@ pub(crate) async fn remove_if<D: Disk>(
     disk: &D,
     is_removed: impl Fn(&str) -> bool,
 ) -> Result<(), Failure> {
-    let listed =
-        disk.list().await.map_err(Failure::of(disk, "list the files beside", CHECKPOINT_FILE))?;
-    for file in listed.iter().filter(|file| is_removed(&file.name)) {
+    for file in list(disk).await?.iter().filter(|file| is_removed(&file.name)) {
         remove(disk, &file.name).await?;
     }
     Ok(())
@@ -257,4 +252,8 @@ pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), Failure> {
 /// Removes all runs and segments. No manifest may list them.
 pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), Failure> {
     remove_if(disk, |name| file_number(name).is_some()).await
+}
+
+pub(crate) async fn list<D: Disk>(disk: &D) -> Result<Vec<urd_wal::disk::Listed>, Failure> {
+    disk.list().await.map_err(Failure::of(disk, "list the files beside", CHECKPOINT_FILE))
 }

@@ -70,6 +70,6 @@ pub use run::{Entry, Medium};
 pub use salvage::{Replacements, Salvage};
 pub use schedule::{Finished, Wanted};
 pub use scrub::{StoredFile, verify_file};
-pub use staging::{Incoming, Staging};
+pub use staging::Incoming;
 pub use transfer::{CHUNK_BYTES, Export, Import};
 pub use urd_wal::disk::Disk;

@@ -17,7 +17,7 @@ use crate::history::{Change, Part};
 use crate::output::Role;
 use crate::reader::Reader;
 use crate::schedule::Wanted;
-use crate::staging::{Incoming, Staging};
+use crate::staging::Incoming;
 
 /// Records of other directories, as [`Reader::record`] returns them.
 pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
@@ -34,9 +34,8 @@ impl Salvage {
     /// Reads the manifest, and opens the files that it can. Changes nothing.
     pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, Failure> {
         let Some((own, mut manifest, blobs)) = directory::load(disk, CHECKPOINT_FILE).await? else {
-            let what = "the file is missing or empty".to_owned();
             return Err(
-                Box::new(Damage { file: disk.path(CHECKPOINT_FILE), offset: 0, what }).into()
+                Damage::at(&disk.path(CHECKPOINT_FILE), 0, "the file is missing or empty").into()
             );
         };
         let (mut lost, mut kept) = (None, Vec::new());
@@ -90,14 +89,8 @@ impl Salvage {
         disk: &D,
         replacements: Replacements,
     ) -> Result<Incoming<D>, Failure> {
-        let staging = Staging::begin(disk.clone()).await?;
-        match self.copy(disk, Arc::new(replacements), staging.engine()).await {
-            Ok(engine) => staging.finish(engine).await,
-            Err(failure) => {
-                staging.discard().await;
-                Err(failure)
-            }
-        }
+        Incoming::build(disk, async |engine| self.copy(disk, Arc::new(replacements), engine).await)
+            .await
     }
 
     async fn copy<D: Disk>(

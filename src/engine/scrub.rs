@@ -4,7 +4,7 @@ use std::io;
 
 use crate::blob::{PAGE_BYTES, Sealer};
 use crate::damage::Damage;
-use crate::output::Role;
+use crate::manifest::{Listed, Manifest};
 use crate::reader::Reader;
 
 /// A file that a snapshot reads.
@@ -25,14 +25,11 @@ impl StoredFile {
 impl Reader {
     /// The runs and segments that are in files.
     pub fn files(&self) -> Vec<StoredFile> {
-        let segments = self.history.parts().map(|part| (Role::History, &part.segment.blob));
-        let keys = self.keys.runs.iter().map(|run| (Role::Keys, &run.blob));
-        let tables = self.tables.runs.iter().map(|run| (Role::Tables, &run.blob));
-        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob)| {
-            let file = blob.file()?;
-            Some(StoredFile { name: role.file_name(file.number), fingerprint: file.fingerprint })
-        });
-        files.collect()
+        let stored = |Listed { role, id, .. }| StoredFile {
+            name: role.file_name(id.number),
+            fingerprint: id.fingerprint,
+        };
+        Manifest::of(self).files.into_iter().map(stored).collect()
     }
 }
 
@@ -43,9 +40,7 @@ pub fn verify_file(
     last: &[u8],
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
 ) -> Result<u32, Box<Damage>> {
-    let damage = |offset: usize, what: &str| {
-        Box::new(Damage { file: file.to_owned(), offset: offset as u64, what: what.to_owned() })
-    };
+    let damage = |offset: usize, what: &str| Damage::at(file, offset, what);
     let body_bytes = crate::blob::body_bytes(last);
     let body_bytes = body_bytes.ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
     let (mut sealer, mut rest) = (Sealer::default(), Vec::new());

@@ -16,7 +16,7 @@ pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
 /// The generation is in the bits of a file's number above these.
 const GENERATION_SHIFT: u32 = 40;
 
-pub struct Staging<D: Disk> {
+pub(crate) struct Staging<D: Disk> {
     pub(crate) disk: D,
     /// The number of the first file.
     pub(crate) first: u64,
@@ -26,52 +26,36 @@ pub struct Staging<D: Disk> {
 pub struct Incoming<D: Disk>(pub(crate) Staging<D>);
 
 impl<D: Disk> Staging<D> {
-    pub async fn begin(disk: D) -> Result<Self, Failure> {
-        let listed = disk.list().await.map_err(Failure::of(
-            &disk,
-            "list the files beside",
-            CHECKPOINT_FILE,
-        ))?;
+    pub(crate) async fn begin(disk: D) -> Result<Self, Failure> {
+        let listed = directory::list(&disk).await?;
         let newest = listed.iter().filter_map(|file| file_number(&file.name)).max().unwrap_or(0);
         directory::remove(&disk, INCOMING_FILE).await?;
         Ok(Self { disk, first: ((newest >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT })
     }
 
-    pub fn disk(&self) -> &D {
-        &self.disk
-    }
-
-    /// An empty engine whose jobs write the new files.
-    pub fn engine(&self) -> Engine {
+    /// Lets `fill` put the data into an empty engine whose jobs write the new files, and makes them durable.
+    async fn fill(
+        &self,
+        fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,
+    ) -> Result<(), Failure> {
         let mut engine = Engine::of(Reader::default(), self.first);
         engine.plan.manifest = Some(INCOMING_FILE);
-        engine
-    }
-
-    /// Makes all data of the engine durable. After an error the files are removed.
-    pub async fn finish(self, mut engine: Engine) -> Result<Incoming<D>, Failure> {
+        let mut engine = fill(engine).await?;
         debug_assert_eq!(
             engine.plan.manifest,
             Some(INCOMING_FILE),
             "invariant: a staged engine does not replace the checkpoint"
         );
-        match engine.settle(&self.disk, Wanted { checkpoint: true, ..Wanted::default() }).await {
-            Ok(()) => {
-                debug_assert!(
-                    engine.blobs().all(|blob| blob.file().is_some()),
-                    "invariant: all staged data are in files"
-                );
-                Ok(Incoming(self))
-            }
-            Err(failure) => {
-                self.discard().await;
-                Err(failure)
-            }
-        }
+        engine.settle(&self.disk, Wanted { checkpoint: true, ..Wanted::default() }).await?;
+        debug_assert!(
+            engine.blobs().all(|blob| blob.file().is_some()),
+            "invariant: all staged data are in files"
+        );
+        Ok(())
     }
 
     /// Removes the files. Errors do not matter, because the next start removes what is left.
-    pub async fn discard(self) {
+    pub(crate) async fn discard(self) {
         let is_own = |name: &str| {
             name.starts_with(INCOMING_FILE) || file_number(name).is_some_and(|it| it >= self.first)
         };
@@ -80,6 +64,19 @@ impl<D: Disk> Staging<D> {
 }
 
 impl<D: Disk> Incoming<D> {
+    /// Stages the data that `fill` puts into an empty engine. After an error the files are removed.
+    pub async fn build(
+        disk: &D,
+        fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,
+    ) -> Result<Self, Failure> {
+        let staging = Staging::begin(disk.clone()).await?;
+        if let Err(failure) = staging.fill(fill).await {
+            staging.discard().await;
+            return Err(failure);
+        }
+        Ok(Self(staging))
+    }
+
     pub fn disk(&self) -> &D {
         &self.0.disk
     }

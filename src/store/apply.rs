@@ -308,7 +308,7 @@ impl Store {
     ) -> Poll<Result<T, Rejected>> {
         let mut lease_changes = std::mem::take(&mut self.lease_changes);
         let result = self.write(Values::Plain, changes, |writer, _| {
-            request(&mut Leases::new(writer, index, &mut lease_changes))
+            request(&mut Leases { writer, index, changes: &mut lease_changes })
         });
         self.lease_changes = lease_changes;
         result

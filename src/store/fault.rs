@@ -1,12 +1,11 @@
 //! Inconsistencies in the data.
 
-use std::fmt;
-
 use urd_base::version::NEWER;
 use urd_engine::Damage;
 
 /// An inconsistency in the data.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct Fault {
     text: String,
     is_newer: bool,
@@ -25,14 +24,6 @@ impl Fault {
     /// Whether a newer version can read the data.
     pub fn is_newer(&self) -> bool {
         self.is_newer
-    }
-}
-
-impl std::error::Error for Fault {}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.text.fmt(f)
     }
 }
 

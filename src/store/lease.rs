@@ -51,11 +51,12 @@ impl Lease {
         Self { ttl: number() as i64, remaining: number() as i64, granted: Index(number()) }
     }
 
-    pub(super) fn write(&self, buffer: &mut Vec<u8>) {
-        buffer.clear();
-        encode_varint(self.ttl as u64, buffer);
-        encode_varint(self.remaining as u64, buffer);
-        encode_varint(self.granted.0, buffer);
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut record = Vec::new();
+        for number in [self.ttl as u64, self.remaining as u64, self.granted.0] {
+            encode_varint(number, &mut record);
+        }
+        record
     }
 }
 
@@ -86,9 +87,7 @@ pub(super) fn find(reader: &Reader, id: LeaseId) -> Option<Lease> {
 }
 
 pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) {
-    let mut record = Vec::new();
-    lease.write(&mut record);
-    engine.insert(&keys::lease(id), &record);
+    engine.insert(&keys::lease(id), &lease.encode());
 }
 
 /// Removes a lease without keys. False: there is none.

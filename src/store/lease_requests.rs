@@ -15,21 +15,13 @@ use super::mvcc::Writer;
 use super::work::{self, spend};
 
 pub(super) struct Leases<'a, 'engine> {
-    writer: &'a mut Writer<'engine>,
+    pub(super) writer: &'a mut Writer<'engine>,
     /// The current entry.
-    index: Index,
-    changes: &'a mut Vec<LeaseChange>,
+    pub(super) index: Index,
+    pub(super) changes: &'a mut Vec<LeaseChange>,
 }
 
-impl<'a, 'engine> Leases<'a, 'engine> {
-    pub(super) fn new(
-        writer: &'a mut Writer<'engine>,
-        index: Index,
-        changes: &'a mut Vec<LeaseChange>,
-    ) -> Self {
-        Self { writer, index, changes }
-    }
-
+impl Leases<'_, '_> {
     pub(super) fn grant(
         &mut self,
         request: &LeaseGrantRequest,

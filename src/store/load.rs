@@ -68,8 +68,7 @@ pub struct Contents {
 impl Contents {
     /// Adds a lease. `remaining` is its remaining TTL in seconds; 0 means all of `ttl`.
     pub fn lease(&mut self, id: i64, ttl: i64, remaining: i64) {
-        let mut record = Vec::new();
-        Lease { ttl, remaining, granted: Index(0) }.write(&mut record);
+        let record = Lease { ttl, remaining, granted: Index(0) }.encode();
         self.records.insert(keys::lease(LeaseId(id)).to_vec(), record);
         self.leases.insert(id);
     }

@@ -8,7 +8,7 @@ use urd_base::version::{Feature, UNDERSTOOD, Version};
 use urd_engine::Engine;
 use urd_proto::etcdserverpb::{
     DowngradeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    MemberUpdateRequest, MemberUpdateResponse,
 };
 
 use super::command::{Command, Downgrade, MemberAdd};
@@ -146,8 +146,7 @@ impl Store {
             }
             Command::Downgrade(request) => {
                 change.downgrade(request)?;
-                let revision = self.state.meta.revision.0;
-                let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+                let header = crate::encoding::header(self.state.meta.revision);
                 let version = request.version.clone();
                 Response::Downgrade(DowngradeResponse { header, version })
             }

@@ -41,7 +41,6 @@ impl Default for Meta {
 
 impl Meta {
     pub(super) fn encode(&self) -> [u8; META_BYTES] {
-        let mut bytes = [0; META_BYTES];
         let numbers = [
             self.applied.0.to_be_bytes(),
             self.term.0.to_be_bytes(),
@@ -49,10 +48,7 @@ impl Meta {
             self.compacted.0.to_be_bytes(),
             self.finished_compaction.0.to_be_bytes(),
         ];
-        for (field, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number);
-        }
-        bytes
+        numbers.as_flattened().try_into().expect("invariant: five numbers")
     }
 
     /// `None` if the bytes are invalid.

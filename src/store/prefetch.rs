@@ -130,15 +130,8 @@ impl Prefetch<'_> {
             | Command::Auth(_)
             // A leader waits for the outcomes of a migration's steps, so it is slowed down by itself.
             | Command::Mirror(_) => {}
-            Command::V2(request) => self.v2(v2::prefetch(self.view, request, self.budget)),
-            Command::V2Expiry(request) => {
-                self.v2(v2::prefetch_expiry(self.view, request, self.budget))
-            }
+            Command::V2(request) => v2::prefetch(self.view, request, self.budget), Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
         }
-    }
-
-    fn v2(&mut self, spent: usize) {
-        self.spend(spent);
     }
 
     fn put(&mut self, request: &PutRequest) {

@@ -47,7 +47,7 @@ struct SortedKey {
     bytes: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Sorted {
     target: SortTarget,
     order: SortOrder,
@@ -64,16 +64,7 @@ pub(super) struct Sorted {
 
 impl Sorted {
     pub(super) fn new(target: SortTarget, order: SortOrder) -> Self {
-        Self {
-            target,
-            order,
-            sorting: BTreeMap::new(),
-            inserted: 0,
-            sorted: VecDeque::new(),
-            bytes: 0,
-            held_bytes: 0,
-            has_dropped: false,
-        }
+        Self { target, order, ..Self::default() }
     }
 
     /// Adds a key, and returns the work that this took.

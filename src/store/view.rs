@@ -39,25 +39,6 @@ pub(super) struct State {
     pub(super) recent_counts: Arc<RecentCounts>,
 }
 
-impl State {
-    /// The format that a tree with these data has. An older release must not ignore users and roles, or a migration, nor take
-    /// compressed values for plain ones.
-    pub(super) fn format(&self) -> Format {
-        match self {
-            _ if self.has_compressed => Format::V3,
-            _ if self.auth.has_changed() || self.mirror.is_some() || self.hold.is_some() => {
-                Format::V2
-            }
-            _ => Format::V1,
-        }
-    }
-
-    /// The last applied entry.
-    pub(super) fn stamp(&self) -> Stamp {
-        Stamp { index: self.meta.applied, term: self.meta.term }
-    }
-}
-
 /// The last compaction since the store was opened.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Compaction {
@@ -110,14 +91,20 @@ impl View {
         Export::new(&self.0.snapshot)
     }
 
-    /// The lowest format of a tree that can have these data.
+    /// The lowest format of a tree that can have these data. An older release must not ignore users and roles, or a migration,
+    /// nor take compressed values for plain ones.
     pub fn tree_format(&self) -> Format {
-        self.0.state.format()
+        let State { has_compressed, auth, mirror, hold, .. } = &self.0.state;
+        match has_compressed {
+            true => Format::V3,
+            false if auth.has_changed() || mirror.is_some() || hold.is_some() => Format::V2,
+            false => Format::V1,
+        }
     }
 
     /// The last applied entry.
     pub fn stamp(&self) -> Stamp {
-        self.0.state.stamp()
+        Stamp { index: self.applied(), term: self.term() }
     }
 
     pub fn revision(&self) -> Revision {
@@ -131,10 +118,7 @@ impl View {
 
     /// [`View::compacted`] before the last compaction. `None` if there was none since the store was opened.
     pub(crate) fn compacted_before(&self) -> Option<Revision> {
-        self.0
-            .compaction
-            .filter(|last| last.to == self.0.state.meta.compacted)
-            .map(|last| last.from)
+        self.0.compaction.filter(|last| last.to == self.compacted()).map(|last| last.from)
     }
 
     /// Superseded changes up to this revision have been removed. A *physical* compaction waits for this.

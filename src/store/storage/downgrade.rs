@@ -106,7 +106,7 @@ impl Stream {
     pub fn progress(&self) -> f64 {
         match self {
             Self::Files(export) => export.progress(),
-            Self::Tree(export) => export.progress().part(),
+            Self::Tree(export) => export.progress(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use urd_engine::{CHECKPOINT_FILE, Damage, Engine, Failure, Incoming, Staging};
+use urd_engine::{CHECKPOINT_FILE, Damage, Engine, Failure, Incoming};
 use urd_wal::disk::Disk;
 
 use crate::FromTree;
@@ -13,8 +13,7 @@ const MEGABYTE: u64 = 1_000_000;
 /// Opens a tree that this process has just written.
 pub(super) async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, Failure> {
     tree::open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
-        let what = "the meta page that was just written is not valid".to_owned();
-        Box::new(Damage { file: disk.path(name), offset: 0, what }).into()
+        Damage::at(&disk.path(name), 0, "the meta page that was just written is not valid").into()
     })
 }
 
@@ -44,14 +43,7 @@ pub(super) async fn convert<D: Disk>(
         return Err(Failure::of(disk, "convert", CHECKPOINT_FILE)(source));
     }
     tracing::info!(needed_bytes = needed, "converting the data of an earlier release");
-    let staging = Staging::begin(disk.clone()).await?;
-    match copy(disk, source, staging.engine()).await {
-        Ok(engine) => staging.finish(engine).await,
-        Err(failure) => {
-            staging.discard().await;
-            Err(failure)
-        }
-    }
+    Incoming::build(disk, async |engine| copy(disk, source, engine).await).await
 }
 
 async fn copy<D: Disk>(

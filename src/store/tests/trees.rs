@@ -31,7 +31,7 @@ fn contents(store: &mut Store) -> impl PartialEq + std::fmt::Debug + use<> {
     while !store.sweep() {}
     let view = store.publish();
     let records = view.snapshot().cursor_at(&[]);
-    let records = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
+    let records: Vec<_> = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
     (Changes::of(&view), view.hash_kv(0), records, view.snapshot().kept_changes())
 }
 

@@ -15,17 +15,15 @@
 //!
 //! [`import`](super::import) writes the pages.
 
-use std::fmt;
-
 use urd_base::ids::PageId;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
 use super::file::{META_PAGES, Meta, Stamp};
-use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, verify};
+use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, u64_at, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
-use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, Run, run_pages};
+use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages, write_run};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
@@ -37,46 +35,21 @@ pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
 const PAGES_RESERVED: u64 = 1 << 14;
 
 /// Damage in a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("chunk {chunk}, byte {offset} of the stream: {what}")]
 pub struct StreamError {
     pub chunk: u64,
     pub offset: u64,
     pub what: String,
 }
 
-impl fmt::Display for StreamError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "chunk {}, byte {} of the stream: {}", self.chunk, self.offset, self.what)
-    }
-}
-
-impl std::error::Error for StreamError {}
-
 /// A damaged page, or damage around the pages.
+#[derive(Debug, thiserror::Error)]
 enum Wrong {
-    Page(Damage),
-    Stream(Mismatch),
-}
-
-impl From<Damage> for Wrong {
-    fn from(damage: Damage) -> Wrong {
-        Wrong::Page(damage)
-    }
-}
-
-impl From<Mismatch> for Wrong {
-    fn from(mismatch: Mismatch) -> Wrong {
-        Wrong::Stream(mismatch)
-    }
-}
-
-impl fmt::Display for Wrong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Wrong::Page(damage) => damage.fmt(f),
-            Wrong::Stream(it) => write!(f, "expected {}, found {}", it.expected, it.found),
-        }
-    }
+    #[error(transparent)]
+    Page(#[from] Damage),
+    #[error(transparent)]
+    Stream(#[from] Mismatch),
 }
 
 pub(super) struct Assembly {
@@ -250,7 +223,7 @@ pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
     let len = |end| usize::try_from(bytes(end)).expect("invariant: below PAGES_MAX");
     let len = len(free.0 + run_pages(len(free.0)) as u64 + 1);
     let mut pages = Vec::new();
-    Run::new(&vec![0; len], version).write(free, &mut pages);
+    write_run(&vec![0; len], version, free, &mut pages);
     pages
 }
 
@@ -409,7 +382,7 @@ impl Builder {
         ensure!(bytes[KIND_AT] == KIND_RUN, page, "a run", format!("kind {}", bytes[KIND_AT]));
         let len = u32_at(bytes, RUN_LEN_AT);
         ensure!(len == run.len, page, format!("a run of {} bytes", run.len), len);
-        self.check_version(page, Run::version_of(bytes))?;
+        self.check_version(page, u64_at(bytes, RUN_VERSION_AT))?;
         let (id, begin) = (self.allocate(page, run_pages(len as usize))?, self.out.len());
         self.out.extend_from_slice(bytes);
         seal(id, &mut self.out[begin..]);

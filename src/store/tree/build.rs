@@ -19,7 +19,7 @@ use super::layout::{FIRST_PAGE, PAGE_BYTES};
 use super::page::{
     BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, USABLE_BYTES,
 };
-use super::run::Run;
+use super::run::write_run;
 
 /// The version of all pages.
 const VERSION: u64 = 1;
@@ -284,7 +284,7 @@ impl Build {
 
     fn add_run(&mut self, data: &[u8]) -> RunRef {
         let (page, begin) = (self.next, self.out.len());
-        Run::new(data, VERSION).write(page, &mut self.out);
+        write_run(data, VERSION, page, &mut self.out);
         self.next.0 += ((self.out.len() - begin) / PAGE_BYTES) as u64;
         let len = u32::try_from(data.len()).expect("invariant: keys and values are bounded");
         RunRef { page, len }

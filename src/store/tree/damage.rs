@@ -18,7 +18,8 @@ impl Damage {
 }
 
 /// The error in a page's bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected {expected}, found {found}")]
 pub(super) struct Mismatch {
     pub(super) expected: String,
     pub(super) found: String,

@@ -9,7 +9,7 @@ use super::damage::Damage;
 use super::layout::PAGE_BYTES;
 use super::map::Shape;
 use super::open::Tree;
-use super::stream::{self, CHUNK_BYTES, CHUNK_HEAD_BYTES, Header, Progress, Reference, references};
+use super::stream::{self, CHUNK_BYTES, CHUNK_HEAD_BYTES, Header, Reference, references};
 
 pub struct Export {
     tree: Tree,
@@ -52,8 +52,9 @@ impl Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_HEAD_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
-    pub fn progress(&self) -> Progress {
-        Progress { pages: self.pages, of: self.header.pages.max(self.pages) }
+    /// The approximate fraction that is done, 0 to 1.
+    pub fn progress(&self) -> f64 {
+        self.pages as f64 / self.header.pages.max(self.pages).max(1) as f64
     }
 
     /// The next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not call it on

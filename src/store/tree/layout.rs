@@ -27,7 +27,7 @@ pub(super) const TRAILER_CRC_AT: usize = 12;
 
 /// Writes the trailer of a page, or of a run, that begins at `id`: `pages` are all its bytes.
 pub(super) fn seal(id: PageId, pages: &mut [u8]) {
-    let (body, trailer) = split_trailer_mut(pages);
+    let (body, trailer) = pages.split_at_mut(pages.len() - TRAILER_BYTES);
     trailer[TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
     trailer[TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
     let crc = checksum(body, &trailer[..TRAILER_CRC_AT]);
@@ -48,10 +48,6 @@ pub(super) fn verify(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
         return Err(Mismatch::new(format!("page {id}"), format!("page {found}")));
     }
     Ok(())
-}
-
-fn split_trailer_mut(pages: &mut [u8]) -> (&mut [u8], &mut [u8]) {
-    pages.split_at_mut(pages.len() - TRAILER_BYTES)
 }
 
 fn checksum(body: &[u8], trailer: &[u8]) -> u32 {

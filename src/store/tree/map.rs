@@ -8,7 +8,7 @@ use memmap2::Mmap;
 use urd_base::ids::PageId;
 
 use super::damage::{Damage, Mismatch};
-use super::layout::{PAGE_BYTES, PAGES_MAX, u64_at, verify};
+use super::layout::{PAGE_BYTES, PAGES_MAX, u32_at, u64_at, verify};
 use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Node, VERSION_AT};
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
 
@@ -147,8 +147,7 @@ impl Header<'_> {
 
     /// Bytes of data in a run.
     fn run_bytes(&self) -> usize {
-        let bytes = self.0[RUN_LEN_AT..RUN_LEN_AT + 4].try_into();
-        u32::from_le_bytes(bytes.expect("invariant: four bytes")) as usize
+        u32_at(self.0, RUN_LEN_AT) as usize
     }
 
     fn pages(&self) -> usize {

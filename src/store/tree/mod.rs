@@ -13,7 +13,6 @@ mod file;
 pub mod import;
 mod layout;
 mod map;
-mod marks;
 mod open;
 mod page;
 mod read;

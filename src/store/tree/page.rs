@@ -87,7 +87,7 @@ impl Node {
             Kind::Branch => KIND_BRANCH,
         };
         node.put_u16(HEAP_START_AT, BODY_BYTES);
-        node.set_version(version);
+        node.put_u64(VERSION_AT, version);
         node
     }
 
@@ -119,10 +119,6 @@ impl Node {
         u64_at(&self.bytes, VERSION_AT)
     }
 
-    pub(super) fn set_version(&mut self, version: u64) {
-        self.bytes[VERSION_AT..VERSION_AT + 8].copy_from_slice(&version.to_le_bytes());
-    }
-
     /// The bytes that a file holds before the trailer, except for the gap.
     pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
         &self.bytes
@@ -146,7 +142,7 @@ impl Node {
 
     /// Space left for slots and cells, with the holes.
     pub(super) fn free_bytes(&self) -> usize {
-        self.gap_bytes() + u16_at(&self.bytes, HOLES_AT)
+        self.gap().len() + u16_at(&self.bytes, HOLES_AT)
     }
 
     pub(super) fn used_bytes(&self) -> usize {
@@ -183,15 +179,6 @@ impl Node {
         }
     }
 
-    /// The order of the latest insertions.
-    pub(super) fn trend(&self) -> Trend {
-        Trend::read(u16_at(&self.bytes, TREND_AT))
-    }
-
-    pub(super) fn set_trend(&mut self, trend: Trend) {
-        self.put_u16(TREND_AT, trend.pack());
-    }
-
     #[inline]
     pub(super) fn record(&self, index: usize) -> LeafCell<'_> {
         debug_assert_eq!(self.kind(), Kind::Leaf);
@@ -219,52 +206,46 @@ impl Node {
     }
 
     pub(super) fn cell_len(&self, index: usize) -> usize {
-        self.cell_len_in(&self.bytes, self.slot(index))
+        let cell = self.cell(index);
+        let value_len = if self.kind() == Kind::Leaf { u16_at(cell, VALUE_LEN_AT) } else { 0 };
+        self.head_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
     }
 
     /// Inserts a record before cell `index`. There must be space.
     pub(super) fn insert_record(&mut self, index: usize, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Leaf);
         cell.write(self.insert_cell(index, cell.len()));
-        self.set_trend(self.trend().after(index));
         self.index_key(index, cell.key.part());
-        self.add_sum(u64::from(cell.counted));
+        self.put_u64(SUM_AT, self.sum() + u64::from(cell.counted));
     }
 
     /// Inserts a child before cell `index`. There must be space.
     pub(super) fn insert_branch(&mut self, index: usize, cell: &BranchCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Branch);
         cell.write(self.insert_cell(index, cell.len()));
-        self.set_trend(self.trend().after(index));
         if index >= self.first_compared() {
             self.index_key(index, cell.key.part());
         }
-        self.add_sum(cell.counted);
+        self.put_u64(SUM_AT, self.sum() + cell.counted);
     }
 
     pub(super) fn set_child(&mut self, index: usize, child: PageId) {
         debug_assert_eq!(self.kind(), Kind::Branch);
-        self.cell_mut(index)[CHILD_AT..CHILD_AT + 8].copy_from_slice(&child.0.to_le_bytes());
+        self.put_u64(self.slot(index) + CHILD_AT, child.0);
     }
 
     /// Sets the first page of the run that holds the key of cell `index`.
     pub(super) fn set_key_run(&mut self, index: usize, run: PageId) {
         debug_assert!(self.key(index).run().is_some());
         let end = self.slot(index) + self.head_bytes() + self.key(index).len();
-        self.set_run(end, run);
+        self.put_u64(end - RUN_REF_BYTES, run.0);
     }
 
     /// Sets the first page of the run that holds the value of record `index`.
     pub(super) fn set_value_run(&mut self, index: usize, run: PageId) {
         debug_assert!(self.record(index).value.run().is_some());
         let end = self.slot(index) + self.cell_len(index);
-        self.set_run(end, run);
-    }
-
-    /// Sets the page of the run reference that ends at `end`.
-    fn set_run(&mut self, end: usize, run: PageId) {
-        let at = end - RUN_REF_BYTES;
-        self.bytes[at..at + 8].copy_from_slice(&run.0.to_le_bytes());
+        self.put_u64(end - RUN_REF_BYTES, run.0);
     }
 
     /// Sets the head of the new cell `index`, whose key begins with `key`, and shortens the common prefix if the key does
@@ -294,7 +275,7 @@ impl Node {
     /// Makes room for a cell of `len` bytes before cell `index` and returns it.
     fn insert_cell(&mut self, index: usize, len: usize) -> &mut [u8] {
         assert!(
-            self.gap_bytes() >= len + SLOT_BYTES,
+            self.gap().len() >= len + SLOT_BYTES,
             "invariant: the caller begins another page when this one is full"
         );
         let count = self.count();
@@ -303,16 +284,13 @@ impl Node {
         self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
         self.put_u16(CELLS_AT, count + 1);
         self.put_u16(HEAP_START_AT, at);
+        self.put_u16(TREND_AT, Trend::read(u16_at(&self.bytes, TREND_AT)).after(index).pack());
         &mut self.bytes[at..at + len]
     }
 
     /// The space between the slots and the heap.
     fn gap(&self) -> Range<usize> {
         slot_at(self.count())..self.heap_start()
-    }
-
-    fn gap_bytes(&self) -> usize {
-        self.gap().len()
     }
 
     #[inline]
@@ -336,22 +314,8 @@ impl Node {
         &self.bytes[self.slot(index)..]
     }
 
-    fn cell_mut(&mut self, index: usize) -> &mut [u8] {
-        let at = self.slot(index);
-        &mut self.bytes[at..]
-    }
-
-    fn cell_len_in(&self, bytes: &[u8; BODY_BYTES], at: usize) -> usize {
-        let key_len = u16_at(bytes, at + KEY_LEN_AT);
-        match self.kind() {
-            Kind::Leaf => LEAF_HEAD_BYTES + key_len + u16_at(bytes, at + VALUE_LEN_AT),
-            Kind::Branch => BRANCH_HEAD_BYTES + key_len,
-        }
-    }
-
-    fn add_sum(&mut self, weight: u64) {
-        let sum = self.sum() + weight;
-        self.bytes[SUM_AT..SUM_AT + 8].copy_from_slice(&sum.to_le_bytes());
+    fn put_u64(&mut self, at: usize, value: u64) {
+        self.bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
     }
 
     fn put_u16(&mut self, at: usize, value: usize) {
@@ -368,14 +332,7 @@ impl Head {
     #[inline]
     pub(super) fn new(key: &[u8], common: usize) -> Head {
         let rest = key.get(common..).unwrap_or_default();
-        match rest.first_chunk() {
-            Some(head) => Head(u32::from_be_bytes(*head)),
-            None => {
-                let mut head = [0; HEAD_BYTES];
-                head[..rest.len()].copy_from_slice(rest);
-                Head(u32::from_be_bytes(head))
-            }
-        }
+        Head(u32::from_be_bytes(std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0))))
     }
 
     #[inline]

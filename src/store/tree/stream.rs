@@ -62,22 +62,6 @@ pub struct Header {
     pub stamp: Stamp,
 }
 
-/// Progress of a transfer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Pages transferred.
-    pub pages: u64,
-    /// About how many there will be.
-    pub of: u64,
-}
-
-impl Progress {
-    /// The fraction that is done, 0 to 1.
-    pub fn part(&self) -> f64 {
-        self.pages as f64 / self.of.max(1) as f64
-    }
-}
-
 /// A reference to a page or run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reference {

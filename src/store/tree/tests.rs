@@ -23,7 +23,7 @@ use crate::tree::page::{
     LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, SLOT_HEAD_AT, SLOT_OFFSET_AT, SUM_AT, TREND_AT,
     USABLE_BYTES, VERSION_AT,
 };
-use crate::tree::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, Run};
+use crate::tree::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, write_run};
 use crate::tree::stream;
 
 const FORMAT: &str = include_str!("FORMAT.md");
@@ -238,6 +238,6 @@ fn example_branch() {
 #[test]
 fn example_run() {
     let mut bytes = Vec::new();
-    Run::new(b"long", 9).write(FIRST_PAGE, &mut bytes);
+    write_run(b"long", 9, FIRST_PAGE, &mut bytes);
     assert_documented(&dump(&bytes, &[(0, 8), (8, 16), (16, 20)]));
 }

@@ -2,7 +2,6 @@
 
 use super::damage::{Damage, ensure};
 use super::map::Shape;
-use super::marks::Marks;
 use super::open::Tree;
 use super::stream::references;
 use super::untrusted;
@@ -13,12 +12,12 @@ impl Tree {
     /// # Errors
     /// The first damage.
     pub fn verify(&self) -> Result<(), Damage> {
-        let (mut seen, mut records) = (Marks::default(), 0);
+        let (mut seen, mut records) = (vec![false; self.map.end().0 as usize], 0);
         let mut waiting = vec![(Shape::Node, self.meta.root, self.meta.depth)];
         while let Some((shape, id, depth)) = waiting.pop() {
             self.map.verify_as(shape, id)?;
-            ensure!(!seen.contains(id), id, "one reference to the page", "two");
-            seen.insert(id);
+            let was_seen = std::mem::replace(&mut seen[id.0 as usize], true);
+            ensure!(!was_seen, id, "one reference to the page", "two");
             if shape == Shape::Node {
                 let node = self.map.node(id);
                 untrusted::node(id, node.body())?;

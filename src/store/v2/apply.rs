@@ -153,21 +153,18 @@ impl Change<'_> {
             return Err(self.error(ErrorCode::InvalidField, "the key is too long"));
         }
         match request.action() {
+            Action::CompareAndDelete => self.compare_and_delete(&path, request),
+            _ if path.is_root() => Err(self.error(ErrorCode::RootReadOnly, "/")),
             Action::Set => self.set(&path, request),
             Action::Create | Action::CreateInOrder => self.create(&path, request),
             Action::Update => self.update(&path, request),
             Action::CompareAndSwap => self.compare_and_swap(&path, request),
             Action::Delete => self.delete(&path, request),
-            Action::CompareAndDelete => self.compare_and_delete(&path, request),
         }
     }
 
     fn error(&self, code: ErrorCode, cause: impl Into<String>) -> Error {
         Error::new(code, cause, self.numbers.index)
-    }
-
-    fn root_is_read_only(&self) -> Error {
-        self.error(ErrorCode::RootReadOnly, "/")
     }
 
     fn next_index(&self) -> u64 {
@@ -184,9 +181,6 @@ impl Change<'_> {
             Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
             Err(error) => return Err(error),
         };
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         if found.as_ref().is_some_and(|found| found.dir) {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
         }
@@ -205,9 +199,6 @@ impl Change<'_> {
     }
 
     fn create(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         if self.engine.get(&keys::node(path.as_str())).is_some() {
             return Err(self.error(ErrorCode::NodeExist, path.as_str()));
         }
@@ -229,9 +220,6 @@ impl Change<'_> {
     }
 
     fn update(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         let found = self.find(path)?;
         if found.dir && !request.value.is_empty() {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -240,9 +228,6 @@ impl Change<'_> {
     }
 
     fn compare_and_swap(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         let found = self.find_as_compared(path, request)?;
         Ok(self.change(EventAction::CompareAndSwap, path, &found, request))
     }
@@ -270,9 +255,6 @@ impl Change<'_> {
     }
 
     fn delete(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         let found = self.find(path)?;
         if found.dir && !request.dir && !request.recursive {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));

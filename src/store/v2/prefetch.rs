@@ -10,18 +10,14 @@ use crate::view::View;
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Reads the pages that applying `request` would read. Returns the used budget.
-pub(crate) fn prefetch(view: &View, request: &Request, budget: usize) -> usize {
-    let mut prefetch = Prefetch { view, budget, spent: 0 };
-    prefetch.request(request);
-    prefetch.spent
+/// Reads the pages that applying `request` would read, within `budget`.
+pub(crate) fn prefetch(view: &View, request: &Request, budget: usize) {
+    Prefetch { view, budget, spent: 0 }.request(request);
 }
 
-/// Reads the pages that the removal of expired nodes needs. Returns how much of `budget` it has spent.
-pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) -> usize {
-    let mut prefetch = Prefetch { view, budget, spent: 0 };
-    prefetch.expiry(request);
-    prefetch.spent
+/// Reads the pages that the removal of expired nodes needs, within `budget`.
+pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) {
+    Prefetch { view, budget, spent: 0 }.expiry(request);
 }
 
 struct Prefetch<'a> {
