@@ -18,7 +18,7 @@ use crate::world::{Measurement, Response, World};
 
 /// The sender of a request about a lease.
 #[derive(Clone, Copy, Debug)]
-enum Client {
+pub(super) enum Client {
     Shard {
         shard: usize,
         key: Key,
@@ -38,7 +38,7 @@ struct PeerCall {
 
 /// The lessor, and the requests about leases that wait for it or for the leader.
 pub(super) struct Leases {
-    lessor: Lessor<Client>,
+    pub(super) lessor: Lessor<Client>,
     /// The term in which the lessor began to lead.
     term: Term,
     calls: Slab<PeerCall>,
@@ -59,10 +59,6 @@ impl Leases {
         Self { lessor: Lessor::new(now), term: Term(0), calls, forwarded }
     }
 
-    pub(super) fn leads(&self) -> bool {
-        self.lessor.leads()
-    }
-
     /// Whether the lessor still leads in `term`. The outcome of an entry from another term is not for it.
     fn is_of_term(&self, term: Term) -> bool {
         self.lessor.leads() && self.term == term
@@ -80,20 +76,6 @@ impl Leases {
         if self.is_of_term(term) {
             self.lessor.failed(now, unavailable);
         }
-    }
-
-    pub(super) fn wants_to_propose(&self, now: Instant) -> bool {
-        self.lessor.wants_to_propose(now)
-    }
-
-    /// Checkpoints the remaining TTL of all leases, for the next leader.
-    pub(super) fn checkpoint_all(&mut self) {
-        self.lessor.checkpoint_all();
-    }
-
-    /// Whether all checkpoints are applied.
-    pub(super) fn is_settled(&self) -> bool {
-        self.lessor.is_settled()
     }
 
     /// Takes requests of a shard. This member was confirmed as the leader after they had arrived.
@@ -152,7 +134,7 @@ impl Leases {
     ) -> bool {
         let now = world.now();
         let has_more = self.lessor.advance(now);
-        if self.wants_to_propose(now)
+        if self.lessor.wants_to_propose(now)
             && prefetch.has_leases(world, driver.published(), self.lessor.due())
         {
             let term = self.term;
@@ -205,9 +187,7 @@ impl Leases {
             if responses.len() <= shard {
                 responses.resize_with(shard + 1, Vec::new);
             }
-            if let Some(own) = responses.get_mut(shard) {
-                own.push((key, response));
-            }
+            responses[shard].push((key, response));
         }
         for (shard, own) in responses.into_iter().enumerate().filter(|(_, own)| !own.is_empty()) {
             world.respond(shard, Response::Leases(own));
@@ -237,7 +217,7 @@ impl Leases {
         world: &impl World,
         driver: &MemberDriver<impl Disk>,
     ) -> bool {
-        let is_deposed = self.leads() && !(driver.leads() && driver.term() == self.term);
+        let is_deposed = self.lessor.leads() && !(driver.leads() && driver.term() == self.term);
         if is_deposed {
             self.lessor.demote(world.now());
         }

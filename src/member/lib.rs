@@ -206,7 +206,7 @@ impl<W: World> Member<W> {
             Request::Leases(requests) => self.reads.push(now, Purpose::Leases { shard, requests }),
             // The next pass finds the request in the shared counter.
             Request::Defragment => {}
-            Request::Drained => self.stopping.count_drained(),
+            Request::Drained => self.stopping.drained += 1,
         }
     }
 

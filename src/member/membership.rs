@@ -25,6 +25,7 @@ use crate::waiters::{Key, MemberDriver, Proposal, Ticket};
 use crate::world::{RequestId, Response, World};
 
 /// Membership changes that wait to be proposed, and whether this member was removed.
+#[derive(Default)]
 pub(super) struct Membership {
     /// This member was removed from the cluster.
     is_removed: bool,
@@ -62,17 +63,7 @@ impl Change {
 
 impl Membership {
     pub(super) fn new(upgrade_after: Duration) -> Self {
-        Self {
-            is_removed: false,
-            is_refused: false,
-            wanted: VecDeque::new(),
-            forwarded: Slab::new(),
-            of_peers: VecDeque::new(),
-            transfers: Transfers::default(),
-            promotion: Promotion::default(),
-            priorities: Priorities::default(),
-            upgrade: Upgrade::new(upgrade_after),
-        }
+        Self { upgrade: Upgrade::new(upgrade_after), ..Self::default() }
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -317,12 +308,7 @@ pub(super) fn unconnected_followers(
     settings: &Settings,
     driver: &MemberDriver<impl Disk>,
 ) -> Vec<MemberId> {
-    let mut unconnected = Vec::new();
-    if driver.leads() {
-        let own = settings.member;
-        let others = driver.members().iter().map(|member| MemberId(member.id));
-        let is_gone = |id: &MemberId| *id != own && world.connection(*id).is_none();
-        unconnected.extend(others.filter(is_gone));
-    }
-    unconnected
+    let members = driver.members().iter().map(|member| MemberId(member.id));
+    let is_gone = |id: &MemberId| *id != settings.member && world.connection(*id).is_none();
+    if driver.leads() { members.filter(is_gone).collect() } else { Vec::new() }
 }

@@ -336,7 +336,8 @@ impl<W: World> Member<W> {
     /// Whether leases or nodes of v2 have expired that this pass has not proposed.
     fn has_due_proposals(&mut self) -> bool {
         let now = self.world.now();
-        let has_leases = !self.prefetch.is_reading_leases() && self.leases.wants_to_propose(now);
+        let has_leases =
+            !self.prefetch.is_reading_leases() && self.leases.lessor.wants_to_propose(now);
         if !self.driver.leads() {
             return has_leases;
         }

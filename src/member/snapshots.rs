@@ -41,7 +41,7 @@ pub(super) struct Snapshots<D: Disk> {
 
 impl<D: Disk> Default for Snapshots<D> {
     fn default() -> Self {
-        Self { arrived: None, is_installing: false, orders: Orders::new() }
+        Self { arrived: None, is_installing: false, orders: Orders::default() }
     }
 }
 

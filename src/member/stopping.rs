@@ -49,10 +49,6 @@ pub(super) struct Stopping {
 }
 
 impl Stopping {
-    pub(super) fn count_drained(&mut self) {
-        self.drained += 1;
-    }
-
     /// Whether the member is waiting for its last checkpoint, or has it.
     pub(super) fn is_ending(&self) -> bool {
         self.checkpoint_until.is_some()
@@ -64,15 +60,15 @@ impl Stopping {
         driver: &MemberDriver<impl Disk>,
         leases: &mut Leases,
     ) -> bool {
-        if !leases.leads() {
+        if !leases.lessor.leads() {
             // The lessor waits until the entries of earlier leaders are applied. A cluster that follows an etcd saves no leases.
             return driver.published().mirror().is_some();
         }
         if !std::mem::replace(&mut self.has_saved_leases, true) {
-            leases.checkpoint_all();
+            leases.lessor.checkpoint_all();
             self.needs_pass = true;
         }
-        leases.is_settled()
+        leases.lessor.is_settled()
     }
 
     /// Whether another member leads, or the transfer has timed out. The first call begins the transfer.

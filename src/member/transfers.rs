@@ -54,8 +54,7 @@ impl Transfers {
         }
         let now = world.now();
         let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.until;
-        let over: Vec<Transfer> = self.0.extract_if(.., is_over).collect();
-        for Transfer { to, shard, key, .. } in over {
+        for Transfer { to, shard, key, .. } in self.0.extract_if(.., is_over) {
             let has_moved = leader == Some(to);
             let outcome = has_moved.then_some(()).ok_or(Unavailable::TransferTimedOut.into());
             world.respond(shard, Response::LeaderMoved { key, outcome });

@@ -211,10 +211,10 @@ impl<A> Lessor<A> {
     pub(crate) fn ask(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
             _ if !self.leads => Err(Unavailable::NoLeader),
-            LeaseRequest::Remaining(id) => Ok(self.leases.get(&id).map(|lease| {
-                let left = lease.expires.saturating_duration_since(now);
-                i64::try_from(left.as_secs()).unwrap_or(i64::MAX)
-            })),
+            LeaseRequest::Remaining(id) => {
+                let lease = self.leases.get(&id);
+                Ok(lease.map(|lease| whole_seconds(lease.expires.saturating_duration_since(now))))
+            }
             LeaseRequest::Renew(id) => return self.renew(now, sender, id),
         };
         self.responses.push((sender, response));

@@ -114,22 +114,17 @@ pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedR
 
 /// Encodes a hard state.
 pub fn encode_hard_state(state: &HardState) -> [u8; HARD_STATE_BYTES] {
-    let mut bytes = [0; HARD_STATE_BYTES];
-    for (place, value) in bytes.chunks_exact_mut(8).zip([state.term, state.vote, state.commit]) {
-        place.copy_from_slice(&value.to_le_bytes());
-    }
-    bytes
+    let numbers = [state.term, state.vote, state.commit].map(u64::to_le_bytes);
+    numbers.as_flattened().try_into().expect("invariant: three numbers")
 }
 
 /// Decodes a hard state.
 pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     let malformed = |what| MalformedRecord { index: 0, what, is_newer: false };
-    let mut numbers = bytes.as_chunks::<8>().0.iter().map(|number| u64::from_le_bytes(*number));
-    let (Some(term), Some(vote), Some(commit), None, HARD_STATE_BYTES) =
-        (numbers.next(), numbers.next(), numbers.next(), numbers.next(), bytes.len())
-    else {
+    let (&[term, vote, commit], []) = bytes.as_chunks() else {
         return Err(malformed("wrong length"));
     };
+    let [term, vote, commit] = [term, vote, commit].map(u64::from_le_bytes);
     if term.max(commit) > NUMBER_MAX {
         return Err(malformed("term or commit index out of range"));
     }

@@ -32,24 +32,15 @@ impl ProposalId {
 
     /// Encodes the id for the context of an entry.
     pub(super) fn to_bytes(self) -> [u8; Self::BYTES] {
-        let mut bytes = [0; Self::BYTES];
-        let numbers = [self.member.0, self.start_id, self.sequence];
-        for (place, number) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
-            *place = number.to_le_bytes();
-        }
-        bytes
+        let numbers = [self.member.0, self.start_id, self.sequence].map(u64::to_le_bytes);
+        numbers.as_flattened().try_into().expect("invariant: three numbers")
     }
 
     /// Reads the id at the start of an entry's context. A leader's empty entry has none.
     pub(super) fn from_context(context: &[u8]) -> Option<Self> {
-        let bytes = context.first_chunk::<{ Self::BYTES }>()?;
-        let [member, start_id, sequence] = *bytes.as_chunks::<8>().0.first_chunk::<3>()?;
-        let number = u64::from_le_bytes;
-        Some(Self {
-            member: MemberId(number(member)),
-            start_id: number(start_id),
-            sequence: number(sequence),
-        })
+        let [member, start_id, sequence] =
+            context.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
+        Some(Self { member: MemberId(member), start_id, sequence })
     }
 }
 

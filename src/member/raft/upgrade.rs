@@ -14,7 +14,7 @@ use urd_base::version::{Feature, PREVIOUS_RELEASE, Version};
 use urd_store::members::Members;
 
 /// Tracks how long all members have understood a higher cluster version.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Upgrade {
     after: Duration,
     /// The highest version that all members understand, and since when, if it is above the cluster version.

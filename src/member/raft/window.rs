@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 /// The unapplied entries and the newest applied ones, which raft-rs reads from memory.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Window {
     /// Index and term of the entry before the window; (0, 0) at the start of the log.
     /// Invariant: `entries[i].index == base.0 + 1 + i`.
@@ -26,13 +26,7 @@ pub(super) struct Window {
 impl Window {
     /// An empty window after the entry `base` (index and term).
     pub(super) fn new(base: (u64, u64)) -> Self {
-        Self {
-            base,
-            entries: VecDeque::new(),
-            bytes: 0,
-            initial: RaftState::default(),
-            snapshot: SnapshotMetadata::default(),
-        }
+        Self { base, ..Self::default() }
     }
 
     /// Restarts after the installation of a snapshot, whose last entry is `base` (index and term).
@@ -159,9 +153,7 @@ impl Storage for Window {
         if index == self.base.0 {
             return Ok(self.base.1);
         }
-        let position = self.position(index)?;
-        let entry = self.entries.get(position);
-        entry.map(|entry| entry.term).ok_or_else(|| StorageError::Unavailable.into())
+        Ok(self.entries[self.position(index)?].term)
     }
 
     fn first_index(&self) -> raft::Result<u64> {

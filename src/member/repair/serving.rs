@@ -11,13 +11,10 @@ use crate::waiters::MemberDriver;
 use crate::world::World;
 
 /// Snapshots that were offered and are not sent yet: one for each member at most.
+#[derive(Default)]
 pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
 
 impl Orders {
-    pub(crate) fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
     /// The response to the member `to`. `None` if this member does not have what is wanted.
     pub(crate) fn serve<D: Disk>(
         &mut self,

@@ -28,6 +28,7 @@ const FIRST_TURN: usize = 16 << 10;
 const TURN_GROWTH: usize = 3;
 
 /// Committed entries that are not applied.
+#[derive(Default)]
 pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
@@ -52,16 +53,12 @@ pub(crate) struct ApplyQueue {
 impl ApplyQueue {
     pub(super) fn new(last_at_start: (u64, u64)) -> Self {
         Self {
-            entries: VecDeque::new(),
-            bytes: 0,
-            first: None,
-            prepared: BTreeMap::new(),
-            has_changed_members: false,
             limit: Index(u64::MAX),
             work: usize::MAX,
             spent: usize::MAX,
             turn: usize::MAX,
             last_at_start,
+            ..Self::default()
         }
     }
 

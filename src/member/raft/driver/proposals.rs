@@ -1,6 +1,6 @@
 //! Proposals, membership changes and read index requests.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use protobuf::Message as _;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
@@ -36,11 +36,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
     pub fn can_propose(&self) -> bool {
-        let raft = &self.node.raft;
-        self.removal.is_member()
-            && raft.leader_id != 0
-            && self.node.is_ready_to_serve()
-            && raft.lead_transferee.is_none()
+        self.can_read() && !self.node.is_transferring()
     }
 
     /// Proposes a batch as one entry. The log must have room for it. `proposal` is returned with the outcomes
@@ -52,15 +48,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn propose(&mut self, batch: Bytes, proposal: P) -> Result<(), (Unavailable, P)> {
         let id = self.pending.next_id();
         let context = Bytes::copy_from_slice(&id.to_bytes());
-        match self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }) {
-            Ok(()) => {
-                let is_bound = self.binds_proposals();
-                let (now, term) = (self.clock.now, self.node.raft.term);
-                self.pending.insert(id, (now, term), is_bound, proposal);
-                Ok(())
-            }
-            Err(_) => Err((Unavailable::NoLeader, proposal)),
+        if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
+            return Err((Unavailable::NoLeader, proposal));
         }
+        let (now, term) = (self.clock.now, self.node.raft.term);
+        self.pending.insert(id, (now, term), self.binds_proposals(), proposal);
+        Ok(())
     }
 
     /// Whether only the leader of this term may append what this member proposes. A leader appends it itself. Another leader
@@ -75,10 +68,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending.next_id();
         self.pending.insert(id, (self.clock.now, self.node.raft.term), false, proposal);
-        let mut context = BytesMut::with_capacity(ProposalId::BYTES + batch.len());
-        context.put_slice(&id.to_bytes());
-        context.put_slice(batch);
-        context.freeze()
+        [&id.to_bytes(), batch].concat().into()
     }
 
     /// The batch in the context of a registered change.

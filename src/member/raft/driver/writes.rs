@@ -7,6 +7,7 @@ use urd_base::ids::Index;
 use urd_wal::WriteNumber;
 
 /// Log writes in flight, each with the messages that may leave once it is durable.
+#[derive(Default)]
 pub(super) struct LogWrites {
     /// Invariant: the numbers of writes and `Ready`s never decrease.
     in_flight: VecDeque<InFlight>,
@@ -36,14 +37,7 @@ struct InFlight {
 impl LogWrites {
     /// `durable` is the hard state in the log.
     pub(super) fn new(durable: &HardState) -> Self {
-        Self {
-            in_flight: VecDeque::new(),
-            newest: WriteNumber::default(),
-            newest_tick: 0,
-            durable: WriteNumber::default(),
-            unwritten: None,
-            vote: (durable.term, durable.vote),
-        }
+        Self { vote: (durable.term, durable.vote), ..Self::default() }
     }
 
     pub(super) fn newest(&self) -> WriteNumber {
