@@ -12,6 +12,7 @@
 //! A [`Span`] is a base with all entries that follow it without a gap: each moment in it can be restored.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -161,14 +162,14 @@ pub enum NotArchived {
     )]
     Incomplete { reached: Moment, newest: Piece },
     /// No span has the revision.
-    #[error("revision {revision} is not in the archive, which has {}", revisions(spans))]
+    #[error("revision {revision} is not in the archive, which has revisions {}", list(spans))]
     Revision {
         revision: Revision,
         /// First and last revision of each span.
         spans: Vec<(Revision, Revision)>,
     },
     /// No span has the time.
-    #[error("the state of {time} is not in the archive, which has {}", times(spans))]
+    #[error("the state of {time} is not in the archive, which has times {}", list(spans))]
     Time {
         time: Time,
         /// First and last time of each span.
@@ -176,14 +177,9 @@ pub enum NotArchived {
     },
 }
 
-fn revisions(spans: &[(Revision, Revision)]) -> String {
+fn list(spans: &[(impl Display, impl Display)]) -> String {
     let spans: Vec<_> = spans.iter().map(|(from, to)| format!("{from} to {to}")).collect();
-    format!("revisions {}", spans.join(", "))
-}
-
-fn times(spans: &[(Time, Time)]) -> String {
-    let spans: Vec<_> = spans.iter().map(|(from, to)| format!("{from} to {to}")).collect();
-    format!("times {}", spans.join(", "))
+    spans.join(", ")
 }
 
 /// The complete files of an archive, ordered by timeline and last entry.

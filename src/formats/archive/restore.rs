@@ -5,7 +5,6 @@ use urd_base::ids::Revision;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
 use urd_store::storage::{Failure, Import};
-use urd_store::tree::Stamp;
 use urd_store::{Fault, Store};
 use urd_wal::disk::Disk;
 
@@ -198,10 +197,5 @@ impl<D: Disk> Restored<D> {
             return Err(RestoreError::Migrating(self.moment.time));
         }
         Ok(())
-    }
-
-    /// The last applied entry.
-    pub fn stamp(&self) -> Stamp {
-        Stamp { index: self.store.applied(), term: self.store.term() }
     }
 }

@@ -180,10 +180,7 @@ fn every_revision_can_be_restored() {
         lab.check(path, revision);
     }
     let newest = restored(path, Target::Newest).unwrap();
-    assert_eq!(
-        newest.stamp(),
-        urd_store::tree::Stamp { index: lab.store.applied(), term: Term(1) }
-    );
+    assert_eq!((newest.store.applied(), newest.store.term()), (lab.store.applied(), Term(1)));
     for (time, revision) in lab.times.iter().step_by(7).skip(1) {
         let restored = restored(path, Target::Time(Time(time.0 + STEP - 1))).unwrap();
         assert_eq!((restored.moment.time, restored.store.revision()), (*time, *revision));

@@ -51,15 +51,8 @@ struct Measured {
 
 /// The whole snapshot of `view`, in memory.
 pub fn to_bytes(view: View) -> BytesMut {
-    let mut plan = Plan::new(view);
-    while !plan.step(1 << 16) {}
-    let mut export = plan.finish();
-    let (mut whole, mut piece) = (BytesMut::new(), BytesMut::new());
-    while export.next_bytes().is_some() {
-        export.write_next(&mut piece);
-        whole.extend_from_slice(&piece);
-        piece.clear();
-    }
+    let mut whole = BytesMut::new();
+    Plan::new(view).into_pieces().for_each(|piece| whole.extend_from_slice(&piece));
     whole
 }
 
@@ -80,17 +73,21 @@ impl Plan {
     /// Begins a snapshot of `view`.
     pub fn new(view: View) -> Self {
         let bucket = |name, source| Measured { name, source, leaves: Vec::new() };
+        let listed = |mut entries: Vec<_>| {
+            entries.sort();
+            Source::Listed(entries)
+        };
         let buckets = vec![
-            bucket(buckets::ALARM, Source::Listed(alarms(&view))),
-            bucket(buckets::AUTH, Source::Listed(auth(&view))),
+            bucket(buckets::ALARM, listed(alarms(&view))),
+            bucket(buckets::AUTH, listed(auth(&view))),
             bucket(buckets::AUTH_ROLES, Source::Table(Table::Roles)),
             bucket(buckets::AUTH_USERS, Source::Table(Table::Users)),
-            bucket(buckets::CLUSTER, Source::Listed(Vec::new())),
+            bucket(buckets::CLUSTER, listed(Vec::new())),
             bucket(buckets::KEY, Source::Changes),
             bucket(buckets::LEASE, Source::Table(Table::Leases)),
-            bucket(buckets::MEMBERS, Source::Listed(members(&view))),
-            bucket(buckets::MEMBERS_REMOVED, Source::Listed(removed_members(&view))),
-            bucket(buckets::META, Source::Listed(meta(&view))),
+            bucket(buckets::MEMBERS, listed(members(&view))),
+            bucket(buckets::MEMBERS_REMOVED, listed(removed_members(&view))),
+            bucket(buckets::META, listed(meta(&view))),
             bucket(buckets::URD, Source::Table(Table::V2)),
         ];
         let changes = Measure::new(view.clone(), LEAF_BYTES);
@@ -155,6 +152,17 @@ impl Plan {
             layout,
             hash: Some(Context::new(&SHA256)),
         }
+    }
+
+    /// Measures the snapshot without a pause, and returns its pieces.
+    pub(super) fn into_pieces(mut self) -> impl Iterator<Item = BytesMut> {
+        while !self.step(1 << 16) {}
+        let mut export = self.finish();
+        std::iter::from_fn(move || {
+            let mut piece = BytesMut::with_capacity(export.next_bytes()?);
+            export.write_next(&mut piece);
+            Some(piece)
+        })
     }
 }
 
@@ -320,13 +328,7 @@ fn write_entries(view: &View, table: Table, leaf: &Leaf, page: &mut LeafPage<'_>
 }
 
 fn alarms(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut alarms: Vec<(Vec<u8>, Vec<u8>)> = view
-        .alarms(AlarmType::None)
-        .iter()
-        .map(|alarm| (alarm.encode_to_vec(), Vec::new()))
-        .collect();
-    alarms.sort();
-    alarms
+    view.alarms(AlarmType::None).iter().map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()
 }
 
 fn auth(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -338,31 +340,23 @@ fn auth(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut members: Vec<(Vec<u8>, Vec<u8>)> = view
-        .members()
-        .iter()
-        .map(|member| {
-            let value = buckets::Member {
-                id: member.id,
-                peer_urls: member.peer_ur_ls.clone(),
-                is_learner: member.is_learner,
-                name: member.name.clone(),
-                client_urls: member.client_ur_ls.clone(),
-            };
-            let value = serde_json::to_vec(&value).expect("invariant: numbers and texts");
-            (buckets::member_key(member.id).into(), value)
-        })
-        .collect();
-    members.sort();
-    members
+    let members = view.members().iter().map(|member| {
+        let value = buckets::Member {
+            id: member.id,
+            peer_urls: member.peer_ur_ls.clone(),
+            is_learner: member.is_learner,
+            name: member.name.clone(),
+            client_urls: member.client_ur_ls.clone(),
+        };
+        let value = serde_json::to_vec(&value).expect("invariant: numbers and texts");
+        (buckets::member_key(member.id).into(), value)
+    });
+    members.collect()
 }
 
 fn removed_members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let removed = view.removed_members();
-    let mut removed: Vec<(Vec<u8>, Vec<u8>)> =
-        removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect();
-    removed.sort();
-    removed
+    removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect()
 }
 
 /// The bucket `meta`, whose keys are sorted by bytes: lower-case letters follow each other here.
@@ -387,7 +381,6 @@ fn meta(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
             entries.push((mark.to_vec(), change_key(place)));
         }
     }
-    entries.sort();
     entries
 }
 

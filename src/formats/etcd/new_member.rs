@@ -8,7 +8,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use bytes::BytesMut;
 use thiserror::Error;
 use urd_base::ids::MemberId;
 use urd_store::View;
@@ -19,9 +18,6 @@ use super::snap::{self, Snapshot};
 use super::v2::{self, request::member_path};
 use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
 use super::wal::write::{Writer, file_name};
-
-/// Records measured at a time.
-const RECORDS_PER_STEP: usize = 65_536;
 /// Length of the hash at the end of a snapshot. A member's database has none.
 const HASH_BYTES: u64 = 32;
 
@@ -115,17 +111,10 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 }
 
 fn database(view: &View, path: &Path) -> io::Result<()> {
-    let mut plan = Plan::new(view.clone()).without_v2();
-    while !plan.step(RECORDS_PER_STEP) {}
-    let mut export = plan.finish();
-    let mut file = create_private(path)?;
-    let mut piece = BytesMut::new();
-    let mut bytes = 0;
-    while export.next_bytes().is_some() {
-        export.write_next(&mut piece);
+    let (mut file, mut bytes) = (create_private(path)?, 0);
+    for piece in Plan::new(view.clone()).without_v2().into_pieces() {
         file.write_all(&piece)?;
         bytes += piece.len() as u64;
-        piece.clear();
     }
     file.set_len(bytes.saturating_sub(HASH_BYTES))?;
     file.sync_all()

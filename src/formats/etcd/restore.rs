@@ -84,9 +84,8 @@ fn contents(database: &Database) -> Result<Contents, Error> {
 
 /// Whether authentication is enabled, and the auth revision, or 0 without one.
 pub fn auth(database: &Database) -> Result<(bool, u64), Error> {
-    let Some(bucket) = database.bucket(buckets::AUTH.as_bytes())? else { return Ok((false, 0)) };
-    let revision = bucket.get(auth::REVISION)?.and_then(buckets::number);
-    Ok((bucket.get(auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))
+    let revision = database.get(buckets::AUTH, auth::REVISION)?.and_then(buckets::number);
+    Ok((database.get(buckets::AUTH, auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))
 }
 
 /// The messages in a bucket, which may be missing.
@@ -140,19 +139,14 @@ pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Err
 
 /// The position of the database as etcd reads it at its start, with `bump` added to the newest revision.
 pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
-    let meta_bucket = database.bucket(buckets::META.as_bytes())?;
-    let get = |key: &[u8]| match &meta_bucket {
-        Some(bucket) => bucket.get(key),
-        None => Ok(None),
-    };
-    let number = |key: &[u8]| match get(key)? {
+    let number = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => buckets::number(value)
             .filter(|number| *number <= RECEIVED_NUMBER_MAX)
             .ok_or_else(|| refused(buckets::META, key, "not a number in range"))
             .map(Some),
         None => Ok(None),
     };
-    let compaction = |key: &[u8]| match get(key)? {
+    let compaction = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => ChangeKey::decode(value)
             .filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX)
             .ok_or_else(|| refused(buckets::META, key, "not a revision in range"))

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use crc32c::crc32c_append;
 use serde::Serialize;
 
@@ -34,9 +34,7 @@ pub fn has_hash(database: &Database) -> bool {
 pub fn verify(database: &Database) -> Result<(), Error> {
     let (bytes, expected) = split(database.file_bytes());
     let expected = expected.ok_or(Error::NoHash)?;
-    let mut context = Context::new(&SHA256);
-    context.update(bytes);
-    let found = context.finish();
+    let found = digest(&SHA256, bytes);
     if found.as_ref() != expected {
         return Err(Error::WrongHash { found: hex(found.as_ref()), expected: hex(expected) });
     }
@@ -86,9 +84,7 @@ impl Status {
             }
         }
         status.total_key = live.len() as u64;
-        if let Some(bucket) = database.bucket(buckets::META.as_bytes())?
-            && let Some(version) = bucket.get(meta::STORAGE_VERSION)?
-        {
+        if let Some(version) = database.get(buckets::META, meta::STORAGE_VERSION)? {
             status.version = String::from_utf8_lossy(version).into_owned();
         }
         Ok(status)

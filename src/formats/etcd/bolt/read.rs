@@ -74,6 +74,11 @@ impl Database {
         }
     }
 
+    /// The value of `key` in a bucket. `None` if the bucket or the key is missing.
+    pub fn get(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, Error> {
+        self.bucket(bucket.as_bytes())?.map_or(Ok(None), |bucket| bucket.get(key))
+    }
+
     /// The key and value at a place from [`Entries::place`].
     pub fn at(&self, place: u64) -> Option<(&[u8], &[u8])> {
         let bytes = self.file_bytes().get(usize::try_from(place).ok()?..)?;
@@ -85,7 +90,7 @@ impl Database {
 
     /// Sorted by name.
     pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
-        self.all().elements().map(|element| {
+        self.all().elements_from(&[]).map(|element| {
             let element = element?;
             Ok((element.key, Bucket::of(self.pages(), &element)?))
         })
@@ -319,7 +324,7 @@ impl<'a> Bucket<'a> {
 
     /// All keys with their values, in the order of keys. It ends after an error.
     pub fn entries(&self) -> Entries<'a> {
-        Entries(self.elements())
+        self.entries_from(&[])
     }
 
     /// The keys from `key` on, with their values.
@@ -353,10 +358,6 @@ impl<'a> Bucket<'a> {
             Root::Page(id) => self.pages.page(id),
             Root::Inline(bytes) => Page::parse(0, bytes),
         }
-    }
-
-    fn elements(&self) -> Elements<'a> {
-        self.elements_from(&[])
     }
 
     fn elements_from(&self, key: &[u8]) -> Elements<'a> {

@@ -52,8 +52,9 @@ impl Source {
             }
             opened => opened?,
         };
-        let consistent_index = number(&path, &database, meta::CONSISTENT_INDEX)?;
-        let mut source = Self { database, path, log, snapshot: None, consistent_index, begin: 0 };
+        let mut source =
+            Self { database, path, log, snapshot: None, consistent_index: 0, begin: 0 };
+        source.consistent_index = source.read_consistent_index()?;
         source.find_begin(&folder)?;
         Ok(source)
     }
@@ -96,10 +97,8 @@ impl Source {
             let path = self.path.clone();
             return if found == 0 { Ok(()) } else { Err(Error::Lags { path, found, expected }) };
         }
-        self.database = open(&path)?;
-        self.consistent_index =
-            number(&path, &self.database, meta::CONSISTENT_INDEX)?.max(expected);
-        self.path = path;
+        (self.database, self.path) = (open(&path)?, path);
+        self.consistent_index = self.read_consistent_index()?.max(expected);
         Ok(())
     }
 
@@ -173,6 +172,17 @@ impl Source {
         self.database.bucket(name.as_bytes()).map_err(|source| Error::database(&self.path, source))
     }
 
+    fn value(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, Error> {
+        self.database.get(bucket, key).map_err(|source| Error::database(&self.path, source))
+    }
+
+    /// The index of the last entry that the database has, or 0 if it does not record one.
+    fn read_consistent_index(&self) -> Result<u64, Error> {
+        let Some(found) = self.value(buckets::META, meta::CONSISTENT_INDEX)? else { return Ok(0) };
+        let refused = || buckets::refused(buckets::META, meta::CONSISTENT_INDEX, "not a number");
+        buckets::number(found).ok_or_else(|| Error::database(&self.path, refused()))
+    }
+
     /// The keys of a bucket of members.
     fn ids(&self, name: &str) -> Result<BTreeSet<u64>, Error> {
         let mut ids = BTreeSet::new();
@@ -190,13 +200,13 @@ impl Source {
 
     /// False if the database has no cluster version yet. During an upgrade, only the term shows that a member has 3.5.
     fn is_before_3_5(&self) -> Result<bool, Error> {
-        let has_term = value(&self.path, &self.database, buckets::META, meta::TERM)?.is_some();
+        let has_term = self.value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
     }
 
     /// Major and minor number. Zeros if there is no version.
     fn cluster_version(&self) -> Result<(u64, u64), Error> {
-        let version = value(&self.path, &self.database, buckets::CLUSTER, cluster::VERSION)?;
+        let version = self.value(buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
         let mut numbers = version.split('.').map_while(|number| number.parse::<u64>().ok());
         Ok((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)))
@@ -229,26 +239,4 @@ fn member_folder(from: &Path) -> Result<PathBuf, Error> {
 
 fn open(path: &Path) -> Result<Database, Error> {
     Database::open(path).map_err(|source| Error::Database { path: path.to_owned(), source })
-}
-
-fn value<'a>(
-    path: &Path,
-    database: &'a Database,
-    bucket: &str,
-    key: &[u8],
-) -> Result<Option<&'a [u8]>, Error> {
-    let failed = |source| Error::Database { path: path.to_owned(), source };
-    match database.bucket(bucket.as_bytes()).map_err(failed)? {
-        Some(bucket) => bucket.get(key).map_err(failed),
-        None => Ok(None),
-    }
-}
-
-/// A number in the bucket `meta`; 0 if it is not there.
-fn number(path: &Path, database: &Database, key: &[u8]) -> Result<u64, Error> {
-    let Some(found) = value(path, database, buckets::META, key)? else { return Ok(0) };
-    buckets::number(found).ok_or_else(|| {
-        let source = buckets::refused(buckets::META, key, "not a number");
-        Error::Database { path: path.to_owned(), source }
-    })
 }

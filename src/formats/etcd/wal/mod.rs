@@ -165,25 +165,21 @@ impl Log {
         loop {
             let reason = match find(bytes, at) {
                 Found::End => return Ok(()),
-                Found::CutShort if is_last => {
-                    self.torn = Some(Torn { file: name.to_owned(), offset: at });
-                    return Ok(());
-                }
+                Found::CutShort if is_last => break,
                 Found::CutShort => "a record is longer than the rest of the file",
                 Found::Record { message, next } => match self.record(bytes.slice(message)) {
                     Ok(()) => {
                         at = next;
                         continue;
                     }
-                    Err(_) if is_last && has_empty_sector(bytes, at + HEAD_BYTES..next) => {
-                        self.torn = Some(Torn { file: name.to_owned(), offset: at });
-                        return Ok(());
-                    }
+                    Err(_) if is_last && has_empty_sector(bytes, at + HEAD_BYTES..next) => break,
                     Err(reason) => reason,
                 },
             };
             return Err(Error::Damaged { file: name.to_owned(), offset: at, reason });
         }
+        self.torn = Some(Torn { file: name.to_owned(), offset: at });
+        Ok(())
     }
 
     fn record(&mut self, message: Bytes) -> Result<(), &'static str> {
