@@ -19,3 +19,16 @@ pub(crate) fn times(number: &str, unit: i64) -> Option<i64> {
     let part = numerator * u128::try_from(unit).ok()? / scale;
     value.checked_add(i64::try_from(part).ok()?)
 }
+
+/// The sum of numbers with units, like `1h30m`. `size` returns the size of a unit. `None` if the text is invalid or overflows.
+pub(crate) fn sum(mut text: &str, size: impl Fn(&str) -> Option<i64>) -> Option<i64> {
+    let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
+    let mut total = 0_i64;
+    while !text.is_empty() {
+        let (number, tail) = text.split_at(text.find(|c| !is_of_number(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_of_number).unwrap_or(tail.len()));
+        total = total.checked_add(times(number, size(unit)?)?)?;
+        text = tail;
+    }
+    Some(total)
+}

@@ -2,7 +2,7 @@
 //!
 //! Suggestions are only shown in errors. They are never used as values, so they may be wrong guesses.
 
-use super::decimal::times;
+use super::decimal::{sum, times};
 use crate::url::Url;
 
 const SECOND: i64 = 1_000_000_000;
@@ -114,17 +114,8 @@ pub fn whole(text: &str) -> Option<i64> {
 /// Parses a duration such as `1d`, `2 weeks` or `1h 30min`.
 fn in_nanoseconds(text: &str) -> Option<i64> {
     let text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
-    let mut rest = text.as_str();
-    let mut total = 0_i64;
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_len);
-        let (_, unit) = TIMES.iter().find(|(words, _)| words.contains(&unit))?;
-        total = total.checked_add(times(number, *unit)?)?;
-        rest = tail;
-    }
-    Some(total).filter(|total| *total > 0)
+    let size = |unit: &str| Some(TIMES.iter().find(|(words, _)| words.contains(&unit))?.1);
+    sum(&text, size).filter(|total| *total > 0)
 }
 
 /// Formats a duration in the largest unit of Go that gives a whole number.

@@ -8,7 +8,7 @@ pub mod hints;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::decimal::times;
+use self::decimal::{sum, times};
 use crate::url::Url;
 
 /// The error of Go's flag package for an invalid number, duration or boolean.
@@ -103,25 +103,14 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
 }
 
 fn go_nanoseconds(text: &str) -> Option<i64> {
-    let (negative, mut rest) = match text.strip_prefix('-') {
+    let (negative, rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
     if rest == "0" {
         return Some(0);
     }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total: i64 = 0;
-    while !rest.is_empty() {
-        let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(number_len);
-        let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_len);
-        total = total.checked_add(times(number, unit_nanoseconds(unit)?)?)?;
-        rest = tail;
-    }
+    let total = sum(rest, unit_nanoseconds).filter(|_| !rest.is_empty())?;
     Some(if negative { -total } else { total })
 }
 
@@ -204,13 +193,8 @@ pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
     };
     let mut cpus = BTreeSet::new();
     for part in text.split(',') {
-        let (first, last) = match part.split_once('-') {
-            Some((first, last)) => (number(first)?, number(last)?),
-            None => {
-                let cpu = number(part)?;
-                (cpu, cpu)
-            }
-        };
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let (first, last) = (number(first)?, number(last)?);
         if first > last {
             return Err(format!("the range {} ends before it begins", part.trim()));
         }
