@@ -17,7 +17,7 @@ use crate::history::{Change, Part};
 use crate::output::Role;
 use crate::reader::Reader;
 use crate::schedule::Wanted;
-use crate::staging::{Incoming, Staging};
+use crate::staging::Incoming;
 
 /// Records of other directories, as [`Reader::record`] returns them.
 pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
@@ -34,9 +34,8 @@ impl Salvage {
     /// Reads the manifest, and opens the files that it can. Changes nothing.
     pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, Failure> {
         let Some((own, mut manifest, blobs)) = directory::load(disk, CHECKPOINT_FILE).await? else {
-            let what = "the file is missing or empty".to_owned();
             return Err(
-                Box::new(Damage { file: disk.path(CHECKPOINT_FILE), offset: 0, what }).into()
+                Damage::at(&disk.path(CHECKPOINT_FILE), 0, "the file is missing or empty").into()
             );
         };
         let (mut lost, mut kept) = (None, Vec::new());
@@ -90,14 +89,8 @@ impl Salvage {
         disk: &D,
         replacements: Replacements,
     ) -> Result<Incoming<D>, Failure> {
-        let staging = Staging::begin(disk.clone()).await?;
-        match self.copy(disk, Arc::new(replacements), staging.engine()).await {
-            Ok(engine) => staging.finish(engine).await,
-            Err(failure) => {
-                staging.discard().await;
-                Err(failure)
-            }
-        }
+        Incoming::build(disk, async |engine| self.copy(disk, Arc::new(replacements), engine).await)
+            .await
     }
 
     async fn copy<D: Disk>(
@@ -159,10 +152,11 @@ fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
 
 /// Copies records from `key` on until the engine is full. Returns the key of the next one.
 fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
-    let mut cursor = data.cursor_at(key);
-    while cursor.valid() && !engine.is_full() {
-        engine.insert(cursor.key(), cursor.value());
-        cursor.next();
+    for (key, value) in data.cursor_at(key) {
+        if engine.is_full() {
+            return Some(key.to_vec());
+        }
+        engine.insert(key, value);
     }
-    cursor.valid().then(|| cursor.key().to_vec())
+    None
 }

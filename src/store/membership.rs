@@ -8,7 +8,7 @@ use urd_base::version::{Feature, UNDERSTOOD, Version};
 use urd_engine::Engine;
 use urd_proto::etcdserverpb::{
     DowngradeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    MemberUpdateRequest, MemberUpdateResponse,
 };
 
 use super::command::{Command, Downgrade, MemberAdd};
@@ -146,8 +146,7 @@ impl Store {
             }
             Command::Downgrade(request) => {
                 change.downgrade(request)?;
-                let revision = self.state.meta.revision.0;
-                let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+                let header = crate::encoding::header(self.state.meta.revision);
                 let version = request.version.clone();
                 Response::Downgrade(DowngradeResponse { header, version })
             }
@@ -191,15 +190,7 @@ impl Store {
     /// Replaces all members, with the removed ones, by those of a new cluster that begins with this store. Readers see them at
     /// once. All new members must understand what this release does.
     pub fn begin_cluster(&mut self, members: &[Member]) {
-        let mut before = Vec::new();
-        let mut cursor = self.engine.cursor_at(keys::MEMBERS_BEGIN);
-        while cursor.valid() && cursor.key() < keys::MEMBERS_END {
-            before.push(cursor.key().to_vec());
-            cursor.next();
-        }
-        for key in &before {
-            self.engine.remove(key);
-        }
+        self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END);
         self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0]);
         self.engine.remove(keys::DOWNGRADE_KEY);
         if self.state.v2 == Numbers::default() {
@@ -243,9 +234,7 @@ impl Store {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
             remove(&mut self.engine, MemberId(other.id));
         }
-        let mut key = Vec::new();
-        keys::removed(&mut key, MemberId(member.id));
-        self.engine.remove(&key);
+        self.engine.remove(&keys::removed(MemberId(member.id)));
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write(&mut self.engine, &member);
         self.read_members();

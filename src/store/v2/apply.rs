@@ -8,7 +8,7 @@ use urd_engine::Engine;
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action as EventAction, Event, Node, Outcome};
-use super::get::find;
+use super::get::{find, first_expiring};
 use super::history;
 use super::keys;
 use super::meta::{Counts, Ends, Numbers};
@@ -89,13 +89,15 @@ impl Progress {
                 return Poll::Pending;
             }
             let mut round = Vec::new();
-            let mut cursor = engine.cursor_in(begin, keys::after_all(begin));
-            while cursor.valid() && round.len() < REMOVED_PER_ROUND && *work > 0 {
-                let record = Record::read(cursor.value());
-                let record = record.expect("invariant: a node's record was written here");
-                spend(work, work::DELETED_KEY + cursor.key().len() + cursor.value().len());
-                round.push((cursor.key().to_vec(), record.expiration, record.created));
-                cursor.next();
+            for (key, value) in
+                engine.cursor_in(begin, keys::after_all(begin)).take(REMOVED_PER_ROUND)
+            {
+                let record = Record::known(value);
+                spend(work, work::DELETED_KEY + key.len() + value.len());
+                round.push((key.to_vec(), record.expiration, record.created));
+                if *work == 0 {
+                    break;
+                }
             }
             if round.is_empty() {
                 self.content = None;
@@ -151,21 +153,18 @@ impl Change<'_> {
             return Err(self.error(ErrorCode::InvalidField, "the key is too long"));
         }
         match request.action() {
+            Action::CompareAndDelete => self.compare_and_delete(&path, request),
+            _ if path.is_root() => Err(self.error(ErrorCode::RootReadOnly, "/")),
             Action::Set => self.set(&path, request),
             Action::Create | Action::CreateInOrder => self.create(&path, request),
             Action::Update => self.update(&path, request),
             Action::CompareAndSwap => self.compare_and_swap(&path, request),
             Action::Delete => self.delete(&path, request),
-            Action::CompareAndDelete => self.compare_and_delete(&path, request),
         }
     }
 
     fn error(&self, code: ErrorCode, cause: impl Into<String>) -> Error {
         Error::new(code, cause, self.numbers.index)
-    }
-
-    fn root_is_read_only(&self) -> Error {
-        self.error(ErrorCode::RootReadOnly, "/")
     }
 
     fn next_index(&self) -> u64 {
@@ -182,9 +181,6 @@ impl Change<'_> {
             Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
             Err(error) => return Err(error),
         };
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         if found.as_ref().is_some_and(|found| found.dir) {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
         }
@@ -203,9 +199,6 @@ impl Change<'_> {
     }
 
     fn create(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         if self.engine.get(&keys::node(path.as_str())).is_some() {
             return Err(self.error(ErrorCode::NodeExist, path.as_str()));
         }
@@ -227,9 +220,6 @@ impl Change<'_> {
     }
 
     fn update(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         let found = self.find(path)?;
         if found.dir && !request.value.is_empty() {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -238,9 +228,6 @@ impl Change<'_> {
     }
 
     fn compare_and_swap(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         let found = self.find_as_compared(path, request)?;
         Ok(self.change(EventAction::CompareAndSwap, path, &found, request))
     }
@@ -268,9 +255,6 @@ impl Change<'_> {
     }
 
     fn delete(&mut self, path: &Path, request: &Request) -> Outcome {
-        if path.is_root() {
-            return Err(self.root_is_read_only());
-        }
         let found = self.find(path)?;
         if found.dir && !request.dir && !request.recursive {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -366,8 +350,7 @@ impl Change<'_> {
 
     fn is_empty(&self, path: &Path) -> bool {
         let begin = keys::content(&keys::node(path.as_str()));
-        let cursor = self.engine.cursor_in(&begin, keys::after_all(&begin));
-        !cursor.valid()
+        self.engine.cursor_in(&begin, keys::after_all(&begin)).next().is_none()
     }
 
     /// Removes a node, and leaves its contents to [`Progress::remove_content`].
@@ -388,11 +371,7 @@ impl Change<'_> {
     }
 
     fn first_expired(&self) -> Option<Path> {
-        let cursor = self.engine.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING));
-        if !cursor.valid() {
-            return None;
-        }
-        let (expiration, _, path) = keys::expiring_key(cursor.key())?;
+        let (expiration, _, path) = first_expiring(self.engine)?;
         (expiration <= self.now).then(|| Path::of_clean(path))
     }
 
