@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A histogram with `N` bounds. Any thread can fill it, but it is fastest with one.
+/// A histogram of durations with `N` bounds. Any thread can add to it, but it is fastest with a single writer.
 #[derive(Debug)]
 pub struct Histogram<const N: usize> {
     /// Upper bounds, ascending.

@@ -136,7 +136,7 @@ pub enum Rejected {
     /// A token that is unknown or expired, or has an invalid signature.
     #[error("invalid auth token")]
     InvalidAuthToken,
-    /// A permission for an empty range; or, while authentication is enabled, a change that would take the rights of `root`.
+    /// A permission for an empty range; or, while authentication is enabled, a change that would remove `root`'s permissions.
     #[error("invalid auth management")]
     InvalidAuthManagement,
     /// Users or roles have changed since the caller's credentials were verified.

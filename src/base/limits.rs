@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-/// One mebibyte.
 pub const MIB: usize = 1 << 20;
 
 /// Minimum of `--memory-limit`, for a member with one shard and few data.
@@ -12,8 +11,8 @@ pub const MEMORY_LIMIT_MIN: u64 = 64 * MIB as u64;
 
 /// Upper bound of terms, indexes, revisions and versions, so that adding to them cannot overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;
-/// Upper bound of such numbers in data from another member or from etcd. It is lower than [`NUMBER_MAX`]: this member
-/// counts on from them, and must be able to read the result at its next start.
+/// Upper bound of terms, indexes, revisions and versions from another member or from etcd. It is below [`NUMBER_MAX`]: this
+/// member increments them further, and must be able to read the result at its next start.
 pub const RECEIVED_NUMBER_MAX: u64 = NUMBER_MAX / 2;
 
 /// Default of `--max-request-bytes`: etcd's 1.5 MiB.
@@ -29,12 +28,12 @@ pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Default of `--max-txn-ops`.
 pub const TXN_OPS_DEFAULT: usize = 128;
 /// Keys that the compares of a transaction with writes may read, besides each live key once. 64 bytes of a value count as a key.
-/// All writes wait meanwhile, for some seconds. Members decide by it when they apply an entry: changing it needs a cluster
-/// version.
+/// All writes wait meanwhile, for some seconds. Members check the limit when they apply an entry, so changing it needs a new
+/// cluster version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
-/// Operations and compares of a transaction whose keys the gRPC proxy changes.
+/// Maximum number of operations and compares in a transaction that a gRPC proxy with `--namespace` rewrites.
 pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
-/// A write without valid credentials that has more bytes is refused before the log. The store refuses smaller ones.
+/// A larger write without valid credentials is refused before it reaches the log. The store refuses smaller ones.
 pub const GUEST_WRITE_BYTES_MAX: usize = 16 * 1024;
 /// Values in a JSON request other than a transaction, and fields of a form.
 pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
@@ -46,7 +45,7 @@ pub const BATCH_BYTES: usize = MIB;
 pub const BATCH_REQUESTS_MAX: usize = 4096;
 /// Proposals of one shard without an outcome. Further ones are refused with "too many requests"; etcd does so at 5,000.
 pub const PROPOSALS_PER_SHARD_MAX: usize = 65_536;
-/// Bytes of these proposals, from all connections of the shard.
+/// Bytes of one shard's proposals without an outcome, from all connections of the shard.
 pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 256 * MIB;
 /// Bytes of requests that a member has forwarded to etcd during a migration and that have no response yet.
 pub const FORWARDED_BYTES_MAX: usize = 256 * MIB;
@@ -66,7 +65,7 @@ pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
 
 /// Applied entries kept in memory for lagging members. A member that needs older ones is sent a snapshot.
 pub const WINDOW_ENTRIES_MAX: usize = 8192;
-/// Bytes of these entries.
+/// Bytes of the applied entries that are kept in memory for lagging members.
 pub const WINDOW_BYTES_MAX: usize = 64 * MIB;
 /// Bytes of entries kept in memory while a member is sent a snapshot. It needs them after the snapshot.
 pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
@@ -87,7 +86,7 @@ pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 /// Expired leases that one entry revokes. A put at the same time waits until they are applied.
 pub const LEASES_PER_EXPIRY: usize = 512;
-/// Keys attached to the leases of such an entry. A lease with more keys gets an entry by itself.
+/// Keys attached to the expired leases that one entry revokes. A lease with more keys gets an entry by itself.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 /// Average number of checkpoints of all leases in a second: with many leases, the interval is longer.
 pub const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
@@ -105,12 +104,12 @@ pub const V2_PATH_PARTS_MAX: usize = 256;
 pub const V2_HISTORY_EVENTS_DEFAULT: u64 = 1000;
 /// Maximum of `--v2-history`.
 pub const V2_HISTORY_EVENTS_MAX: u64 = 10_000_000;
-/// Bytes of the v2 events that are kept. It holds in addition to their number.
+/// Bytes of the v2 events that are kept. This limit applies in addition to `--v2-history`.
 pub const V2_HISTORY_BYTES_MAX: u64 = 256 * MIB as u64;
 /// Expired v2 nodes that one entry removes. A write at the same time waits until they are removed.
 pub const V2_NODES_PER_EXPIRY: u64 = 1024;
 
-/// Bytes of a range that are encoded at once when it is read. The rest waits for a turn.
+/// Bytes of a range response that are encoded immediately, as its first slice. The rest is encoded in later slices.
 pub const RANGE_AT_ONCE_BYTES: usize = 64 * 1024;
 /// Bytes of a range that are encoded before the shard does other work. Also the size of a streamed range's messages.
 pub const RANGE_SLICE_BYTES: usize = 256 * 1024;
@@ -119,7 +118,7 @@ pub const LARGE_RESPONSES_PER_SHARD_MAX: usize = 4;
 /// Maximum size of a response. etcd's clients accept messages up to the largest signed 32-bit number.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize - MIB;
 
-/// Bytes of these messages. Their entries are shared with the window and need no extra memory.
+/// Bytes of the messages queued for one connection to a peer. Their entries are shared with the entries kept for lagging members.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// Maximum size of a frame with a raft message: one entry of the maximum size, or as many as raft puts in one message.
 pub const PEER_MESSAGE_BYTES_MAX: usize =
@@ -147,8 +146,8 @@ pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
 /// Longest pause between attempts to reconnect.
 pub const PEER_RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// Whether a member has so many shards that its log shard is the limit of writes. Then that shard leaves connections to the
-/// others, and other threads decode its entries and look up their keys.
+/// Whether a member has so many shards that its log shard is the bottleneck for writes. If so, that shard leaves connections to
+/// the others, and other threads decode its entries and look up their keys.
 #[must_use]
 pub const fn is_log_shard_dedicated(shards: usize) -> bool {
     shards >= 4
@@ -178,8 +177,8 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 pub const LEARNER_READY_PERCENT: u64 = 90;
 /// How long a shutdown waits for requests in progress.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A shutdown writes a checkpoint if the log since the last one has at least so many bytes. The next start replays fewer
-/// in a tenth of a second.
+/// A shutdown writes a checkpoint if the log since the last checkpoint has at least this many bytes. The next start replays a
+/// shorter log in a tenth of a second.
 pub const LAST_CHECKPOINT_LOG_BYTES: usize = 4 * MIB;
 
 /// Bytes of entries in the archiver's queue. Further entries are not archived, and the archive needs a new base.
@@ -188,7 +187,7 @@ pub const ARCHIVE_QUEUE_BYTES_MAX: usize = 64 * MIB;
 pub const ARCHIVE_BASE_LOG_BYTES: u64 = 64 * MIB as u64;
 /// After an error, such as a full disk, the archiver waits for three of its intervals, and at least for this time.
 pub const ARCHIVE_RETRY_MIN: Duration = Duration::from_secs(1);
-/// Longest pause after such an error.
+/// Longest pause of the archiver after an error, such as a full disk.
 pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);
 /// How often the archiver removes files that are older than `--archive-retention`.
 pub const ARCHIVE_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -202,7 +201,7 @@ const _: () = assert!(RANGE_AT_ONCE_BYTES < RANGE_SLICE_BYTES);
 const _: () = assert!(REQUEST_BYTES_MAX < PROPOSAL_BYTES_PER_SHARD_MAX);
 const _: () = assert!(BATCH_BYTES_WORTH_A_WRITE <= BATCH_BYTES);
 const _: () = assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
-// An id takes up to 10 bytes as a varint, a checkpoint two numbers and four bytes around them.
+// A lease id takes up to 10 bytes as a varint. A lease checkpoint has two varints and four bytes of tags and length.
 const _: () = assert!(LEASES_PER_EXPIRY * 10 + LEASE_CHECKPOINTS_PER_ENTRY * 24 < BATCH_BYTES);
 const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_REQUESTS_MAX);
 const _: () = assert!(WINDOW_BYTES_MAX > REQUEST_BYTES_MAX);

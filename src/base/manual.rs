@@ -30,14 +30,14 @@ pub enum ManualCommand {
 }
 
 impl ManualCommand {
-    /// Adds these commands to those of a program.
+    /// Adds the commands `completion` and `manual` to `program`.
     #[must_use]
     pub fn add_to(program: Command) -> Command {
         let requests = Self::augment_subcommands(Command::new("requests"));
         program.subcommands(requests.get_subcommands().cloned())
     }
 
-    /// Serves the request for the program with this command line.
+    /// Prints the completion script, or writes the manual pages, for the command line that `program` defines.
     #[must_use]
     pub fn serve(&self, program: Command) -> ExitCode {
         let name = program.get_name().to_owned();
@@ -81,13 +81,13 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the first of the arguments after a program's name is one of these commands.
+/// Whether the first of the arguments after a program's name is `completion` or `manual`.
 #[must_use]
 pub fn is_meant(arguments: &[OsString]) -> bool {
     arguments.first().is_some_and(|first| first == "completion" || first == "manual")
 }
 
-/// Runs such a command for `program`. `arguments` begin after its name.
+/// Runs the command `completion` or `manual` for `program`. `arguments` begin after the program's name.
 #[must_use]
 pub fn run(program: Command, arguments: &[OsString]) -> ExitCode {
     let name = program.get_name().to_owned();

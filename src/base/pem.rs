@@ -12,7 +12,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 /// The label of a block with a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
 
-/// The bundles of Linux distributions. The first one that can be read counts. `SSL_CERT_FILE` replaces the list.
+/// The CA bundles of Linux distributions. The first readable one is used. `SSL_CERT_FILE` replaces the list.
 const BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -21,7 +21,7 @@ const BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// All files in these directories count, too. `SSL_CERT_DIR` replaces the list.
+/// Directories whose files are all read as system CAs, in addition to a bundle. `SSL_CERT_DIR` replaces the list.
 const DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -35,7 +35,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct File<'a> {
     pub bytes: &'a [u8],
     pub blocks: Vec<Block>,
-    /// Why a block was skipped. It does not quote the file, which may have a key.
+    /// Why a block was skipped. The text does not quote the file, which may contain a private key.
     pub damage: Option<&'static str>,
 }
 
@@ -98,7 +98,7 @@ fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
     plain.map(|block| block.contents).collect()
 }
 
-/// The system's CAs in DER, not parsed. Files that cannot be read are skipped, so there may be none. Blocks.
+/// The system's CAs in DER, not parsed. Files that cannot be read are skipped, so there may be none. Does blocking I/O.
 pub fn system_authorities() -> BTreeSet<Vec<u8>> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let bundle = match variable("SSL_CERT_FILE") {
@@ -110,7 +110,7 @@ pub fn system_authorities() -> BTreeSet<Vec<u8>> {
         None => DIRECTORIES.iter().map(PathBuf::from).collect(),
     };
     let entries = directories.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
-    // Most files have further names, which are links.
+    // Most files also have symbolic links to them. Read each file once.
     let paths: BTreeSet<PathBuf> = entries.filter_map(|it| it.path().canonicalize().ok()).collect();
     let files = paths.iter().filter(|path| path.is_file()).filter_map(|path| fs::read(path).ok());
     let texts = bundle.into_iter().chain(files);

@@ -49,7 +49,7 @@ pub struct Login {
 /// A password, or where it is.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Password {
-    /// The text itself, which `Debug` does not show.
+    /// The password itself, which `Debug` does not show.
     Text(String),
     /// A file that has only the password. A line feed at its end is ignored.
     File(PathBuf),

@@ -145,7 +145,7 @@ const SUPPORTED: &[CipherSuite] = &[
     suite("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", 0xc030),
     suite("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", 0xcca8),
     suite("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256", 0xcca9),
-    // Former names of the two above.
+    // Former names of the two ChaCha20 suites.
     suite("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", 0xcca8),
     suite("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", 0xcca9),
 ];
@@ -185,7 +185,7 @@ impl CipherSuite {
         suite.copied().ok_or_else(|| format!("unexpected TLS cipher suite {name:?}"))
     }
 
-    /// Go's name.
+    /// The suite's name in Go.
     pub fn name(self) -> &'static str {
         self.name
     }

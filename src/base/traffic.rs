@@ -73,7 +73,7 @@ impl PeerTraffic {
 pub struct RoundTrips {
     pub count: u64,
     pub total: Duration,
-    /// The sum of their squares, in square seconds.
+    /// The sum of the squared round-trip times, in square seconds.
     pub squares: f64,
     pub last: Duration,
     pub shortest: Duration,

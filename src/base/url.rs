@@ -34,10 +34,10 @@ impl Scheme {
 /// A URL in the form that etcd accepts. Printed as it was given, with the scheme in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Url {
-    /// The first field, because etcd sorts URLs by their text.
+    /// The whole URL. It must be the first field for the derived `Ord`, because etcd sorts URLs by their text.
     text: String,
     scheme: Scheme,
-    /// An IPv6 address has no brackets here.
+    /// A host name, an address (IPv6 without brackets), or the path of a unix socket.
     host: String,
     /// 0 for unix sockets, or if the kernel is to choose one.
     port: u16,
@@ -62,7 +62,7 @@ impl Url {
         }
         let authority_len = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, tail) = rest.split_at(authority_len);
-        // As in etcd, a user, a query and a fragment are only part of the text.
+        // As in etcd, a user, a query and a fragment stay in the URL's text but have no effect.
         let address = authority.rsplit_once('@').map_or(authority, |(_, address)| address);
         let (host, port) = split_host_port(address)
             .ok_or_else(|| format!("URL address does not have the form \"host:port\": {text}"))?;

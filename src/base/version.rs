@@ -68,7 +68,7 @@ pub const PREVIOUS_RELEASE: Version = Version(9);
 /// The versions that this release understands.
 pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
 
-/// A feature that needs a minimum version; see "How to add a feature".
+/// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// The entry that raises the cluster version, and its record in the store.
@@ -104,7 +104,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// The lowest version that has it.
+    /// The lowest protocol version that has this feature.
     #[must_use]
     pub const fn needs(self) -> Version {
         match self {

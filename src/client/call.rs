@@ -23,7 +23,7 @@ pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Metadata {
     pub token: Option<Bytes>,
-    /// The call ends with an error while the member knows no leader.
+    /// Whether the call should fail while the member knows no leader (etcd's metadata `hasleader`).
     pub needs_leader: bool,
 }
 
@@ -48,7 +48,7 @@ impl Metadata {
 #[derive(Clone)]
 pub struct Link<T> {
     pub target: T,
-    /// Has the token, if there is one.
+    /// The metadata for calls on this link, with the token if there is one.
     pub metadata: Metadata,
     /// When the token was requested.
     pub(crate) since: Instant,

@@ -49,7 +49,7 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    /// Does the handshake.
+    /// Does the client's side of the TLS handshake on `stream`.
     pub async fn connect<S>(self, stream: S) -> io::Result<Stream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

@@ -22,9 +22,9 @@ use tonic::{Code, Status};
 
 use crate::call::{Link, is_broken, needs_login};
 
-/// Logins for one request. Each change of users and roles makes a new one necessary.
+/// Maximum number of logins for one request. Each change of users and roles makes a new login necessary.
 const LOGINS_MAX: usize = 10;
-/// Oldest token for a new stream. etcd checks the token only when the stream sends a request.
+/// Maximum age of the token for a new stream. etcd checks the token only when the stream sends a request.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
 /// The resolution of tokio's timers. As in etcdctl, a shorter timeout is over before the request is sent.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -113,9 +113,9 @@ pub enum Failed<P: Policy> {
 /// How long a call may take.
 #[derive(Clone, Copy)]
 pub enum Timeout {
-    /// The end of all attempts, including connections. Until then, a read is also repeated after a temporary error.
+    /// One deadline for all attempts, including connecting. Until then, a read is also repeated after a temporary error.
     Deadline(Instant),
-    /// No round over the endpoints begins after `connect`. Each attempt then has the time of `response`.
+    /// No new round over the endpoints begins once `connect` has passed. `response` is the timeout of each attempt.
     Each { connect: Duration, response: Option<Duration> },
 }
 
@@ -133,7 +133,7 @@ impl Timeout {
     }
 }
 
-/// `None` after the deadline.
+/// Runs `work` until `deadline`. Returns `None` if it has not finished by then.
 pub(crate) async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout_at(deadline.into(), work).await.ok()
 }
@@ -153,7 +153,7 @@ pub struct Failover<P: Policy> {
 }
 
 impl<P: Policy> Failover<P> {
-    /// The first call connects.
+    /// Does not connect: the first call does.
     pub fn new(policy: P) -> Self {
         Failover {
             policy,

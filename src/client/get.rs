@@ -47,7 +47,7 @@ impl Endpoints {
     }
 }
 
-/// The caller limits the time.
+/// Fetches the page at `path` without a timeout: the caller must limit the time.
 async fn fetch(connector: Connector, path: &str) -> Result<Bytes, Cause> {
     let timeouts = Timeouts { connect: Duration::MAX, response: Duration::MAX };
     let answer = http1::send(connector, HttpRequest::new("GET", path), timeouts).await?;

@@ -13,7 +13,7 @@ use crate::connect::{Connection, Connector};
 /// An error of the socket, of TLS or of hyper.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// `Duration::MAX` means no timeout.
+/// Timeouts of an HTTP/1.1 request. `Duration::MAX` means no timeout.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeouts {
     /// Time for each address of the host to accept the connection.
@@ -26,7 +26,7 @@ pub struct Timeouts {
 #[derive(Debug, Clone)]
 pub struct HttpRequest {
     pub method: &'static str,
-    /// With the query, and at most 65,534 bytes.
+    /// The path with the query, at most 65,534 bytes.
     pub path: String,
     pub headers: Vec<(&'static str, String)>,
     pub body: Bytes,

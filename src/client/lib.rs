@@ -82,10 +82,10 @@ const LEASE_REQUESTS_MAX: usize = 64;
 /// Messages of a stream that may wait for their reader.
 const RESPONSES_MAX: usize = 64;
 
-/// Runs on the client's thread.
+/// Work that runs on the client's thread.
 type Job = Box<dyn FnOnce(Rc<Endpoints>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// Clones share the thread and its connection.
+/// A client of an etcd cluster, which runs on a separate thread. Clones share the thread and its connection.
 #[derive(Clone)]
 pub struct Client {
     jobs: mpsc::UnboundedSender<Job>,
@@ -106,8 +106,8 @@ impl Client {
         Client::start_with(source, false, timing)
     }
 
-    /// As [`Client::start`], for calls of other clients ([`Client::pass`]). All streams share one connection, because there
-    /// may be thousands.
+    /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams share one connection, because
+    /// there may be thousands.
     pub fn start_passing(source: &Source) -> Result<Client, StartError> {
         Client::start_with(source, true, Timing::default())
     }
@@ -171,7 +171,7 @@ impl Client {
         self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
     }
 
-    /// Whether authentication is enabled, as of a linearizable read. Every version of etcd tells that to a login without a name.
+    /// Whether authentication is enabled, as of a linearizable read. Every etcd version reveals it to a login without a name.
     pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
         let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
         match login.await {
@@ -279,7 +279,7 @@ impl Client {
         self.jobs.send(Box::new(move |endpoints| Box::pin(work(endpoints)))).ok();
     }
 
-    /// As [`Client::run`], but dropping the future cancels the work.
+    /// Runs `work` on the client's thread. Unlike with [`Client::run`], dropping the future cancels the work.
     async fn run_while_wanted<T, F>(
         &self,
         work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,

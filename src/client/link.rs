@@ -44,12 +44,12 @@ const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
 
 /// Status text of a member without a leader. The request has changed nothing.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
-/// Window of one stream of a [client that passes on calls](super::Client::start_passing).
+/// HTTP/2 flow-control window of one stream of a [client that passes on calls](super::Client::start_passing).
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Window of all its streams together. It is never exhausted, so that streams do not block each other.
+/// HTTP/2 flow-control window of a forwarding client's connection. It is never exhausted, so streams do not block each other.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// A stream with short messages, which shares the connection for calls.
+/// Path of the keep-alive stream. Its messages are short, so it shares the connection of unary calls.
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Methods that change nothing. Their requests can be sent again.
@@ -147,7 +147,7 @@ impl ServerPolicy {
         let status = match link.status().await {
             Ok(status) => status,
             Err(status) if is_broken(&status) => return Err(unusable(reason(&status))),
-            // The user may have no permission for `Status`, but for the call.
+            // The user may lack the permission for `Status`, and still have the one for the actual call.
             Err(_) => return Ok(link),
         };
         if status.leader == 0 {
@@ -180,7 +180,7 @@ impl ServerPolicy {
         })
     }
 
-    /// A proxy whose only endpoint is a learner passes on the few requests that a learner serves.
+    /// Whether endpoints of learners are skipped. A proxy with a single endpoint forwards the few requests that a learner serves.
     fn skips_learners(&self) -> bool {
         !self.passes || self.targets.borrow().len() > 1
     }
@@ -359,7 +359,7 @@ impl Endpoints {
 }
 
 impl Target {
-    /// The status of a call that was sent here and has no response.
+    /// The status of a call that was sent to this endpoint and got no response.
     pub(super) fn broken(&self, path: &str, reason: &str) -> Status {
         let doubt = if is_read(path) { "" } else { OUTCOME_UNKNOWN };
         Status::unavailable(format!("etcd at {}: {reason}{doubt}", self.url))

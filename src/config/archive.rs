@@ -13,7 +13,6 @@ use super::settings::Settings;
 /// Minimum of `--archive-interval`: each file needs a flush of the disk.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Settings of the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
     pub place: Place,
@@ -31,7 +30,7 @@ pub enum Place {
     Bucket(Address, Recipients),
 }
 
-/// The archive, as `urdutl` takes it.
+/// Writes the directory or the URL, in the form that `urdutl` accepts.
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

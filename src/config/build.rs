@@ -102,7 +102,7 @@ fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {
     })
 }
 
-/// As in etcd, zero means the default.
+/// Reads `--quota-backend-bytes`. As in etcd, zero means the default.
 fn quota_bytes(settings: &Settings) -> Result<i64, Failure> {
     match settings.read("quota-backend-bytes", values::integer)? {
         0 => Ok(limits::QUOTA_BYTES_DEFAULT),
@@ -110,7 +110,7 @@ fn quota_bytes(settings: &Settings) -> Result<i64, Failure> {
     }
 }
 
-/// As in etcd, zero means the default.
+/// Reads `--snapshot-count`. As in etcd, zero means the default.
 fn snapshot_count(settings: &Settings) -> Result<u64, Failure> {
     match settings.read("snapshot-count", values::unsigned)? {
         0 => Settings::default().read("snapshot-count", values::unsigned),
@@ -174,7 +174,7 @@ fn watch_progress_notify_interval(
     }
 }
 
-/// As in etcd, a lifetime of zero and a cost out of range mean the default.
+/// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
 fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options, Failure> {
     let ttl = match settings.read("auth-token-ttl", values::unsigned)? {
         0 => Settings::default().read("auth-token-ttl", values::unsigned)?,
@@ -203,7 +203,7 @@ fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options
     Ok(auth::Options { tokens, bcrypt_cost })
 }
 
-/// The minimum is etcd's number of events, because clients rely on it.
+/// Reads `--v2-history`. The minimum is the number of events that etcd keeps, because clients rely on it.
 fn v2_history(settings: &Settings) -> Result<u64, Failure> {
     let bounds = limits::V2_HISTORY_EVENTS_DEFAULT..=limits::V2_HISTORY_EVENTS_MAX;
     settings.read("v2-history", |text| match values::unsigned(text)? {
@@ -242,7 +242,7 @@ fn auto_compaction(
         (mode, None) => match settings.read("auto-compaction-retention", values::nanoseconds)? {
             0 => Ok(AutoCompaction::Off),
             ..0 => off("it is negative"),
-            // etcd keeps a revision for each nanosecond.
+            // etcd would read the duration's nanoseconds as the number of revisions to keep.
             _ if mode == "revision" => {
                 off("write a number of revisions, or set --auto-compaction-mode=periodic")
             }
@@ -251,7 +251,7 @@ fn auto_compaction(
     }
 }
 
-/// Returns `None` if the directory follows from the name of the member.
+/// The value of `--data-dir`. `None` if the directory follows from the name of the member.
 fn given_data_dir(settings: &Settings) -> Option<PathBuf> {
     settings.path("data-dir").filter(|_| settings.is_set("data-dir"))
 }
@@ -330,7 +330,7 @@ fn number(settings: &Settings, name: &'static str) -> Result<usize, Failure> {
     })
 }
 
-/// As in gRPC for Go, zero means no limit. This is the default, so it needs no warning.
+/// Reads `--max-concurrent-streams`. As in gRPC for Go, zero means no limit. No limit is the default, so it needs no warning.
 fn streams(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, Failure> {
     let streams = settings.read("max-concurrent-streams", |text| {
         u32::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
@@ -356,7 +356,7 @@ fn memory_limit(settings: &Settings) -> Result<Option<u64>, Failure> {
     })
 }
 
-/// `None` for `auto`.
+/// Reads `--io`. `None` for `auto`.
 fn io(settings: &Settings) -> Option<Io> {
     match settings.text("io") {
         "uring" => Some(Io::Uring),

@@ -29,7 +29,7 @@ pub fn command() -> Command {
         .args(flags)
 }
 
-/// `None` for a flag without effect.
+/// The clap argument for `flag`. `None` for a flag without effect.
 fn argument(flag: &'static Flag, order: usize) -> Option<Arg> {
     let Support::Used { group, help } = flag.support else { return None };
     let arg = Arg::new(flag.name)

@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: &str = "discovery-request-timeout";
 const KEEPALIVE_TIME: &str = "discovery-keepalive-time";
 const KEEPALIVE_TIMEOUT: &str = "discovery-keepalive-timeout";
 
-/// The minimum of gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
+/// The shortest ping interval of gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Where a new cluster finds its members.
@@ -92,8 +92,8 @@ pub(super) fn build(
     Ok(None)
 }
 
-/// An error if the members are to be found in a way that does not work, and in no other. Each member would create a cluster by
-/// itself then.
+/// An error if the only configured way to find the members is `--discovery`, or `--discovery-srv-name` without its domain.
+/// Without the error, each member would create a separate cluster.
 pub(super) fn first_start_error(settings: &Settings) -> Option<String> {
     let given = |name: &'static str| !text(settings, name).is_empty();
     if ["initial-cluster", SRV, ENDPOINTS].into_iter().any(given) {

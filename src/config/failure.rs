@@ -26,9 +26,8 @@ pub enum Failure {
     /// An argument that is neither a flag nor the value of one.
     #[error("{word:?} is not a valid flag{}", without_flag(*after, word))]
     NotAFlag {
-        /// The argument.
         word: String,
-        /// The boolean flag before it, for which it may be meant.
+        /// The boolean flag before the argument, whose value the argument may be meant to be.
         after: Option<&'static str>,
     },
     /// A flag without a name, or with too many dashes.
@@ -40,15 +39,13 @@ pub enum Failure {
     /// A value with invalid syntax or out of range.
     #[error("{}", invalid_value(.name, .boolean, .value, .origin, .reason))]
     InvalidValue {
-        /// The flag.
         name: &'static str,
         /// Whether the flag is a boolean: Go has a different text for these.
         boolean: bool,
-        /// The value.
         value: String,
-        /// Where it was set.
+        /// Where the value was set.
         origin: Origin,
-        /// Why it is invalid.
+        /// Why the value is invalid.
         reason: String,
     },
     /// An argument or a variable that is not UTF-8.
@@ -57,7 +54,6 @@ pub enum Failure {
     /// The configuration file cannot be read.
     #[error("read the configuration file {}: {error}{}", path.display(), ownership::explain(path, error))]
     FileUnreadable {
-        /// The file.
         path: PathBuf,
         /// The system's error.
         error: io::Error,
@@ -65,7 +61,6 @@ pub enum Failure {
     /// The configuration file is invalid.
     #[error("configuration file {}, line {line}: {reason}", path.display())]
     FileInvalid {
-        /// The file.
         path: PathBuf,
         /// Line number, counted from 1.
         line: usize,

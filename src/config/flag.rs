@@ -143,7 +143,7 @@ pub(super) enum Support {
 pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
-    /// Parsed like a value of the user.
+    /// The default, which is parsed like a value that the user has set.
     pub(super) default: &'static str,
     pub(super) support: Support,
     /// Values that need no warning and no error, because the program behaves like that anyway.

@@ -61,7 +61,7 @@ fn rotation(
         }
         return Ok(None);
     }
-    // etcd rejects this. Here it is only a warning, because earlier versions of Urd accepted it.
+    // etcd rejects rotation without a log file. Here it is only a warning, because earlier versions of Urd accepted it.
     let has_file = outputs.iter().any(|output| matches!(output, Output::File(_)));
     if !has_file && settings.path("audit-log").is_none() {
         let from = settings.origin(ENABLE_ROTATION).suffix();

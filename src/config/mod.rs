@@ -119,12 +119,12 @@ pub struct Config {
 
     /// Duration of a raft tick.
     pub heartbeat_interval: Duration,
-    /// At least five heartbeat intervals.
+    /// Raft's election timeout; at least five heartbeat intervals.
     pub election_timeout: Duration,
     /// Whether a pre-vote precedes each election.
     pub pre_vote: bool,
 
-    /// At most [`urd_base::limits::REQUEST_BYTES_MAX`].
+    /// `--max-request-bytes`; at most [`urd_base::limits::REQUEST_BYTES_MAX`].
     pub max_request_bytes: usize,
     /// Maximum number of operations in a transaction.
     pub max_txn_ops: usize,
@@ -133,11 +133,10 @@ pub struct Config {
     /// Pings of client connections.
     pub grpc_keepalive: Keepalive,
 
-    /// Automatic compaction.
     pub auto_compaction: AutoCompaction,
     /// `--quota-backend-bytes`; negative means no quota.
     pub quota_bytes: i64,
-    /// `--auto-disarm`: whether the NOSPACE alarm is disarmed once there is room.
+    /// `--auto-disarm`: whether the NOSPACE alarm is disarmed once there is free space.
     pub auto_disarm: bool,
     /// `--scrub-interval`; zero for never.
     pub scrub_interval: Duration,
@@ -170,20 +169,19 @@ pub struct Config {
     /// The etcd to migrate from.
     pub migrate_from: Option<Source>,
 
-    /// Number of executors. `None` means one for each processor.
+    /// Number of executors. `None` means one for each CPU.
     pub shards: Option<NonZeroUsize>,
-    /// Processors to use, in ascending order. `None` means all that the process may use.
+    /// CPUs to use, in ascending order. `None` means all that the process may use.
     pub cpus: Option<Vec<usize>>,
-    /// The interface to the kernel. `None` means io_uring where it can be had.
+    /// The kernel's I/O interface. `None` means io_uring if it is available.
     pub io: Option<urd_runtime::Io>,
 
-    /// Memory that the member may use, in bytes. `None` means the limit of its control group, or what the machine has.
+    /// Memory that the member may use, in bytes. `None` means the limit of its cgroup, or what the machine has.
     pub memory_limit: Option<u64>,
 
-    /// Settings of the log.
+    /// Settings of logging (not of the write-ahead log).
     pub log: LogOptions,
 
-    /// Settings of the network.
     pub network: network::Network,
 
     /// Settings of profiles and warnings about slow requests.
@@ -209,9 +207,9 @@ pub enum ClusterState {
 pub enum AutoCompaction {
     /// There is no automatic compaction.
     Off,
-    /// The revisions of this time.
+    /// Keeps the revisions of this most recent period.
     Periodic(Duration),
-    /// This number of revisions.
+    /// Keeps this number of revisions.
     Revision(i64),
 }
 
@@ -222,7 +220,7 @@ pub struct Keepalive {
     pub min_time: Duration,
     /// The server pings a client that sends nothing for this long.
     pub interval: Duration,
-    /// Timeout of this ping.
+    /// How long the server waits for the response to its ping.
     pub timeout: Duration,
 }
 

@@ -7,7 +7,6 @@ use urd_base::values;
 use super::failure::Failure;
 use super::settings::Settings;
 
-/// Settings of the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
     /// `--socket-reuse-port`.

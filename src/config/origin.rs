@@ -13,7 +13,6 @@ pub enum Origin {
     Environment(String),
     /// The configuration file.
     File {
-        /// The file.
         path: PathBuf,
         /// The key, with its sections: `client-transport-security.cert-file`.
         key: String,

@@ -148,7 +148,7 @@ impl Settings {
         gates::parse(self.text("feature-gates")).is_ok_and(|gates| gates.contains_key(gate))
     }
 
-    /// Why nothing is less safe if the removed flag `name` is ignored. `None` if it may be.
+    /// Why ignoring the removed flag `name` does not reduce security. `None` if it might.
     fn why_needless(&self, name: &str) -> Option<String> {
         let (trusted, certificate, auto) = match name {
             "ca-file" => ("trusted-ca-file", "cert-file", "auto-tls"),

@@ -58,7 +58,7 @@ const NO_DOWNGRADE_CHECK: &str = "a downgrade lasts until a client cancels it";
 const NO_MIXED_ETCD: &str = "it is for clusters with members of two versions of etcd";
 const V2_PROXY: &str = "etcd has removed the v2 proxy";
 
-/// The first one was the default of etcd 3.5.
+/// Values of `--v2-deprecation`. `not-yet` was the default of etcd 3.5.
 const V2_DEPRECATION: &[&str] =
     &["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 

@@ -10,7 +10,6 @@ use super::origin::Origin;
 use super::settings::Settings;
 use super::{Config, ListenUrl, features, gates};
 
-/// Settings of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
     /// For client and metrics URLs with `https://`.
@@ -136,7 +135,7 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
         let names: Vec<&str> = lacking.iter().map(|suite| suite.name()).collect();
         let names = names.join(",");
         if supported.is_empty() && max_version == Version::Tls13 {
-            // Other suites of TLS 1.2 must stay off.
+            // Suites of TLS 1.2 that are not listed must stay off, and an empty list would allow all.
             min_version = Version::Tls13;
             warnings
                 .push("--cipher-suites has no supported suite: only TLS 1.3 is used".to_owned());

@@ -12,7 +12,7 @@ const SERVICE: &str = "distributed-tracing-service-name";
 const INSTANCE: &str = "distributed-tracing-instance-id";
 const RATE: &str = "distributed-tracing-sampling-rate";
 
-/// `None` without `--enable-distributed-tracing`.
+/// Reads the flags for tracing. `None` without `--enable-distributed-tracing`.
 pub(super) fn build(
     settings: &Settings,
     warnings: &mut Vec<String>,
@@ -39,7 +39,7 @@ pub(super) fn build(
     }))
 }
 
-/// `host:port`. A URL without TLS means the same.
+/// Parses the collector's address: `host:port`, with or without `http://`.
 fn collector(text: &str) -> Result<String, String> {
     let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());

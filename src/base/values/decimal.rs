@@ -9,7 +9,7 @@ pub(crate) fn times(number: &str, unit: i64) -> Option<i64> {
     }
     let mut value = if whole.is_empty() { 0 } else { whole.parse::<i64>().ok()? };
     value = value.checked_mul(unit)?;
-    // Further digits are less than a nanosecond of an hour. The product of 18 digits and a unit needs more than 64 bits.
+    // Digits after the 18th are worth less than a nanosecond, even of an hour. 18 digits times a unit need more than 64 bits.
     let mut scale: u128 = 1;
     let mut numerator: u128 = 0;
     for digit in fraction.chars().take(18) {

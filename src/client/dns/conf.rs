@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use domain::resolv::stub::conf::{ResolvConf, ResolvOptions, SearchList, ServerConf, Transport};
 
-/// Further name servers are ignored.
+/// Name servers that are used from resolv.conf. Further ones are ignored.
 const SERVERS_MAX: usize = 3;
 
 /// The settings of this machine. glibc's variables `LOCALDOMAIN` and `RES_OPTIONS` override the file.
@@ -21,7 +21,7 @@ pub(super) fn of_system() -> ResolvConf {
     parse(&text, &rustix::system::uname().nodename().to_string_lossy())
 }
 
-/// Without a search list in `text`, the domain of `host_name` is searched.
+/// Parses the text of a resolv.conf. Without a search list in `text`, the domain of `host_name` is searched.
 fn parse(text: &str, host_name: &str) -> ResolvConf {
     let mut conf = ResolvConf::new();
     let own_domain = host_name.split_once('.').map(|(_, domain)| domain);
@@ -43,7 +43,7 @@ fn parse(text: &str, host_name: &str) -> ResolvConf {
     conf
 }
 
-/// An address, which may name an interface: `fe80::1%eth0`. Host names are invalid.
+/// Parses a name server's address, which may name an interface: `fe80::1%eth0`. Host names are invalid.
 fn server(word: &str) -> Option<SocketAddr> {
     word.split('%').next()?.parse::<IpAddr>().ok()?;
     (word, 53).to_socket_addrs().ok()?.next()

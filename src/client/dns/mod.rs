@@ -19,7 +19,7 @@ use tokio::runtime;
 /// A server of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Whether the record belongs to the name for TLS.
+    /// Whether the record is of the service with `-ssl`, so that the server uses TLS.
     pub is_encrypted: bool,
     /// Host name without a final dot.
     pub host: String,
@@ -44,7 +44,7 @@ pub struct Missing {
     pub reason: String,
 }
 
-/// Result of a lookup: the servers of both names.
+/// Result of an SRV lookup: the servers of the service with `-ssl` and of the service without.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Servers with TLS come first. Each group is in the order in which clients should try them.

@@ -36,16 +36,16 @@ pub struct CertificateRequest {
     /// Common name; none if empty.
     pub common_name: String,
     pub hosts: Vec<String>,
-    /// The first moment at which it is valid.
+    /// The first moment at which the certificate is valid.
     pub not_before: SystemTime,
-    /// The last one.
+    /// The last moment at which the certificate is valid.
     pub not_after: SystemTime,
     /// Kind of the key. RSA is not supported.
     pub algorithm: &'static SignatureAlgorithm,
 }
 
 impl CertificateRequest {
-    /// The default with these names.
+    /// A request for a certificate with these names, and the default validity and key.
     pub fn new(common_name: &str, hosts: &[&str]) -> Self {
         let now = SystemTime::now();
         Self {

@@ -22,11 +22,11 @@ pub(super) struct Certificate {
     /// Issuer and subject are DER. As in Go, they are compared byte by byte.
     pub(super) issuer: Vec<u8>,
     pub(super) subject: Vec<u8>,
-    /// Empty if the subject has none.
+    /// The subject's common name. Empty if it has none.
     pub(super) common_name: String,
     pub(super) period: Period,
     pub(super) key: PublicKey,
-    /// Earlier versions of X.509 have no extensions.
+    /// Whether the certificate is X.509 version 3. Earlier versions have no extensions.
     pub(super) is_version_3: bool,
     pub(super) extensions: Extensions,
     /// The certificate's name in errors.
@@ -126,7 +126,7 @@ impl Certificate {
         let unreadable = || Violation("a certificate cannot be read: it is not X.509".to_owned());
         let fields = Fields::split(der).ok_or_else(unreadable)?;
         let subject = attributes(fields.subject).map_err(|reason| Violation::new("", &reason))?;
-        // The last one counts, as in Go.
+        // Of several common names, the last one counts, as in Go.
         let common_name = subject.iter().rfind(|(id, _)| id == "2.5.4.3").map(|(_, text)| text);
         let title = common_name.cloned().unwrap_or_else(|| {
             subject.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join(", ")

@@ -54,7 +54,7 @@ struct Search<'a> {
     trusted: &'a [Certificate],
     purpose: Purpose,
     now: Time,
-    /// Work so far, up to [`ISSUERS_MAX`] and [`COMPARISONS_MAX`].
+    /// Issuers tried and names compared so far, up to [`ISSUERS_MAX`] and [`COMPARISONS_MAX`].
     issuers: usize,
     comparisons: usize,
     /// Why the first chain with valid signatures was refused.

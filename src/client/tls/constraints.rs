@@ -17,7 +17,7 @@ pub(super) enum Name {
     Dns(String),
     Email(String),
     Uri(String),
-    /// In a constraint, a mask follows the address.
+    /// An IP address. In a constraint, a mask follows the address.
     Address(Vec<u8>),
 }
 

@@ -55,7 +55,7 @@ pub enum Cause {
     #[error("it has no PEM block \"{expected}\"{found}")]
     NoBlock {
         expected: &'static str,
-        /// The labels that it has instead, as the end of a sentence.
+        /// The labels that the file has instead, as the end of a sentence.
         found: String,
     },
     #[error("it is damaged: {0}")]
@@ -74,7 +74,7 @@ pub enum Cause {
     UnreadableKey,
     #[error("the key does not match the certificate in {}", certificate.display())]
     OtherKey { certificate: PathBuf },
-    /// The file would replace one without this flaw.
+    /// A reload found a flaw that the file in use does not have.
     #[error(transparent)]
     Flawed(Flaw),
 }

@@ -44,7 +44,7 @@ pub(super) struct Extensions {
 }
 
 impl Extensions {
-    /// The error continues the sentence "the certificate NAME".
+    /// Parses a certificate's extensions. The error continues the sentence "the certificate NAME".
     pub(super) fn parse(all: &[X509Extension<'_>]) -> Result<Self, String> {
         let mut extensions = Self::default();
         let mut seen = BTreeSet::new();
@@ -110,11 +110,11 @@ impl Extensions {
                 let key = found.key_identifier.as_ref();
                 self.issuer_key_id = key.map(|key| key.0.to_vec()).unwrap_or_default();
             }
-            // Go reads only a part of these, and no rule depends on them. 31 has the distribution points of CRLs.
+            // Go reads only a part of these extensions, and no rule depends on them. 2.5.29.31 is `cRLDistributionPoints`.
             ("2.5.29.31" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1", _) => {
                 der::sequence(extension.value)?;
             }
-            // The arms above match these if they can be read.
+            // Known extensions that cannot be parsed: earlier arms match the valid ones.
             ("2.5.29.14" | "2.5.29.15" | "2.5.29.17" | "2.5.29.19", _)
             | ("2.5.29.33" | "2.5.29.36" | "2.5.29.54", _) => return None,
             _ => return Some(false),

@@ -39,7 +39,7 @@ struct Loaded {
 struct File {
     role: Role,
     path: PathBuf,
-    /// When the first certificate of a chain is valid, or each certificate of a CA file.
+    /// The validity period of a chain's first certificate, or of each certificate of a CA file.
     periods: Vec<Period>,
     flaw: Option<Flaw>,
 }
@@ -51,7 +51,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Reads all files. Blocks. Files with [flaws](Self::warnings) are used.
+    /// Reads all files, with blocking I/O. Files with [flaws](Self::warnings) are used anyway.
     pub fn load(settings: &Settings) -> Result<Arc<Self>, Error> {
         let loaded = ArcSwap::from_pointee(Loaded::read(settings)?);
         Ok(Arc::new(Self { settings: settings.clone(), loaded }))

@@ -12,9 +12,9 @@ use super::pem;
 pub struct Names {
     /// The subject's common name. Empty if it has none.
     pub common_name: String,
-    /// The host names in its subject alternative names, which may begin with `*.`.
+    /// The host names in the subject alternative names, which may begin with `*.`.
     pub dns: Vec<String>,
-    /// The IP addresses in its subject alternative names.
+    /// The IP addresses in the subject alternative names.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -57,7 +57,7 @@ impl Names {
     }
 }
 
-/// A `*` matches exactly the first label, and the host may end with a dot. Unusual names match only as they are.
+/// A `*` matches exactly the first label, and the host may end with a dot. Invalid host names match only literally.
 fn is_match(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     let parent = pattern.strip_prefix("*.");

@@ -143,7 +143,7 @@ fn lacks(file: &File<'_>, expected: &'static str) -> Cause {
     Cause::NoBlock { expected, found }
 }
 
-/// The system's trusted CAs, without those that cannot be parsed. There may be none. Blocks.
+/// The system's trusted CAs, without those that cannot be parsed. There may be none. Does blocking I/O.
 pub(super) fn system_authorities() -> Vec<Certificate> {
     let found = urd_base::pem::system_authorities();
     found.iter().filter_map(|der| Certificate::parse(der).ok()).collect()

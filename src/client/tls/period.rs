@@ -17,7 +17,7 @@ impl Time {
         UnixTime::now().into()
     }
 
-    /// Beyond RFC 5280, Go reads a time zone such as `+0100`, and a `UTCTime` without seconds.
+    /// Parses a time in a certificate. Beyond RFC 5280, Go accepts a zone such as `+0100`, and a `UTCTime` without seconds.
     fn parse(value: &Any<'_>) -> Option<Self> {
         let text = str::from_utf8(value.data).ok()?;
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
@@ -53,7 +53,7 @@ impl fmt::Display for Time {
     }
 }
 
-/// Both ends belong to the period.
+/// The validity period of a certificate, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Period {
     pub(super) not_before: Time,

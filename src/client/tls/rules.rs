@@ -9,11 +9,11 @@ use super::names::Names;
 
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    /// Serial numbers without leading zeros. As in etcd, they apply to all issuers.
+    /// Serial numbers of revoked certificates, without leading zeros. As in etcd, they apply to all issuers.
     pub(super) revoked: HashSet<Vec<u8>>,
-    /// Empty: any.
+    /// Allowed common names. If `hostnames` is also empty, any certificate is allowed.
     pub(super) common_names: Vec<String>,
-    /// Empty: any.
+    /// Allowed host names and addresses. A certificate needs one of them or one of `common_names`, unless both are empty.
     pub(super) hostnames: Vec<String>,
 }
 

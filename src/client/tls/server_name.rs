@@ -21,7 +21,7 @@ const CHANGE_CIPHER_SPEC_RECORD: u8 = 20;
 const RECORD_HEAD_BYTES: usize = 5;
 const CLIENT_HELLO: u8 = 1;
 
-/// Types of extensions: the real one, and one for private use (RFC 8446, 11).
+/// Extension types: `server_name`, and a private-use type (RFC 8446, 11) that hides an invalid name from `rustls`.
 const SERVER_NAME: [u8; 2] = [0, 0];
 const HIDDEN: [u8; 2] = [0xff, 0x75];
 

@@ -124,7 +124,7 @@ pub(super) struct PublicKey {
 }
 
 impl PublicKey {
-    /// Fails where Go cannot read the certificate. A key of an unknown kind is read, but checks no signature.
+    /// Parses a public key. Fails where Go cannot read the certificate. A key of an unknown kind parses, but checks no signature.
     pub(super) fn parse(info: &SubjectPublicKeyInfo<'_>) -> Result<Self, String> {
         let bytes = info.subject_public_key.data.to_vec();
         let parameters = info.algorithm.parameters.as_ref();

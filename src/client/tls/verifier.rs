@@ -95,14 +95,14 @@ pub fn check_client(
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    /// The names by which a client chooses its certificate. Empty: any.
+    /// Subjects of the trusted CAs, by which a client chooses its certificate. Empty: any.
     subjects: Vec<DistinguishedName>,
     trusted: Trusted,
     rules: Rules,
 }
 
 impl ClientVerifier {
-    /// Without `trusted`, it reads the system's CAs. As in Go, their names are not sent to clients.
+    /// Without `trusted`, the system's CAs are used. As in Go, their names are not sent to clients.
     pub(super) fn new(trusted: Option<Trusted>, rules: Rules) -> Self {
         let listed = trusted.iter().flat_map(|trusted| trusted.iter());
         let subjects = listed.map(|certificate| certificate.subject.clone().into()).collect();

@@ -71,9 +71,9 @@ pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
 pub(super) struct Watched {
     identity: Weak<Identity>,
     purpose: &'static str,
-    /// The files that are in use, or that were refused.
+    /// Stamps of the files that are in use, or that were refused.
     settled: Vec<Stamp>,
-    /// The files that failed at the last check.
+    /// Stamps of the files, if they failed to load at the last check.
     failed: Option<Vec<Stamp>>,
     /// When the refused files become valid, if that is why they were refused.
     retry_at: Option<Time>,
@@ -101,7 +101,7 @@ impl Watched {
     pub(super) fn check(&mut self) -> bool {
         let Some(identity) = self.identity.upgrade() else { return false };
         self.warn(&identity);
-        // Read before the content, so that the next check detects a change in between.
+        // Read the stamps before the files' content, so that the next check detects a change in between.
         let stamps = stamps(&identity);
         let is_due = self.retry_at.take_if(|time| Time::now() >= *time).is_some();
         if stamps == self.settled && !is_due {

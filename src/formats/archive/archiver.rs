@@ -25,7 +25,7 @@ const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause between two parts of a base.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// Time limit for completing a base at the end.
+/// Time limit for completing a base during shutdown.
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Archiver {
@@ -35,7 +35,7 @@ pub struct Archiver {
     ended: Receiver<()>,
 }
 
-/// The arguments of the thread.
+/// The state of the archiver's thread.
 struct Work {
     options: Options,
     owner: Owner,

@@ -46,7 +46,7 @@ pub struct Moment {
 /// A file of an archive, as its name describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// From 1.
+    /// The number of the history that the file belongs to, from 1. It increases when a member's history diverges.
     pub timeline: u64,
     pub kind: Kind,
     /// The first entry in a log. A base has the index of its last entry here.
@@ -103,9 +103,9 @@ pub enum Target {
 /// Consecutive moments that can all be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Sorted, at least one.
+    /// The span's bases, oldest first; at least one.
     bases: Vec<Piece>,
-    /// Sorted.
+    /// The span's logs, oldest first.
     logs: Vec<Piece>,
 }
 
@@ -326,7 +326,7 @@ impl FromIterator<Piece> for Catalogue {
     }
 }
 
-/// A log comes before the base of its last entry.
+/// The sort key of files. A log comes before the base of its last entry.
 fn order(piece: &Piece) -> (u64, Index, Kind) {
     (piece.timeline, piece.end.index, piece.kind)
 }

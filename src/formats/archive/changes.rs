@@ -14,7 +14,7 @@ use super::catalogue::{Moment, Span, Target};
 use super::restore::{RestoreError, Restored};
 use super::time::Time;
 
-/// The wanted moments: those in both ranges.
+/// The moments whose changes are wanted: those within both the range of revisions and the range of times.
 #[derive(Clone, Debug)]
 pub struct Window {
     pub revisions: RangeInclusive<Revision>,

@@ -23,10 +23,10 @@ const OWNER_FORMAT: u32 = 1;
 /// Why a member cannot archive to a directory.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// Another process uses it.
+    /// Another process uses the directory.
     #[error("archive directory {} is in use by another member: give each member its own --archive-dir", _0.display())]
     InUse(PathBuf),
-    /// Another member has written it.
+    /// Another member has written the archive.
     #[error(
         "archive directory {} belongs to member {} of cluster {}, and this is member {} of cluster {}: choose an empty \
          --archive-dir for it",
@@ -83,7 +83,7 @@ impl Directory {
     }
 }
 
-/// Whether the directory belongs to `own`. False: it has no owner yet.
+/// Whether the directory belongs to `own`. False if it has no owner yet; an error if it has another owner.
 fn check_owner(directory: &Path, own: Owner) -> Result<bool, OpenError> {
     let unusable = |error| OpenError::Unusable(error, directory.to_owned());
     match read_owner(directory).map_err(unusable)? {

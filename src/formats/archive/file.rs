@@ -45,7 +45,7 @@ pub enum Error {
         false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",
     })]
     NoKey { file: PathBuf, is_given: bool },
-    /// A newer version has written it.
+    /// A newer version has written the file.
     #[error("{}: archive format {found}, this program reads format {FORMAT}: {NEWER}", file.display())]
     Newer { file: PathBuf, found: u32 },
 }
@@ -56,7 +56,7 @@ impl Error {
         move |source| Self::Io { action, file: file.to_owned(), source }
     }
 
-    /// An error of a read. Decryption reports damage as such an error.
+    /// Converts the error of a read. `InvalidData` and `UnexpectedEof` mean damage, because decryption reports damage that way.
     pub(super) fn reading(file: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
@@ -85,7 +85,7 @@ pub struct Owner {
     pub member: MemberId,
 }
 
-/// The revision of entries that the member had applied before it restarted: not known.
+/// Placeholder for the unknown revision of entries that the member had applied before it restarted.
 pub(super) const UNKNOWN: Revision = Revision(0);
 
 /// An applied entry.
@@ -183,7 +183,7 @@ fn moment_numbers(moment: Moment, term: Term) -> [u64; 4] {
     [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0]
 }
 
-/// `None` if a number is out of range.
+/// Decodes the index, term, revision and time at offset `at`. `None` if a number is out of range.
 fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
     let [index, term, revision, time] = [0, 8, 16, 24].map(|offset| number(bytes, at + offset));
     let is_possible = index.max(term).max(revision) <= NUMBER_MAX;
@@ -214,7 +214,7 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYT
     end
 }
 
-/// `None` if it is damaged.
+/// Decodes the end of a log: the number of records, and the last one's moment and term. `None` if it is damaged.
 pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
     let is_whole = end[..8] == END_MAGIC && short_number(end, 48) == crc32fast::hash(&end[..48]);
     is_whole.then(|| Some((number(end, 8), read_moment(end, 16)?)))?

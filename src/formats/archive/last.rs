@@ -26,7 +26,7 @@ pub(super) fn remove(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// `None` if the file is missing or incomplete.
+/// The newest file of the archive, as the file `last` records it. `None` if `last` is missing or incomplete.
 pub(super) fn read(directory: &Path) -> Option<Piece> {
     Piece::parse(fs::read_to_string(directory.join(LAST)).ok()?.trim_end())
 }

@@ -30,7 +30,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Begins a file in `directory`, and reserves room for `bytes` where the file system can do that.
+    /// Begins a file in `directory`, and preallocates `bytes` where the file system can do that.
     fn begin(directory: &Path, name: &str, bytes: u64) -> Result<Self, Error> {
         let path = directory.join(format!("{name}{DRAFT}"));
         // Only its owner may read it, because it contains password hashes.
@@ -69,7 +69,7 @@ impl Draft {
     fn name(mut self, directory: &Path, name: &str) -> Result<u64, Error> {
         self.sync()?;
         let io = |action| Error::io(action, &self.path);
-        // Releases reserved room that was not used.
+        // Releases preallocated space that was not used.
         self.file.get_ref().set_len(self.bytes).map_err(io("cut"))?;
         self.file.get_ref().sync_all().map_err(io("make durable"))?;
         fs::rename(&self.path, directory.join(name)).map_err(io("rename"))?;

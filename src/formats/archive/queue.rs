@@ -17,10 +17,10 @@ use super::time::Time;
 
 /// Bytes in its queue at which the archiver writes before the end of the interval.
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
-/// Room that an entry takes in the queue, in addition to its batch.
+/// Bytes that an entry takes in the queue, in addition to its batch.
 const ENTRY_BYTES: usize = 128;
 
-/// The log shard's end.
+/// The log shard's end of the queue that carries applied entries to the archiver.
 pub struct Queue {
     records: Sender<Record>,
     /// Size of the queued entries.
@@ -44,13 +44,13 @@ impl Needed {
     }
 }
 
-/// The archiver's end.
+/// The archiver's end of the queue of applied entries.
 pub(super) struct Arrivals {
     records: Receiver<Record>,
     bytes: Arc<AtomicUsize>,
 }
 
-/// Creates both ends, before the archiver's thread exists.
+/// Creates both ends of the queue. The sending end is completed later with the archiver's thread, which does not exist yet.
 pub(super) fn queue(needed: Needed) -> (impl FnOnce(Thread) -> Queue, Arrivals) {
     let (sender, receiver) = mpsc::channel();
     let bytes = Arc::new(AtomicUsize::new(0));

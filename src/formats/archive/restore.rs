@@ -35,7 +35,7 @@ pub enum RestoreError {
 }
 
 pub struct Restored<D: Disk> {
-    /// Already published.
+    /// The restored store. `restore` returns it published.
     pub store: Store,
     /// The store's directory.
     disk: D,

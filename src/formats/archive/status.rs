@@ -34,14 +34,14 @@ impl Status {
         self.covered.fetch_max(newest.time.0, Relaxed);
     }
 
-    /// The member had applied the entries up to `applied` at `time`.
+    /// Records that the member had applied up to `applied` at `time`. If the archive has these entries, it covers `time`.
     pub(super) fn compare(&self, applied: Index, time: Time) {
         if applied.0 <= self.index.load(Relaxed) {
             self.covered.fetch_max(time.0, Relaxed);
         }
     }
 
-    /// How much a restore would lose now.
+    /// The time span of changes that a restore would lose now.
     pub fn age(&self) -> Duration {
         Duration::from_millis(Time::now().0.saturating_sub(self.covered.load(Relaxed)))
     }

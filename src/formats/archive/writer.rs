@@ -38,7 +38,7 @@ pub(super) struct Writer {
     timeline: u64,
     /// The next entry that the archive needs. `None`: it needs a new base.
     next: Option<Index>,
-    /// The entry before.
+    /// The last entry that was appended to the archive.
     last: (Moment, Term),
     /// Whether a complete base and the logs after it have all entries before [`Writer::next`].
     has_base: bool,
@@ -57,7 +57,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Continues after the last entry in the archive.
+    /// Creates a writer that continues after the last entry in the archive.
     pub(super) fn new(
         directory: Directory,
         options: Options,
@@ -100,7 +100,7 @@ impl Writer {
         let last = span.newest();
         let term = match last.kind {
             Kind::Log => LogReader::open(read_file(path, &last)?, &last)?.0.end.1,
-            // All terms are later, so entries up to here are not compared.
+            // The base's term is not known here. With the highest term, `compare` accepts all entries up to the base.
             Kind::Base => Term(u64::MAX),
         };
         let base = newest.newest_base();
@@ -206,7 +206,7 @@ impl Writer {
         }
     }
 
-    /// The member's history differs from the archive's.
+    /// Begins a new timeline, because the member's history differs from the archive's.
     fn diverge(&mut self) {
         tracing::warn!(
             archived = %self.last.0.index,
@@ -216,7 +216,7 @@ impl Writer {
         self.timeline += 1;
     }
 
-    /// Entries are missing until there is a new base.
+    /// Records a gap in the archive: entries are missing until there is a new base.
     fn lose(&mut self, why: &str) {
         tracing::warn!(after = %self.last.0.index, "the archive has a gap: {why}; it continues with a new base");
         self.status.gaps.fetch_add(1, Relaxed);

@@ -82,9 +82,9 @@ pub fn number(value: &[u8]) -> Option<u64> {
 /// The key of a change in the bucket `key`: number `sub` in revision `main`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeKey {
-    /// Never negative.
+    /// The main revision; never negative.
     pub main: i64,
-    /// Never negative.
+    /// The number of the change within its revision; never negative.
     pub sub: i64,
     pub is_deletion: bool,
 }
@@ -93,7 +93,7 @@ impl ChangeKey {
     const SEPARATOR: u8 = b'_';
     const DELETION: u8 = b't';
 
-    /// `None` if no etcd writes such a key.
+    /// Decodes a key of the bucket `key`. `None` if it is invalid.
     pub fn decode(key: &[u8]) -> Option<Self> {
         let (main, rest) = key.split_first_chunk()?;
         let (separator, rest) = rest.split_first()?;
@@ -122,7 +122,7 @@ pub struct KeyValue<'a> {
     pub mod_revision: i64,
     pub version: i64,
     pub value: &'a [u8],
-    /// 0: none.
+    /// The lease's id, or 0 without a lease.
     pub lease: i64,
 }
 
@@ -163,7 +163,7 @@ fn take_number(message: &mut &[u8]) -> Option<i64> {
 pub struct Lease {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// Seconds.
+    /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
     /// Remaining TTL at the last checkpoint. 0: no checkpoint, so all of `ttl`.

@@ -65,7 +65,7 @@ pub struct Plan {
     buckets: Vec<Measured>,
     /// The next bucket to measure.
     next_bucket: usize,
-    /// The key at which to continue there.
+    /// The key at which measuring continues in `next_bucket`.
     next_key: Vec<u8>,
 }
 
@@ -217,7 +217,7 @@ pub struct Export {
     sources: Vec<Source>,
     /// The next leaf's number among those of all buckets.
     next_leaf: usize,
-    /// The page of that leaf.
+    /// The page number of the next leaf.
     next_page: u64,
     /// Finished pages that are longer than a piece.
     ready: Bytes,
@@ -359,7 +359,7 @@ fn removed_members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect()
 }
 
-/// The bucket `meta`, whose keys are sorted by bytes: lower-case letters follow each other here.
+/// The entries of the bucket `meta`. They must be listed here in the byte order of their keys.
 fn meta(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     use buckets::meta;
     let (voters, learners) = view.members().conf();

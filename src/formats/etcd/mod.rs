@@ -50,10 +50,10 @@ pub enum Error {
     /// The file ends too early.
     #[error("cut short: {found} bytes, but its database has {expected}")]
     CutShort { found: u64, expected: u64 },
-    /// A page that no bbolt writes.
+    /// A page of the database is invalid.
     #[error("damaged: page {page}: {reason}")]
     Page { page: u64, reason: String },
-    /// A record that no etcd writes.
+    /// A record in a bucket is invalid.
     #[error("damaged: bucket {bucket}, key {key}: {reason}")]
     Record { bucket: &'static str, key: String, reason: String },
     /// The store's own check fails, which is a bug.

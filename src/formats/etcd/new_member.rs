@@ -37,7 +37,7 @@ pub enum Error {
 pub struct RaftState {
     pub owner: Owner,
     pub term: u64,
-    /// 0: none.
+    /// The member that this one voted for in `term`, or 0.
     pub vote: u64,
     /// The entries after the store's last one.
     pub tail: Vec<Entry>,
@@ -50,7 +50,7 @@ pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Resul
     write_with(view, &raft, has_v2, directory)
 }
 
-/// Like [`write()`], for a member that continues its cluster. `view` may have learners and removed members.
+/// Writes `directory` atomically, for a member that continues its cluster. `view` may have learners and removed members.
 pub fn write_with(
     view: &View,
     raft: &RaftState,

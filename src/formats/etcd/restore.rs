@@ -24,7 +24,7 @@ use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 /// The lowest index of a restored store: members of a new cluster without data begin at 1.
 const INDEX_MIN: u64 = 2;
 
-/// Builds the store in a database; see [`Contents::build`].
+/// Builds a store from the contents of an etcd database; see [`Contents::build`].
 ///
 /// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that
 /// clients never see a revision again that they know from before the restore.
@@ -43,7 +43,7 @@ pub fn build(
     Ok(contents(database)?.build(&position, changes, Engine::new(), relieve)?)
 }
 
-/// Builds the same store in memory.
+/// Builds a store in memory from the contents of an etcd database. `bump` is added to the newest revision.
 pub fn read(database: &Database, bump: u64) -> Result<Store, Error> {
     build(database, bump, |_| Ok(()))
 }

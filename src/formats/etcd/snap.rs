@@ -87,7 +87,7 @@ impl Snapshot {
         self.encode_with(ConfState { voters, ..ConfState::default() })
     }
 
-    /// Like [`Snapshot::encode`], for a cluster that may have learners.
+    /// The bytes of the `.snap` file, for a cluster that may have learners.
     pub(crate) fn encode_with(self, conf_state: ConfState) -> Vec<u8> {
         let Position { index, term } = self.position;
         let metadata = Metadata { conf_state, index, term };

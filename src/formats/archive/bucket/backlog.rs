@@ -6,12 +6,12 @@ use urd_base::ids::Index;
 
 use crate::archive::file::Record;
 
-/// Beyond this, the oldest entries are dropped, and the archive has a gap.
+/// Size limit of the backlog. Beyond it, the oldest entries are dropped, and the archive has a gap.
 const BYTES_MAX: usize = if cfg!(test) { 1000 } else { 128 << 20 };
 /// Memory of an entry besides its batch.
 const ENTRY_BYTES: usize = 128;
 
-/// Invariant: the indexes are consecutive.
+/// The newest applied entries, kept in memory for upload. Invariant: the indexes are consecutive.
 #[derive(Default)]
 pub(super) struct Backlog {
     records: VecDeque<Record>,
@@ -41,7 +41,7 @@ impl Backlog {
         }
     }
 
-    /// The entries from `index` on. None if that one is missing.
+    /// The entries from `index` on. Empty if the entry at `index` is missing.
     pub(super) fn starting_at(&self, index: Index) -> impl Iterator<Item = &Record> + Clone {
         let position =
             self.records.front().and_then(|first| index.0.checked_sub(first.moment.index.0));

@@ -23,7 +23,7 @@ const ATTEMPTS: u32 = 4;
 /// The pause after the first attempt. It doubles, and half of it is random.
 const BACKOFF: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the head of a response, after which no further attempt is made; and for a whole request.
+/// Timeout for a response's head, and the time after which a request is not retried. `TIMEOUT` limits a whole attempt.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
@@ -38,14 +38,14 @@ pub(super) struct Client {
 
 /// Why an attempt has failed.
 enum Failed {
-    /// Another one may succeed.
+    /// Another attempt may succeed.
     ForNow(String),
     ForGood(io::Error),
 }
 
 /// A request before it is signed.
 struct Call<'a> {
-    /// For messages.
+    /// The verb for error messages, such as "upload".
     action: &'static str,
     name: &'a str,
     method: Method,
@@ -58,7 +58,7 @@ impl<'a> Call<'a> {
         Self { action, name, method, header: None, body: &[] }
     }
 
-    /// The store verifies the checksum. Buckets with object locks require it.
+    /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
     fn upload(name: &'a str, body: &'a [u8]) -> Self {
         let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
         Self { header, body, ..Self::new("upload", name, Method::PUT) }

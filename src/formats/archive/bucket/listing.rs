@@ -14,7 +14,7 @@ use crate::archive::input::Input;
 
 /// The end of an encrypted object's name.
 pub(super) const ENCRYPTED: &str = ".age";
-/// Bytes of one request.
+/// Bytes of an object that one request downloads.
 const BLOCK_BYTES: u64 = 8 << 20;
 
 pub(in crate::archive) struct Listing {

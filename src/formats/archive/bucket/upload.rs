@@ -26,7 +26,7 @@ impl Recipients {
         recipients.encryptor().transpose().map(|_| recipients)
     }
 
-    /// `None` without keys.
+    /// The encryptor for the recipients' keys. `None` without keys.
     fn encryptor(&self) -> Option<Result<Encryptor, String>> {
         #[expect(deprecated, reason = "age-keygen makes such keys unless it is given -pq")]
         let parse = |key: &String| -> Option<Box<dyn Recipient>> {
@@ -62,14 +62,14 @@ impl Write for Pending {
     }
 }
 
-/// If it is dropped before [`Upload::finish`], its parts are removed.
+/// The upload of one object. If it is dropped before [`Upload::finish`], its parts are removed.
 pub(super) struct Upload {
     client: Client,
     name: String,
     pending: Pending,
     encrypting: Option<StreamWriter<Pending>>,
     part_bytes: usize,
-    /// The id of an upload in parts, and the tags of those that are sent.
+    /// The id of the multipart upload, and the ETags of the parts that were sent.
     parts: Option<(String, Vec<String>)>,
     bytes: u64,
 }
@@ -77,7 +77,7 @@ pub(super) struct Upload {
 const IN_MEMORY: &str = "invariant: a write to memory does not fail";
 
 impl Upload {
-    /// The object will have about `bytes`.
+    /// Begins the upload of `piece`, which will be about `bytes` long.
     pub(super) fn begin(
         client: &Client,
         recipients: &Recipients,

@@ -28,10 +28,10 @@ use crate::archive::file::{self, Error, Owner, Record, UNKNOWN};
 use crate::archive::queue::Needed;
 use crate::archive::{Status, Time};
 
-/// The name of an object that shows the owner, before the id of the cluster.
+/// Prefix of the object `cluster-ID`, whose name shows which cluster owns the archive.
 const OWNER: &str = "cluster";
-/// Stands in place of the owner's id once that cluster has lost its data. Then every member takes the bucket for another
-/// cluster's.
+/// Replaces the id in the owner object's name once that cluster has lost its data. Every member then treats the bucket as
+/// another cluster's.
 const LOST: &str = "lost";
 const LOSS: &str = "it has data that this cluster has lost. Restore them with --restore-from in empty directories. To keep this \
                     cluster's data, use another prefix, or add --restore-from with this URL";
@@ -49,10 +49,10 @@ pub struct Settings {
     pub address: Address,
     pub recipients: Recipients,
     pub interval: Duration,
-    /// Zero keeps everything.
+    /// `--archive-retention`; zero keeps everything.
     pub retention: Duration,
     pub cluster: ClusterId,
-    /// The cluster was restored from this bucket, so it may go on there with another id.
+    /// Whether the cluster was restored from this bucket, so that it may continue there with another cluster id.
     pub takes_over: bool,
     /// A file for the timeline that this member has checked, and the first entry that the bucket lacks.
     pub progress: PathBuf,
@@ -78,19 +78,19 @@ pub(in crate::archive) struct Uploader {
     status: Arc<Status>,
     needed: Needed,
     backlog: Backlog,
-    /// With the time of its last whole listing. `None` after an error.
+    /// The bucket's objects, and the time of the last full listing. `None` after an error.
     listing: Option<(Listing, Instant)>,
     /// The timeline that has this member's history, and its last known entry.
     checked: Option<(u64, Moment)>,
     base: Option<(Piece, Export, Upload)>,
-    /// The next look at the bucket, and whether it is a retry, which nothing brings forward.
+    /// When to check the bucket next, and whether that is a retry after an error, which never happens early.
     due: (Instant, bool),
     has_led: bool,
     expires: Instant,
 }
 
 impl Uploader {
-    /// Lets the start pass on the entries in its log that the bucket may lack.
+    /// Sets `needed` from the progress file, so that the member's start queues the log entries that the bucket may lack.
     pub(in crate::archive) fn announce_needs(settings: &Settings, needed: &Needed) {
         needed.set(settings.read_progress().map(|(_, end)| end.index.next()));
     }
@@ -112,7 +112,7 @@ impl Uploader {
         }
     }
 
-    /// Does what is due. Returns whether a base is under way, which needs the next call soon.
+    /// Queues `records`, and uploads what is due. Returns whether a base is in progress, which needs the next call soon.
     pub(in crate::archive) fn step(
         &mut self,
         seen: &Seen,
@@ -127,7 +127,7 @@ impl Uploader {
         let is_urgent = match seen.leads {
             _ if is_ending => self.base.is_none(),
             true => self.backlog.bytes >= LOG_BYTES,
-            // A follower looks each second at most which entries it can drop.
+            // A follower checks at most once a second which entries it can drop.
             false => {
                 self.backlog.bytes >= 2 * LOG_BYTES
                     && now + self.settings.interval >= due + ARCHIVE_RETRY_MIN
@@ -217,8 +217,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Keeps a leader that lacks the bucket's newest revision from hiding it, and from letting it expire. A cluster that was
-    /// wiped has its former id.
+    /// Refuses a leader that lacks the bucket's newest revision: it would hide that revision and let it expire. The owner check
+    /// misses this, because a cluster that was wiped has its former id.
     fn check_not_behind(&mut self, seen: &Seen) -> Result<(), Error> {
         let last = self.listing().catalogue.pieces().last().copied();
         let Some(last) = last.filter(|it| it.end.revision > seen.view.revision()) else {
@@ -245,7 +245,7 @@ impl Uploader {
     /// Compares the bucket's last entry with this member's.
     fn check(&mut self, seen: &Seen) {
         let Some(last) = self.listing().catalogue.pieces().last().copied() else {
-            // The base under way is the first object.
+            // The bucket has no base or log yet. `checked` stays valid only while the first base is being uploaded.
             return self.checked = self.checked.filter(|_| self.base.is_some());
         };
         if self.base.as_ref().is_some_and(|(base, ..)| {

@@ -35,7 +35,7 @@ const ELEMENT_BYTES: usize = 16;
 const BUCKET_BYTES: usize = 16;
 /// Length of a meta page's content, with its checksum.
 const META_BYTES: usize = 64;
-/// Length of the part of it that the checksum covers.
+/// Length of the part of a meta page's content that the checksum covers.
 const META_CHECKED_BYTES: usize = 56;
 /// Page sizes that a database may have: powers of two between these.
 const PAGE_BYTES_MIN: usize = 512;

@@ -88,7 +88,7 @@ impl Database {
         both.split_at_checked(key_bytes)
     }
 
-    /// Sorted by name.
+    /// All buckets with their names, sorted by name.
     pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
         self.all().elements_from(&[]).map(|element| {
             let element = element?;
@@ -405,7 +405,7 @@ struct Elements<'a> {
     path: Vec<(Page<'a>, usize)>,
     /// The key returned last.
     last: Option<&'a [u8]>,
-    /// The place of its element in the file.
+    /// The file offset of the element returned last.
     place: u64,
     /// An error that is still to be returned.
     failed: Option<Error>,
@@ -421,7 +421,7 @@ impl<'a> Elements<'a> {
                 self.path.push((page, found));
                 return Ok(());
             }
-            // The key may be in the page that begins with it, or before the first one that begins later.
+            // The key is in the child that begins with it, or else in the last child that begins before it.
             let is_first = found < page.count && page.key(found)? == key;
             let child = if is_first { found } else { found.saturating_sub(1) };
             self.path.push((page, child + 1));

@@ -26,7 +26,7 @@ use super::{
 
 /// Length of a page. bbolt finds it in the meta pages.
 pub const PAGE_BYTES: usize = 4096;
-/// A leaf has fewer entries, because older versions of bbolt interpret this count differently.
+/// Exclusive upper bound of a leaf's entries: older versions of bbolt interpret a count of 0xFFFF differently.
 pub const ENTRIES_MAX: usize = u16::MAX as usize;
 
 /// Children of a branch. With keys of up to 18 bytes, as most have, it takes one page.
@@ -37,12 +37,12 @@ const KIND_FREE_LIST: u16 = 0x10;
 const FREE_LIST_PAGE: u64 = 2;
 const ROOT_PAGE: u64 = 3;
 
-/// The length of the entries of a leaf, before they are written.
+/// The size of a leaf, measured before its entries are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaf {
     /// The key of the first entry.
     pub first_key: Box<[u8]>,
-    /// At least 1, below [`ENTRIES_MAX`].
+    /// Number of entries: at least 1, below [`ENTRIES_MAX`].
     pub entries: usize,
     /// Upper bound of the length of all keys and values.
     pub bytes: u64,
@@ -66,7 +66,7 @@ pub struct Bucket {
     pub leaves: Vec<Leaf>,
 }
 
-/// The place of each page.
+/// The position of each page in the database file.
 #[derive(Debug)]
 pub struct Layout {
     buckets: Vec<Bucket>,
@@ -77,7 +77,7 @@ pub struct Layout {
 /// A branch page, before its children have a place.
 struct Branch<'a> {
     first_key: &'a [u8],
-    /// Among the pages of the level below.
+    /// The indexes of the children among the pages of the level below.
     children: Range<usize>,
     pages: u64,
 }
@@ -185,7 +185,7 @@ fn branches(leaves: &[Leaf]) -> Vec<Vec<Branch<'_>>> {
     let mut levels: Vec<Vec<Branch<'_>>> = Vec::new();
     let mut below: Vec<&[u8]> = leaves.iter().map(|leaf| &*leaf.first_key).collect();
     while below.len() > 1 {
-        // All have about as many children, so none has only one.
+        // The branches of a level get about equally many children, so that none has only one.
         let count = below.len().div_ceil(CHILDREN_MAX);
         let level = (0..count).map(|number| {
             let children = number * below.len() / count..(number + 1) * below.len() / count;

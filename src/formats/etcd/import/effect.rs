@@ -49,7 +49,7 @@ impl Effect {
 /// etcd rejects a learner beyond `--max-learners` when it applies the entry, and the log does not show that.
 #[derive(Clone, Debug)]
 pub(super) struct LearnerLimit {
-    /// The flag, which decides for entries that the database lacks.
+    /// `--max-learners`, which decides for entries that the database lacks.
     pub(super) max: u64,
     /// Present and removed members in the database: etcd has accepted them.
     pub(super) accepted: BTreeSet<u64>,

@@ -37,7 +37,7 @@ pub struct Replay<'a> {
     pub log: &'a Log,
     /// The newest `.snap` file that the log follows.
     pub snapshot: Option<Snapshot>,
-    /// The last entry before those that apply to v2.
+    /// The index after which the log's entries are applied to v2's store.
     pub begin: u64,
     /// The last entry in the database.
     pub consistent_index: u64,
@@ -53,7 +53,7 @@ pub(super) struct Resumption {
     /// Whether v2's keys and index come from the `.snap` file and the log. Otherwise the store keeps its own.
     pub(super) has_v2: bool,
     pub(super) learners: LearnerLimit,
-    /// The removed members in the database, under the same condition as [`Replay::known_members`].
+    /// The removed members in the database, if neither the `.snap` file nor the log has the earlier members.
     pub(super) known_removed: BTreeSet<u64>,
 }
 

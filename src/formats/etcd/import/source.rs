@@ -29,7 +29,7 @@ pub struct Source {
     snapshot: Option<Snapshot>,
     /// The last entry in the database.
     consistent_index: u64,
-    /// The last entry before those that apply to v2.
+    /// The index after which the log's entries are applied to v2's store.
     begin: u64,
 }
 
@@ -121,7 +121,7 @@ impl Source {
         // A restored snapshot of Urd has v2's keys in the database, and no cluster version until an etcd has run.
         let is_of_urd = self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
-            // Later versions make up v2's store for each .snap file, so its index differs between members.
+            // etcd 3.6 and later generate v2's store anew for each .snap file, so its index differs between members.
             has_v2: !self.is_without_v2()? && !is_of_urd,
             learners: LearnerLimit { max: learners_max, accepted },
             known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
@@ -133,7 +133,7 @@ impl Source {
         Ok(continuation)
     }
 
-    /// Refuses a database and a log that have no member in common. `is_in_log` may name others than the log's owner.
+    /// Refuses a database and a log that have no member in common. The log has its owner, and the ids that `is_in_log` accepts.
     fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
         // A restore by etcd 3.4 leaves the former members in the database, until the new ones have run.
         if self.consistent_index <= self.begin && !self.is_log_cut() {
@@ -198,13 +198,13 @@ impl Source {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 
-    /// False if the database has no cluster version yet. During an upgrade, only the term shows that a member has 3.5.
+    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. In an upgrade, only the key `term` shows 3.5.
     fn is_before_3_5(&self) -> Result<bool, Error> {
         let has_term = self.value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
     }
 
-    /// Major and minor number. Zeros if there is no version.
+    /// The major and minor number of the cluster version. Zeros if the database has none.
     fn cluster_version(&self) -> Result<(u64, u64), Error> {
         let version = self.value(buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();

@@ -82,7 +82,7 @@ impl Stored {
         }
     }
 
-    /// `None`: clients do not see the event.
+    /// Converts the event to one of Urd's store. `None` if clients do not see the event.
     fn read(self) -> Option<(Event, IsRefresh)> {
         let Self { action, node, prev_node, refresh } = self;
         let actions = [

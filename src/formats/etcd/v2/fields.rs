@@ -39,7 +39,7 @@ pub enum Space {
 }
 
 impl Space {
-    /// `None` outside of the three directories.
+    /// Classifies a path of etcd's store. `None` outside of the directories `/0`, `/1` and `/2`.
     pub fn of(path: &str) -> Option<Self> {
         let below = |directory: &str| {
             let rest = path.strip_prefix(directory)?;

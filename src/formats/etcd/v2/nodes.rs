@@ -27,8 +27,8 @@ pub struct Stored<'a> {
 }
 
 impl Stored<'_> {
-    /// Calls `show` for all nodes in the directory `path`, which is this one, a directory after its contents. Keys are those
-    /// of etcd. Stops at the first error of `show`.
+    /// Calls `show` for this node, whose path must be `path`, and all nodes below it: a directory after its contents, and not
+    /// the root. Keys are etcd's paths. Stops at the first error of `show`.
     pub fn read(
         self,
         path: &str,

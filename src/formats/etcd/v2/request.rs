@@ -68,7 +68,7 @@ impl Request {
         methods.contains(&request.method.as_str()).then_some(request)
     }
 
-    /// `now`: the time for remaining TTLs in events. `history`: how many events to keep.
+    /// The request's effect. Remaining TTLs in events count from `now`; `history` is the number of events to keep.
     pub fn change(self, now: i64, history: u64) -> Change {
         if self.method == "SYNC" {
             return Change::Expire(self.time);

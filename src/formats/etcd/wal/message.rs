@@ -80,7 +80,7 @@ pub struct Owner {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfChange {
-    /// One of the constants below.
+    /// `ADD`, `REMOVE`, `UPDATE` or `ADD_LEARNER`.
     #[prost(uint64, required, tag = "2")]
     pub kind: u64,
     #[prost(uint64, required, tag = "3")]

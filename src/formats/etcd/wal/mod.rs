@@ -39,9 +39,9 @@ const SNAPSHOT: u64 = 5;
 
 /// Length of the head before a record.
 const HEAD_BYTES: usize = 8;
-/// The head's bits from here on are the padding's byte.
+/// Bit position of the byte in a record's head that has the padding's length.
 const PADDING_SHIFT: u32 = 56;
-/// The flag in the padding's byte.
+/// The flag in the top byte of a record's head that says that the record is padded.
 const IS_PADDED: u64 = 0x80;
 /// Records begin at multiples of this.
 const ALIGNMENT: usize = 8;
@@ -86,7 +86,7 @@ pub struct Log {
     /// after that.
     entries: Vec<Entry>,
     pub owner: Owner,
-    /// The latest.
+    /// The last hard state in the log.
     pub state: HardState,
     /// The positions of the member's snapshots, oldest first.
     pub snapshots: Vec<Position>,
@@ -145,7 +145,7 @@ impl Log {
             entries.truncate(usize::try_from(entry.index - after - 1).unwrap_or(usize::MAX));
             entries.push(entry);
         }
-        // A snapshot from the leader has replaced the entries after it, too, if they are of an earlier term.
+        // A snapshot from the leader has also replaced the entries after its index, if they are of an earlier term.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.index == after);
         if entries.first().zip(snapshot).is_some_and(|(first, it)| first.term < it.term) {
             entries.clear();
@@ -186,7 +186,7 @@ impl Log {
         const NOT_READABLE: &str = "a record is not readable";
         let record = Record::decode(message).map_err(|_| NOT_READABLE)?;
         if record.kind == CHECKSUM {
-            // 0: nothing was read yet.
+            // A running checksum of 0 means that no record was read yet.
             if self.checksum != 0 && record.checksum != u64::from(self.checksum) {
                 return Err(
                     "the file does not follow the one before: the checksum at its beginning is another one",

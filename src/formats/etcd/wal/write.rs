@@ -11,7 +11,7 @@ pub fn file_name(number: u64, index: u64) -> String {
     format!("{number:016x}-{index:016x}{SUFFIX}")
 }
 
-/// Appends a record to a file. Its checksum continues that of the records `before`. Returns its own.
+/// Appends a record to a file, and returns its checksum, which continues the checksum `before` of the earlier records.
 pub fn put_record(file: &mut Vec<u8>, before: u32, kind: u64, data: Option<Bytes>) -> u32 {
     let checksum = crc32c::crc32c_append(before, data.as_deref().unwrap_or_default());
     let record = Record { kind, checksum: checksum.into(), data };
@@ -65,7 +65,7 @@ impl Writer {
         self.snapshot_of(position, &ConfState { voters: voters.to_vec(), ..ConfState::default() });
     }
 
-    /// Like [`Writer::snapshot`], for a cluster that may have learners.
+    /// Records a snapshot, which must already be on disk, for a cluster that may have learners.
     pub(crate) fn snapshot_of(&mut self, position: Position, conf_state: &ConfState) {
         /// etcd has the members in this field since 3.5.
         const CONF_STATE: u32 = 3;
