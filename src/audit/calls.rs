@@ -101,7 +101,7 @@ pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
     call
 }
 
-/// A call without an outcome.
+/// A call in progress, which the audit log records when it ends.
 struct Entry {
     log: Arc<AuditLog>,
     actor: Actor,

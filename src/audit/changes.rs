@@ -13,7 +13,7 @@ use urd_store as store;
 use super::fields::Fields;
 use crate::rpc::Method;
 
-/// The fields of a call. `None` if it has only read. `response` is the begin of the response, empty if there was none.
+/// The JSON fields of a call; `None` if it has only read. `response` has the first bytes of the response, if there was one.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = Fields::default();
     // A malformed request has an error, and no fields.
@@ -180,7 +180,7 @@ fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bo
     if !store::has_writes(request) {
         return false;
     }
-    // Protobuf leaves out a false.
+    // Protobuf omits a field that is false.
     let succeeded = (!response.is_empty()).then(|| second_number(response) == Some(1));
     let mut writes = String::new();
     if succeeded != Some(false) {
@@ -196,7 +196,7 @@ fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bo
     succeeded.is_none() || !writes.is_empty()
 }
 
-/// Appends a JSON object for each write. Of a transaction inside, both branches count.
+/// Appends a JSON object for each write. Both branches of a nested transaction are included.
 fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     for operation in operations {
         let mut fields = Fields::default();

@@ -54,7 +54,7 @@ pub(super) fn write(lines: &mut String, record: &Record) {
     lines.extend(["{", &fields.0, "}\n"]);
 }
 
-/// Returns the line that reports lost lines. `error` is that of the file.
+/// Returns the line that reports lost lines. `error` is the write error, or `None` if the file was written too slowly.
 pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::default();
     fields.text("ts", &time(SystemTime::now())).plain("lost", lost);

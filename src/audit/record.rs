@@ -35,7 +35,7 @@ pub(super) enum AuditedRequest {
 
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// The begin of the response, and its length.
+    /// The first bytes of the response, and their number.
     Done([u8; RESPONSE_BYTES], usize),
     /// The v2 API's index after the change.
     DoneV2(u64),
@@ -50,7 +50,7 @@ impl Outcome {
         Self::Done(kept, response.len().min(RESPONSE_BYTES))
     }
 
-    /// The begin of a gRPC response. Empty if there was none.
+    /// The first bytes of a gRPC response. Empty if there was none.
     pub(super) fn response(&self) -> &[u8] {
         match self {
             Self::Done(kept, length) => kept.get(..*length).unwrap_or_default(),

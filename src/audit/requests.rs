@@ -64,13 +64,13 @@ impl Drop for Entry {
     }
 }
 
-/// 0 for users, roles and members, whose responses have no index.
+/// The v2 index of a response. 0 for users, roles and members, whose responses have none.
 fn index(headers: &HeaderMap) -> u64 {
     let index = headers.get("x-etcd-index").and_then(|value| value.to_str().ok());
     index.and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-/// The error's `message`. Its `cause` may have a value.
+/// The `message` of an error response. The `cause` is left out, since it may contain a key's value.
 fn error(response: &Response<Body>) -> Cow<'static, str> {
     let body = match response.body() {
         Body::Whole(body) => serde_json::from_slice::<serde_json::Value>(body).ok(),

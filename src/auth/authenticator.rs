@@ -30,9 +30,9 @@ pub struct Authenticator {
 pub enum Proof {
     /// The request has no credentials.
     Nothing,
-    /// The user, now.
+    /// A user that is authenticated as of the current auth revision.
     User(Arc<str>),
-    /// The user, at an auth revision.
+    /// A user, and the auth revision at which its token was signed.
     UserAt(Arc<str>, u64),
     /// The token may have been assigned by an entry that this shard does not know yet.
     Unknown,

@@ -54,7 +54,7 @@ pub enum KeyError {
         path: PathBuf,
         /// `sign-method`.
         algorithm: &'static str,
-        /// The right kind of key.
+        /// The kind of key that the algorithm needs.
         expected: &'static str,
     },
     /// No key is given that the algorithm can use.
@@ -62,7 +62,7 @@ pub enum KeyError {
     Missing {
         /// `sign-method`.
         algorithm: &'static str,
-        /// The settings.
+        /// The settings that the algorithm needs.
         needed: &'static str,
     },
     /// The keys are not a pair.

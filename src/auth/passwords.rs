@@ -14,7 +14,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-/// Passwords of one shard that may wait for the thread at the same time.
+/// Passwords of one shard that may wait for the bcrypt thread at the same time.
 const WAITING_MAX: usize = 64;
 const KNOWN_MAX: usize = 1024;
 const KNOWN_SECONDS: u64 = 300;
@@ -111,7 +111,7 @@ impl Passwords {
         known.insert(user.to_owned(), Known { hash, digest, until });
     }
 
-    /// A permit to use the other thread. `None` if too many passwords wait.
+    /// A permit to use the bcrypt thread. `None` if too many passwords wait.
     pub fn enter(&self) -> Option<Permit> {
         let waiting = self.waiting.get();
         (waiting < WAITING_MAX).then(|| {

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::Secret;
 
-/// Letters before the dot.
+/// Number of random letters in a token, before its dot.
 const LETTERS: usize = 16;
 /// Maximum number of tokens in a shard. Beyond that, the least recently used ones end.
 const KNOWN_MAX: usize = 256 * 1024;

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
-/// Changes of a connection that are smaller are not counted, so that small requests cost nothing.
+/// Smaller changes of a connection's memory are not counted, so that small requests cost nothing.
 const CHANGE_BYTES_MIN: usize = 8 * 1024;
 
-/// The budget. All shards share it.
+/// The memory budget for requests and responses. All shards share it.
 #[derive(Debug)]
 pub struct Memory {
     /// The limit for the whole process.
@@ -45,7 +45,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// The part of a process's memory that requests and responses may use. The data need the rest.
+    /// Requests and responses may use `1 / PART` of the process's memory. The data need the rest.
     const PART: u64 = 4;
 
     /// The budget of a process that may use `limit` bytes in all.
@@ -89,8 +89,8 @@ impl Memory {
         }
     }
 
-    /// Whether large reads have to wait until clients take responses. Calls may need turns to end, so their memory always leaves
-    /// a quarter of the budget to responses.
+    /// Whether large reads must wait until clients take responses. Responses always get a quarter of the budget, whatever calls
+    /// hold: a call may need more turns before it can end and free its memory.
     pub fn is_exhausted(&self) -> bool {
         let (used, budget) = (self.used(), self.budget());
         used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4
@@ -132,12 +132,12 @@ impl Held {
         Self { memory, counted: 0, is_in_call: false }
     }
 
-    /// Counts memory that a call gives back only when it ends, which may take turns of a large read.
+    /// Counts memory that a call frees only when it ends. The call may need several turns of a large read until then.
     pub fn until_the_end(memory: Arc<Memory>) -> Self {
         Self { memory, counted: 0, is_in_call: true }
     }
 
-    /// The connection now holds `bytes` in all.
+    /// Records that the holder now has `bytes` in total.
     pub fn set(&mut self, bytes: usize) {
         if bytes.abs_diff(self.counted) >= CHANGE_BYTES_MIN {
             self.count(bytes);
@@ -182,7 +182,7 @@ pub struct Decoded {
 }
 
 impl Decoded {
-    /// `None`, and a refusal is counted, if all decoded requests would have more than `sum_max` bytes with this one.
+    /// Reserves `bytes`. Returns `None`, and counts a refusal, if all decoded requests would then exceed `sum_max` bytes.
     pub fn reserve(memory: &Arc<Memory>, bytes: usize, sum_max: usize) -> Option<Self> {
         let sum = memory.decoded.fetch_add(bytes, Relaxed) + bytes;
         let decoded = Self { memory: Arc::clone(memory), bytes };

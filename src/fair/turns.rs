@@ -40,7 +40,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// False if the task has ended.
+    /// Gives the waiting task its turn. False if the task has ended.
     fn grant(mut self) -> bool {
         self.grant.take().is_some_and(|grant| grant.send(()).is_ok())
     }

@@ -10,7 +10,7 @@ use urd_store::{Outcome, Response};
 
 use super::page::Page;
 
-/// etcd's bounds.
+/// etcd's bucket bounds for the durations of applying requests.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
 
 /// etcd's names of the operations. An error does not contain the operation, so it counts as `unknown`.
@@ -70,7 +70,7 @@ impl Default for Applies {
 }
 
 impl Applies {
-    /// Counts the requests of a batch by their outcomes. `took` is the duration of the batch. Returns their number.
+    /// Counts the requests of a batch by their outcomes, and returns their number. `took` is the duration of the batch.
     pub(super) fn count<'a>(
         &self,
         outcomes: impl Iterator<Item = &'a Outcome>,

@@ -13,7 +13,7 @@ pub(super) struct Clients {
     connections: AtomicU64,
     bytes_received: AtomicU64,
     bytes_sent: AtomicU64,
-    /// By shard. A shard registers its counters when it starts to serve.
+    /// The counters of calls, by shard. A shard registers them when it starts to serve.
     calls: Vec<OnceLock<Arc<Calls>>>,
 }
 

@@ -9,7 +9,7 @@ use urd_member::published::Published;
 
 use super::page::Page;
 
-/// etcd's bounds, which begin at 1 ms, and smaller ones for fast disks.
+/// Bucket bounds for writes: etcd's, which begin at 1 ms, and smaller ones for fast disks.
 const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));
 /// Bounds for checkpoints and defragmentations.
 const TREE_BOUNDS: [Duration; 13] = doubling(Duration::from_millis(100));

@@ -50,7 +50,7 @@ fn show_io(page: &mut Page) {
     page.series(name, &[("advice", &choice.advice().unwrap_or_default()), ("io", &choice.io)], 1);
 }
 
-/// `booted`: Unix time in seconds.
+/// Renders the metrics from `/proc/self/stat`. `booted` is the machine's boot time, in seconds of Unix time.
 fn show_stat(page: &mut Page, stat: &str, booted: Option<u64>) {
     let Some((_, fields)) = stat.rsplit_once(") ") else { return };
     let fields: Vec<&str> = fields.split_whitespace().collect();

@@ -15,7 +15,7 @@ const HASH_BOUNDS: [Duration; 15] = doubling(Duration::from_millis(10));
 
 #[derive(Debug)]
 pub(super) struct Reads {
-    /// By shard.
+    /// Durations of ranges, by shard.
     ranges: Vec<Ranges>,
     hashes: Histogram<15>,
     key_hashes: Histogram<15>,

@@ -10,7 +10,7 @@ use urd_base::durations::{Histogram, doubling};
 use super::Metrics;
 use super::page::Page;
 
-/// etcd's bounds.
+/// etcd's bucket bounds for the download of a snapshot by a client.
 const BOUNDS: [Duration; 17] = doubling(Duration::from_millis(10));
 /// etcd's bounds for receiving a snapshot.
 const SAVE_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));

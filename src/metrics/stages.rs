@@ -9,7 +9,7 @@ use urd_base::durations::{Histogram, doubling};
 use super::Metrics;
 use super::page::Page;
 
-/// From a microsecond to eight seconds.
+/// Bucket bounds for the stages of a write: from a microsecond to eight seconds.
 const BOUNDS: [Duration; 24] = doubling(Duration::from_micros(1));
 const NAMES: [&str; 5] = ["queue", "log", "replicate", "apply", "answer"];
 

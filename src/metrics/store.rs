@@ -18,7 +18,7 @@ use crate::api::v3::watch::Watched;
 const PAUSE_BOUNDS: [Duration; 13] = doubling(Duration::from_secs(1));
 /// etcd's bounds for whole compactions, with a second for each millisecond.
 const COMPACTION_BOUNDS: [Duration; 14] = doubling(Duration::from_secs(100));
-/// From a second to three months.
+/// Bucket bounds for the TTLs of leases: from a second to three months.
 const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Store {
     /// How long each slice of a compaction blocked the log shard.
     pub(super) compaction_slices: Histogram<13>,
     pub(super) compactions: Histogram<14>,
-    /// By shard.
+    /// The counters of watchers, by shard.
     watchers: Vec<Watchers>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Counts {
     pub(super) last_compaction: AtomicU64,
 }
 
-/// See [`Watched`].
+/// The last [`Watched`] that one shard has reported, as atomic counters.
 #[derive(Debug, Default)]
 struct Watchers {
     streams: AtomicU64,

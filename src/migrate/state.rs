@@ -11,12 +11,12 @@ use urd_client::Client;
 use urd_store::View;
 use urd_store::mirror::Phase;
 
-/// Bytes that each of these requests counts in addition to its message.
+/// Bytes that each request which waits for etcd counts in addition to its message.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// How long an error of the follower counts as current. It tries again within 5 s, and an attempt may take 7 s.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// All shards share it.
+/// A member's state of the migration from etcd. All shards share it.
 #[derive(Default)]
 pub struct Migration {
     /// `None` without `--migrate-from`.
@@ -56,7 +56,7 @@ pub struct Progress {
     pub phase: Option<Phase>,
     /// The newest revision of this cluster.
     pub revision: i64,
-    /// While switching: compactions, leases and users are as etcd has them, too.
+    /// While switching: whether compactions, leases and users match etcd's.
     pub is_settled: bool,
 }
 

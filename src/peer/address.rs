@@ -9,7 +9,7 @@ use urd_base::ids::MemberId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub id: MemberId,
-    /// Where it listens.
+    /// The addresses at which the member listens for peers.
     pub addresses: Vec<Address>,
 }
 

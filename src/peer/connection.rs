@@ -32,7 +32,7 @@ pub const PROTOCOL: &[u8] = b"urd-peer";
 const RECEIVE_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    /// Where sockets are read into. Connections share it, so that an idle one costs little memory.
+    /// The buffer for reads from sockets. Connections share it, so that an idle one costs little memory.
     static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Writer {
 }
 
 pub(super) fn halves(stream: Stream, body_max: usize) -> (Reader, Writer) {
-    // Otherwise a heartbeat may wait until the one before is acknowledged. An error does no harm.
+    // With Nagle's algorithm, a heartbeat may wait until the previous one is acknowledged. An error does no harm.
     stream.inner().set_nodelay(true).ok();
     let stream = Rc::new(RefCell::new(stream));
     let deframer = Deframer::default();

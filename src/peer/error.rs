@@ -16,7 +16,7 @@ pub enum RefusalReason {
     Unknown,
     /// The refused member was removed from the cluster.
     Removed,
-    /// The purpose of the connection is for members only, or their certificate is not accepted.
+    /// Only members may open a connection for this purpose, or the client's certificate is not accepted.
     NotAllowed,
     Busy,
     /// The process is stopping.

@@ -120,7 +120,7 @@ impl Shared {
         }
         if hello.to != MemberId(0) && hello.to != own {
             let text = format!("this is member {own}, not {}", hello.to);
-            // etcd's text, on which entry scripts remove the data. As there, only a known member can cause it.
+            // etcd's text: entrypoint scripts remove the data when they see it. As in etcd, only a known member can cause it.
             const MISMATCH: &str = "ignored streaming request; ID mismatch";
             if peers.get(hello.from).is_some() && self.logged.is_new(MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{MISMATCH}: {text}");

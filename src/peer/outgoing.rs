@@ -34,7 +34,7 @@ impl From<Broken> for Ended {
     }
 }
 
-/// Connects to `address` and sends `hello`. Returns the versions that the other release understands as well, and its priority.
+/// Connects to `address` and sends `hello`. Also returns the versions that the peer understands, and its leader priority.
 pub(super) async fn dial(
     address: &Address,
     identity: Option<&Identity>,
@@ -59,7 +59,7 @@ pub(super) async fn dial(
     }
 }
 
-/// Returns the first frame that the other side sends as well.
+/// Connects and sends `hello`. Also returns the first frame of the other side.
 async fn greet(
     address: &Address,
     identity: Option<&Identity>,
@@ -153,7 +153,7 @@ impl Remote {
         let is_refused = refusal.as_ref().is_some_and(|it| it.reason != RefusalReason::Stopping);
         match self.logged.is_new(&text) {
             true if is_refused => {
-                // etcd's field. Entry scripts search for it.
+                // The same log field as in etcd: entrypoint scripts search for it.
                 let other_cluster = refusal.iter().find(|it| it.reason == RefusalReason::Cluster);
                 let error = other_cluster.map(|_| "cluster ID mismatch");
                 tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {text}");
@@ -189,7 +189,7 @@ impl Remote {
     ) -> Result<(), Broken> {
         if purpose == Purpose::Control {
             self.outgoing_since.set(Some(Instant::now()));
-            // etcd's text. Entry scripts wait for it.
+            // etcd's text: entrypoint scripts wait for it.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
                 "remote-peer-id" = %self.id,

@@ -22,7 +22,7 @@ pub(super) struct MessageQueue {
 }
 
 impl MessageQueue {
-    /// False if there is no space for the message.
+    /// Queues a message. False if there is no space for it.
     pub(super) fn push(&self, message: Message, messages_max: usize, bytes_max: usize) -> bool {
         let bytes = size(&message);
         let mut messages = self.messages.borrow_mut();

@@ -16,7 +16,7 @@ const TEXTS_MAX: usize = 256;
 /// Errors that were logged. Members reconnect all the time, and a repeated error is logged once.
 #[derive(Default)]
 pub(super) struct Logged {
-    /// Each with the time when it occurred last.
+    /// The text of each error, with the time when it occurred last.
     texts: RefCell<BTreeMap<String, Instant>>,
 }
 

@@ -111,7 +111,7 @@ pub trait Handler {
 pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) handler: Rc<dyn Handler>,
-    /// Pings contain the time since then.
+    /// The origin of the times in pings.
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
     /// The version that peers must understand.

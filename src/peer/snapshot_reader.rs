@@ -24,11 +24,11 @@ use super::transfer::Transfer;
 struct Link {
     reader: Reader,
     writer: Writer,
-    /// The number of the next chunk on it.
+    /// The number of the next chunk on this connection.
     next: u64,
 }
 
-/// The newest transfer to this member: its sender, its header, and the way to its reader.
+/// The newest transfer to this member: its sender, its header, and the channel that passes new connections to its reader.
 #[derive(Default)]
 pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)>>);
 

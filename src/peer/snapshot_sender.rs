@@ -115,7 +115,7 @@ pub(super) async fn send(
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(text) => {
-                // Otherwise the receiver would wait for another connection.
+                // Report the failure, or the receiver would wait for another connection.
                 let failed = |out: &mut Vec<u8>| frame::put_outcome(out, &Err(text.clone()));
                 sender.write(Kind::Outcome, failed).await.ok();
                 return Err(SnapshotError::Source(text));

@@ -53,7 +53,7 @@ impl Endpoint {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Gateway {
     pub listen: SocketAddr,
-    /// Not empty.
+    /// The members' addresses. Not empty.
     pub endpoints: Vec<Endpoint>,
     /// How long an endpoint that cannot be reached is skipped.
     pub retry_delay: Duration,

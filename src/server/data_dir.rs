@@ -94,7 +94,7 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    /// Also locks `directory`, if it exists and its file system can.
+    /// Locks `directory` in addition to the locks held, if it exists and its file system supports locks.
     pub(super) fn lock_directory(&mut self, directory: &Path) -> Result<(), DataDirError> {
         match File::open(directory).and_then(|file| self.hold(file)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -104,7 +104,7 @@ impl DataDir {
         }
     }
 
-    /// Also locks `member/urd`, which has been created since the data directory was opened.
+    /// Locks `member/urd`, which has been created since the data directory was opened.
     pub(super) fn lock_member(&mut self) -> Result<(), DataDirError> {
         self.lock_file(&state_dir(&self.path))
     }
@@ -155,7 +155,7 @@ impl DataDir {
         self.lock_member()
     }
 
-    /// Lets earlier releases use a moved directory.
+    /// Creates the links through which earlier releases can use a data directory whose files were moved to `member/urd`.
     pub(super) fn link_flat(&self) {
         if let Err(error) = flat::link(&self.path) {
             let path = self.path.display();
@@ -184,7 +184,7 @@ pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, 
     }
 }
 
-/// Free space of a directory's file system. Unlimited if that does not report it.
+/// Free bytes in a directory's file system. Practically unlimited if the file system does not report them.
 pub(super) fn free_bytes(directory: &Path) -> u64 {
     let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
     found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))

@@ -59,7 +59,7 @@ fn quota() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
 }
 
-/// Fewer shards if they would need more than a third of the allowed memory.
+/// Reduces the number of shards if they would need more than a third of the allowed memory.
 fn with_room(shards: NonZeroUsize, memory: Option<u64>) -> Option<NonZeroUsize> {
     let room = memory.map_or(u64::MAX, |bytes| bytes / (3 * BYTES_PER_SHARD));
     NonZeroUsize::new(usize::try_from(room).unwrap_or(usize::MAX).clamp(1, shards.get()))

@@ -15,7 +15,7 @@ use super::stop::{POLL_INTERVAL, Stop};
 /// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
 /// CPU for one preemption interval. This timer wakes it.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a start waits until a new executor runs its first task. An executor that fell asleep before it never does.
+/// How long a start waits for a new executor's first task. An executor that fell asleep before that task never runs it.
 const EXECUTOR_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number in the name of the next executor's thread.

@@ -19,7 +19,7 @@ use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_runtime::{Pool, Usage};
 
-/// How often to look at most.
+/// Shortest interval between two readings of the kernel's counters.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
 /// faults are normal, for example for a page of the binary that is used for the first time.
@@ -49,7 +49,7 @@ struct Look {
 }
 
 impl Look {
-    /// Call it on the log shard. `None` if the kernel does not report them.
+    /// Reads the counters; call it on the log shard. `None` if the kernel does not report them.
     fn now(at: Instant, revision: Revision, prefetched: u64) -> Option<Self> {
         let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
         let own = Usage::of_thread()?.major_faults;
@@ -92,7 +92,7 @@ impl Growth {
 #[derive(Clone, Copy, Debug, Default)]
 struct Pressure {
     looked: Option<Instant>,
-    /// The begin of the window.
+    /// The counters at the start of the current window.
     window: Option<Look>,
     /// The last look that found a read; `None` without memory pressure.
     read: Option<Look>,
@@ -133,11 +133,11 @@ impl Pressure {
 /// Detects memory pressure, and has the threads that prefetch pages for the log shard.
 pub struct Prefetcher {
     pressure: Cell<Pressure>,
-    /// Prefetches for the member.
+    /// Threads that prefetch pages for the log shard.
     pages: Pool,
-    /// The pages that its threads have read from the disk.
+    /// Number of pages that the prefetch threads have read from the disk.
     prefetched: Arc<AtomicU64>,
-    /// Reads for connections.
+    /// Threads that read for connections.
     pub reads: Rc<Pool>,
 }
 
@@ -178,8 +178,7 @@ impl Prefetcher {
         self.pressure.get().is_worth_prefetching()
     }
 
-    /// Looks at the counters, if it is time to. `revision` is the store's. Returns whether that has changed
-    /// [`Prefetcher::is_on`].
+    /// Reads the counters if that is due. `revision` is the store's. Returns whether [`Prefetcher::is_on`] has changed.
     pub fn look(&self, now: Instant, revision: Revision) -> bool {
         let mut pressure = self.pressure.get();
         if !pressure.is_due(now) {

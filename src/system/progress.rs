@@ -8,8 +8,7 @@ pub struct Progress {
     start: Instant,
     /// When each shard last ran, in milliseconds since `start`.
     shards: Vec<AtomicU64>,
-    /// When the oldest incomplete write to the log began, in the same unit; [`u64::MAX`] if there
-    /// is none.
+    /// When the oldest incomplete write to the log began, in milliseconds since `start`; [`u64::MAX`] if there is none.
     write: AtomicU64,
 }
 

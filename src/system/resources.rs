@@ -12,19 +12,19 @@ use thiserror::Error;
 
 use super::memory_limit;
 
-/// An executor's rings or its epoll instance, and those that wake it.
+/// File descriptors of an executor: its rings or its epoll instance, and those that wake it.
 const DESCRIPTORS_PER_SHARD: u64 = 8;
-/// Everything else that a start opens, and the first connections.
+/// File descriptors for the other files that a start opens, and for the first connections.
 const OTHER_DESCRIPTORS: u64 = 64;
-/// An executor's own thread, and that for its blocking calls.
+/// Threads of an executor: the one that runs it, and one for its blocking calls.
 const THREADS_PER_SHARD: usize = 2;
 /// Threads that write checkpoints and log lines, and the kernel's workers.
 const OTHER_THREADS: usize = 7;
 /// Memory of an executor, mostly buffers for files.
 pub const BYTES_PER_SHARD: u64 = 12 << 20;
-/// Other memory of a member without data.
+/// Memory that a member without data needs besides its executors.
 const OTHER_BYTES: u64 = 1 << 20;
-/// Addresses for the allocator, the stacks of threads and a small checkpoint file.
+/// Virtual address space for the allocator, the stacks of threads and a small checkpoint file.
 const ADDRESSES_MIN: u64 = 4 << 30;
 
 /// A missing resource, and how to get it.
@@ -53,7 +53,7 @@ pub enum Missing {
         needed >> 20
     )]
     MemoryLimit {
-        /// The limit of its cgroup, in bytes.
+        /// The memory limit of the process's cgroup, in bytes.
         allowed: u64,
         needed: u64,
         shards: usize,

@@ -87,7 +87,7 @@ impl ServiceManager {
         self.send("WATCHDOG=1");
     }
 
-    /// A process that waits after a restart for a repair is still watched.
+    /// Pings the watchdog if there is one. After a restart for a repair, it is active even before the member is ready.
     pub fn ping_watchdog_if_set(&self) {
         if self.watchdog.is_some() {
             self.ping_watchdog();

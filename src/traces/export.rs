@@ -38,7 +38,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 enum Message {
     Spans(Vec<Span>),
-    /// Send what is there, then drop the sender.
+    /// Export the queued spans, then drop the sender to wake the caller.
     Flush(blocking::Sender<()>),
 }
 
@@ -116,7 +116,7 @@ impl Collector {
         while let Some(first) = receiver.recv().await {
             let mut spans = Vec::new();
             let mut flushed = take(first, &mut spans);
-            // A timeout ends the batch, too.
+            // The batch also ends when the time for gathering is over.
             let gathering = async {
                 while flushed.is_none() && spans.len() < BATCH_MAX {
                     let Some(next) = receiver.recv().await else { return };

@@ -29,7 +29,7 @@ use crate::rpc::observed::Observer;
 
 pub use self::export::{Options, Status};
 
-/// Sampling rates are per so many traces.
+/// The denominator of sampling rates.
 pub const MILLION: u32 = 1_000_000;
 
 /// Decides which calls are traced. All shards share it.
@@ -63,7 +63,7 @@ impl Tracer {
         call
     }
 
-    /// As in etcd: the client decides about its traces, the rate about those that begin here.
+    /// The context of a call's span, if sampled. As in etcd, the client decides for its own traces, and the rate for new ones.
     fn place(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
             let place = SpanContext { trace: parent.trace, parent: Some(parent.span) };

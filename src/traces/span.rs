@@ -75,7 +75,7 @@ impl Span {
         }
     }
 
-    /// The stages, which end when the write was published.
+    /// Adds a child span for each stage of a write. The last stage ends when the write was published.
     fn stages(&self, parent: [u8; 8], spans: &mut Vec<otlp::Span>) {
         let Some((stages, published)) = &self.written else { return };
         let Stages { queue, log_write, replication, apply } = *stages;
@@ -205,7 +205,7 @@ fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// Where a span belongs.
+/// The trace and the parent of a span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SpanContext {
     pub(super) trace: [u8; 16],

@@ -38,7 +38,7 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // The next start removes a leftover.
+        // After an error, the next start removes the file.
         std::fs::remove_file(&self.0).ok();
     }
 }
@@ -90,7 +90,7 @@ impl<M: Member> Follower<M> {
             bytes = database.database_bytes(),
             "copying a snapshot of etcd"
         );
-        // Before the data, which the users' permissions protect.
+        // Copy the users before the data, which their permissions protect.
         self.copy_users(database).await?;
         if !self.mirror()?.can_continue_from(snapshot) {
             self.clear().await?;

@@ -16,7 +16,7 @@ use crate::migrate::watchers;
 
 /// Time between two searches for leases that may have expired.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// This many leases make that time a second longer.
+/// For this many held leases, the time between two searches grows by a second.
 const LEASES_PER_SECOND: u32 = 10_000;
 /// Longest time for which a remaining TTL is believed. A member of etcd that has just lost leadership reports centuries.
 const REMAINING_MAX: Duration = Duration::from_secs(60);
@@ -123,7 +123,7 @@ impl<M: Member> Follower<M> {
     }
 }
 
-/// Whether the time of the next warning has come. Then it is set anew.
+/// Whether the next warning is due. If so, moves `next` one interval ahead.
 fn is_due(next: &mut Instant) -> bool {
     let is_due = *next <= Instant::now();
     if is_due {

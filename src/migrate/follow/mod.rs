@@ -37,7 +37,7 @@ use urd_store::mirror::{Begin, Change, Phase, Step};
 use super::client::Client;
 use super::is_empty;
 
-/// Proposals in progress.
+/// Most proposals that may be in progress at once.
 const UNDER_WAY_MAX: usize = 4;
 /// How often the follower checks whether this member is the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -271,7 +271,7 @@ impl<'a, M: Member> Proposals<'a, M> {
         Ok(())
     }
 
-    /// Waits for the outcome of the first one. The future can be dropped without losing the outcome.
+    /// Waits for the outcome of the oldest proposal. The future can be dropped without losing the outcome.
     async fn next(&mut self) -> Result<(), Interruption> {
         let Some(first) = self.under_way.front_mut() else { return Ok(()) };
         let outcome = first.await;

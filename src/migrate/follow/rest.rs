@@ -32,14 +32,14 @@ const LEASES_PER_SECOND: usize = 10_000;
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Largest database of an etcd 3.4 that is downloaded again for changed passwords while its writes are stopped.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// Known TTLs that are checked in a comparison, and in the last one.
+/// Number of known leases whose TTLs are checked: in a regular comparison, and in the final one.
 const TTLS_COMPARED: [usize; 2] = [64, 512];
 const LEASES_PER_ENTRY: usize = 10_000;
 
 struct Compared {
-    /// etcd's newest revision at the start.
+    /// etcd's newest revision at the start of the comparison.
     newest: i64,
-    /// The last copied revision at the start.
+    /// The last copied revision at the start of the comparison.
     copied: i64,
     /// Whether this cluster has the leases that etcd has.
     has_all_leases: bool,
@@ -89,7 +89,7 @@ impl<M: Member> Follower<M> {
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
     }
 
-    /// Compares all with etcd, and copies the differences. `is_last`: etcd's writes are stopped.
+    /// Compares compactions, leases and users with etcd's, and copies the differences. `is_last`: etcd's writes are stopped.
     async fn compare(&self, is_last: bool) -> Result<Compared, Interruption> {
         // A linearizable read: the member that responds has all leases that were granted before.
         let newest = self.range(0).await?.header.map_or(0, |header| header.revision);

@@ -128,7 +128,7 @@ impl Cache {
     /// Removes the responses that a write may have changed. Must be called at the end of every write, even if it failed.
     pub(super) fn written(&mut self, method: Method, message: &Bytes) {
         if self.misses == 0 {
-            // There are no serializable reads.
+            // No serializable read has been made yet, so the cache is empty.
             return;
         }
         for span in written(method, message) {

@@ -52,11 +52,11 @@ pub struct GrpcProxy {
     pub settings: Settings,
 }
 
-/// `--auto-tls`.
+/// The self-signed certificate of `--auto-tls`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnCertificate {
     pub directory: PathBuf,
-    /// How many years it is valid.
+    /// Validity of the certificate in years.
     pub years: u32,
 }
 

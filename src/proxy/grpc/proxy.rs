@@ -152,7 +152,7 @@ fn revision(response: &Bytes) -> Option<i64> {
     Some(header.revision)
 }
 
-/// The same read as a linearizable one.
+/// Turns an encoded range request into a linearizable one.
 fn linearizable(message: &Bytes) -> Bytes {
     let request = RangeRequest::decode(message.clone()).unwrap_or_default();
     RangeRequest { serializable: false, ..request }.encode_to_vec().into()

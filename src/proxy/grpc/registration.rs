@@ -35,7 +35,7 @@ pub(super) async fn register(proxy: Rc<Proxy>, resolver: Resolver) {
     }
 }
 
-/// Returns without an error when the lease has expired.
+/// Registers this proxy under a lease, and keeps the lease alive. Returns `Ok` when the lease has expired.
 async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Status> {
     let Resolver { prefix, ttl } = resolver;
     let grant = LeaseGrantRequest { ttl: i64::from(*ttl), id: 0 };
@@ -72,7 +72,7 @@ pub(super) async fn members(proxy: &Proxy, resolver: &Resolver) -> Result<Vec<Me
     Ok(found.kvs.iter().filter_map(|pair| member(&pair.value)).collect())
 }
 
-/// `None` if the value has another form.
+/// Parses the value of a proxy's registration. `None` if it has another form.
 fn member(value: &[u8]) -> Option<Member> {
     let value: Value = serde_json::from_slice(value).ok()?;
     let address = value.get("Addr")?.as_str()?.to_owned();

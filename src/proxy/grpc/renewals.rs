@@ -12,7 +12,7 @@ use crate::rpc::Status;
 /// A response of the cluster, or the error of the stream.
 pub(super) type Renewed = Result<Bytes, Status>;
 
-/// The renewals with one token.
+/// The lease renewals of all clients that use the same token.
 #[derive(Default)]
 pub(super) struct Renewals {
     /// Waiting clients, by lease.

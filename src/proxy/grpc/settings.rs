@@ -5,7 +5,7 @@ use super::namespace::Namespace;
 /// `--resolver-prefix` and `--resolver-ttl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
-    /// Not empty.
+    /// Prefix of the keys with which proxies register. Not empty.
     pub prefix: String,
     /// Seconds until a proxy that has ended is removed from the list.
     pub ttl: u32,

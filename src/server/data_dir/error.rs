@@ -82,7 +82,7 @@ fn where_else(other: &Option<PathBuf>) -> String {
     }
 }
 
-/// The first few names.
+/// Joins the first few names for an error message, and counts the rest.
 pub(in crate::server) fn listed(names: &[String]) -> String {
     const SHOWN: usize = 5;
     let mut text = names.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");

@@ -16,7 +16,7 @@ use urd_store::storage::CHECKPOINT_FILE;
 use super::files::names;
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
-/// Different checkpoints differ within so many first bytes, which have their number.
+/// Bytes that are compared to recognize a checkpoint file. They include the checkpoint's number.
 const HEAD_BYTES: u64 = 8192;
 
 /// Whether a directory has files of etcd's log.
@@ -51,12 +51,12 @@ fn to_checkpoint() -> PathBuf {
     tree_dir(Path::new("../urd")).join(CHECKPOINT_FILE)
 }
 
-/// Makes an etcd end that is started on the data directory.
+/// Makes etcd exit if it is started on this data directory: a directory takes the name of a file that etcd must write.
 pub(in crate::server) fn block_etcd(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
 }
 
-/// Creates the paths that are missing. They are not synced, since each start does this.
+/// Creates the missing paths that scripts for etcd expect in `member`. They are not synced, since each start does this.
 pub(in crate::server) fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     if data(data_dir).is_some() {
         return Ok(());
@@ -65,7 +65,7 @@ pub(in crate::server) fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Re
     block_etcd(data_dir)?;
     let (database, log) = (member.join("snap/db"), member.join("wal"));
     if !database.is_symlink() {
-        // A copy of the checkpoint, if it exists.
+        // An existing file here is only a copy of the checkpoint.
         fs::remove_file(&database).ok();
         symlink(to_checkpoint(), database)?;
     }

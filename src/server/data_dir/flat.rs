@@ -24,7 +24,7 @@ use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 const STAGING: &str = "member.moving";
 /// Earlier releases read this as the identity of a newer release. No identity may use format 4.
 const MARKER: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
-/// The names that move, except for the identity.
+/// The files and directories that move to `member/urd`, besides the identity.
 const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
 
 /// Where a data directory has the files of its member.
@@ -145,7 +145,7 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
     symlink(outward(name), to)
 }
 
-/// Step 4, for a moved directory that has a member. After an error the marker stays.
+/// Ends a move: links the files' former places to `member/urd`, if that has a member. After an error the marker stays.
 pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     let state = state_dir(data_dir);
     if !was_moved(data_dir) || !state.join(IDENTITY).exists() {

@@ -40,7 +40,7 @@ impl StoredIdentity {
         Self { format: FORMAT, cluster_id, member_id, initial_members }
     }
 
-    /// Whether this is the `complete` one as it was stored, in any format.
+    /// Whether this stored identity equals `complete`, apart from its format and the fields that format 1 lacks.
     pub(in crate::server) fn is_like(&self, complete: &Self) -> bool {
         let mut stored = Self { format: complete.format, ..self.clone() };
         if let Some(own) = complete.initial_members.iter().find(|it| it.id == complete.member_id) {

@@ -73,7 +73,7 @@ async fn run(
             Which::Newest => view.revision().0,
             Which::Compacted => view.compacted().0,
         };
-        // A revision does not change. Before the first compaction there is nothing to compare.
+        // The data of a compared revision cannot change. Before the first compaction there is nothing to compare.
         if revision <= compared {
             continue;
         }

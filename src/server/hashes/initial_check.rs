@@ -23,12 +23,12 @@ use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
 use crate::server::tasks::publish::is_published;
 
-/// Comparisons until a result without a majority counts. Members that lag or are still starting may take part in a later one.
+/// Attempts before a result without a majority is accepted. Members that lag or are still starting may take part in a later one.
 const ATTEMPTS: u32 = 3;
 /// Interval at which the check looks for a majority or a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The result of one comparison. Members that could not be compared are in neither part.
+/// The result of one comparison of hashes. Members that could not be compared count neither as same nor as different.
 struct Tally {
     revision: i64,
     /// Members with the same data, including this one.
@@ -39,7 +39,7 @@ struct Tally {
 /// Completes once this member may serve clients. `opened` has its data from before raft started.
 ///
 /// # Errors
-/// Its data differ.
+/// This member's data differ from those of other members.
 pub async fn run(
     shard: &Rc<Shard>,
     transport: &Rc<Transport>,

@@ -41,7 +41,7 @@ impl Certificates {
             load("client", &flags.client, flags.client_auto, &urls)
         });
         let server_domain = match &config.discovery {
-            // As in etcd. The same certificates have to do at later starts, for which etcd wants the hosts' names in them.
+            // As in etcd, only a first start requires the domain in certificates. Later starts also accept the hosts' names.
             Some(Discovery::Dns(domain)) if flags.peer.trusted_ca_file.is_none() => {
                 Some(ServerDomain { name: domain.name.clone(), is_required: is_first_start })
             }

@@ -73,7 +73,7 @@ impl Frontend {
                 })
                 .detach();
             }
-            // The executor handles it.
+            // The executor's receive loop handles this message.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
             ToShard::Tokens { tokens, has_ended } => {
@@ -89,7 +89,7 @@ impl Frontend {
         net::serve(stream, listener, shard, connections).await;
     }
 
-    /// Limits concurrent TLS handshakes together with those of clients.
+    /// Runs a TLS handshake under the limit on concurrent handshakes that clients' connections share.
     pub async fn handshake<T>(&self, handshake: impl Future<Output = T>) -> T {
         net::paced(&self.connections, handshake).await
     }

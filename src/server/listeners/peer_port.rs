@@ -20,9 +20,9 @@ use crate::peer::{self, PROTOCOL, Stream, Transport};
 
 /// Concurrent TLS handshakes on the peer port.
 const PEER_HANDSHAKES_MAX: usize = 1024;
-/// First bytes that show the protocol.
+/// Number of bytes at the start of a connection that identify its protocol.
 const PROTOCOL_BYTES: usize = 4;
-/// Pause before looking again if fewer bytes have arrived. Clients hardly ever send fewer in their first packet.
+/// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly ever happens.
 const PAUSE: Duration = Duration::from_millis(10);
 
 struct PeerPort {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use urd_base::limits;
 
-/// The first connections, which all go to the log shard.
+/// While fewer connections than this are open, new ones go to the log shard.
 const FEW_CONNECTIONS: usize = 4;
 
 /// The load of a connection on the log shard, in quarters of that on another shard.

@@ -14,7 +14,7 @@ use crate::server::data_dir::log_end::LogEndFile;
 
 /// Records the durable end of the log.
 pub struct EndRecorder {
-    /// The position that the thread got last.
+    /// The last position that was sent to the writing thread.
     sent: Position,
     /// `None` if the file cannot be written. The member runs without it, for example on a full disk.
     thread: Option<(Sender<Position>, JoinHandle<()>)>,

@@ -24,7 +24,7 @@ pub struct Inbox {
     pub has_served_reads: Cell<bool>,
     /// Requests of peers that wait for the member's response.
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
-    /// Where the outcome of the snapshot goes that arrived last.
+    /// Reports the outcome of the most recently received snapshot to the task that waits for it.
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
     /// The log's last entry, and the bytes of entries in memory, as of the last pass.
     pub log: Cell<(Index, usize)>,
@@ -76,9 +76,8 @@ impl Inbox {
         self.signal.set();
     }
 
-    /// Starts a pass after everything that the kernel has for this executor. While a task is always runnable, glommio looks for
-    /// arrivals at its preemption timer only, and a request would wait that long for background work. Timers are looked at
-    /// together with arrivals.
+    /// Starts a pass after the executor has polled for I/O. While a task is always runnable, glommio polls only at its preemption
+    /// timer, so a request would wait that long for background work. A sleep avoids that: timers are polled with I/O.
     pub fn wake_after_arrivals(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
         runtime::spawn_local(async move {

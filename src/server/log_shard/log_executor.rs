@@ -205,7 +205,7 @@ impl LogExecutor {
         }
     }
 
-    /// Starts the connections with other members. Returns the tasks that accept them as well.
+    /// Starts the connections with other members. Also returns the tasks that accept incoming ones.
     fn connect_peers(
         &mut self,
         (inbox, local): (&Rc<Inbox>, &Rc<Shard>),
@@ -338,7 +338,7 @@ fn accept_clients(
     accepting.collect()
 }
 
-/// Lets the shards come before the executor's thread for blocking work.
+/// Lowers the priority of the executor's thread for blocking work, so that it does not delay the shards.
 async fn lower_blocking_work(cpus: Vec<usize>) {
     if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
         tracing::info!(%error, "blocking work runs at the shards' own priority");

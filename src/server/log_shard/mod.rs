@@ -63,7 +63,7 @@ fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     ticks
 }
 
-/// Work in each heartbeat interval, beside the member's.
+/// Updates metrics and progress once in each heartbeat interval.
 struct Heartbeat {
     interval: Duration,
     last: Instant,

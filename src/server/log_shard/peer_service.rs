@@ -49,7 +49,7 @@ impl Handler for PeerService {
             (Some(Kind::Members), _) => self.list_members(&body),
             (Some(Kind::Rejoin), _) => match &self.rejoins {
                 Some(rejoins) => {
-                    // The changes go on if the requester gives up.
+                    // A detached task, so that the membership changes continue if the requester gives up.
                     let (rejoins, (sender, response)) = (Rc::clone(rejoins), oneshot::channel());
                     runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
                         .detach();
@@ -80,7 +80,7 @@ impl Handler for PeerService {
         }
     }
 
-    /// A learner does not report it: voters that do not know of the removal yet may need the removed member.
+    /// Always false on a learner: voters that do not know of the removal yet may need the removed member.
     fn was_removed(&self, member: MemberId) -> bool {
         let published = self.shared.published.load();
         let is_learner = published.view.members().is_learner(self.shared.identity.member);

@@ -39,7 +39,7 @@ const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
 const PAUSES: u32 = 3;
 /// The sender's longest pause: on a slow disk a member should not wait much longer than it must.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// The cluster survives one failure less until the snapshot has arrived. At this rate a gigabyte takes half a minute.
+/// Pauses never slow a transfer below this rate (30 s a gigabyte): until it ends, the cluster tolerates one failure less.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
 /// The part of [`limits::CATCH_UP_BYTES_MAX`] that may be used up at the end of a transfer: the entries that follow the snapshot
 /// are sent from there, too, and the time that a transfer takes varies.
@@ -48,7 +48,7 @@ const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX
 /// Receives snapshots, one at a time.
 pub struct Receiver {
     disk: runtime::Disk,
-    /// Held while a snapshot has files. A later one ends its transfer, and waits until they are removed or installed.
+    /// Held while a snapshot has files. A newer snapshot ends that transfer, and waits until they are removed or installed.
     turn: Mutex<()>,
     shared: Arc<Shared>,
 }
@@ -186,7 +186,7 @@ async fn stream(
             runtime::sleep(pace.pause(took, sent, inbox.log.get()).min(spare)).await;
         }
         begun = Some(Instant::now());
-        // That thread, not this one, waits for pages that are not in memory.
+        // Read on the disk's thread, so that the log shard does not wait for pages that are not in memory.
         let read = move || {
             let chunk = source.next_chunk();
             (source, chunk)

@@ -50,13 +50,12 @@ pub struct ServerWorld {
     pub data_dir: PathBuf,
     /// The directory of the store.
     pub disk: runtime::Disk,
-    /// Numbers of the last published data.
     pub last: Cell<Last>,
     /// The learners as of the last change of the members.
     pub learners: RefCell<Vec<MemberId>>,
 }
 
-/// Numbers of the last published data, by which the next are compared.
+/// A summary of the last published state, to detect what the next one changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Last {
     leader: Option<MemberId>,
@@ -89,7 +88,7 @@ impl World for ServerWorld {
         if waiting == Waiting::Thread && !after_messages {
             let begun = Instant::now();
             let polled = write.done.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            // Otherwise the write waits for space on the disk.
+            // A write that is still pending waits for space on the disk. The task below completes it.
             if let Poll::Ready(result) = polled {
                 return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
             }

@@ -61,7 +61,6 @@ pub struct Link {
     pub shard_end: ShardEnd,
 }
 
-/// Makes a link.
 pub fn link() -> Link {
     let io = runtime::choice().io;
     let (to_shard, at_shard) = channel::bounded(io, CHANNEL_MESSAGES);
@@ -75,7 +74,7 @@ pub struct Outbox<T: Send + 'static> {
     /// Messages that found the channel full.
     queue: Rc<RefCell<VecDeque<T>>>,
     queued: Rc<Signal>,
-    /// Whether the task below is at work: until it is done, later messages queue behind its own.
+    /// Whether the task that sends `queue` is active. Meanwhile new messages are queued, to keep their order.
     draining: Rc<Cell<bool>>,
 }
 

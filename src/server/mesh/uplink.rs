@@ -9,7 +9,7 @@ use crate::server::log_shard::inbox::Inbox;
 pub enum Uplink {
     /// This shard is on the log shard's executor.
     Local(Rc<Inbox>),
-    /// Through the mesh.
+    /// This shard is on another executor, and sends through a channel.
     Mesh(Outbox<ToLog>),
 }
 

@@ -19,13 +19,13 @@ const LAG: Duration = Duration::from_millis(200);
 
 /// The hashes of one revision.
 pub struct Poll {
-    /// This member's first. Members that lack the revision or do not respond are missing.
+    /// Each member's hash, this member's first. Members that lack the revision or do not respond are missing.
     pub hashes: Vec<(MemberId, u32)>,
     /// The hash that most voters have.
     pub majority: Option<u32>,
 }
 
-/// `None` if this member has no hash of the revision.
+/// Collects the members' hashes of `revision`. `None` if this member has no hash of it.
 pub async fn poll(
     shard: &Shard,
     transport: &Transport,
@@ -49,7 +49,7 @@ pub async fn poll(
     Some(Poll { hashes, majority })
 }
 
-/// Whether a majority has the same other data as of this view.
+/// Whether a majority of the voters agrees on a hash of the view's revision that differs from this member's.
 pub async fn is_outvoted(
     shard: &Shard,
     transport: &Transport,
@@ -60,7 +60,7 @@ pub async fn is_outvoted(
     poll.is_some_and(|poll| poll.majority.is_some_and(|hash| hash != poll.hashes[0].1))
 }
 
-/// Compares this member's newest revision with those of the others.
+/// Compares the hash of the newest revision with the other members', and stops for a repair if a majority differs.
 pub async fn check_own(shard: &Rc<Shard>, transport: &Transport, hasher: &Hasher, stop: &Stop) {
     let view = shard.published().view.clone();
     if view.members().len() > 2 && is_outvoted(shard, transport, hasher, &view).await {

@@ -84,7 +84,7 @@ pub fn ask(
     }
 }
 
-/// The leader's part.
+/// The leader's side of `--auto-rejoin`: removes the former member, and adds a learner with the same peer URLs.
 pub struct Rejoins {
     shard: Rc<Shard>,
     pub transport: OnceCell<Weak<Transport>>,

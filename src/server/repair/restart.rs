@@ -25,11 +25,11 @@ use crate::server::data_dir::DataDirError;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
-/// Has the [`Origin`] of a restarted process.
+/// The environment variable that passes the [`Origin`] to a restarted process.
 const VARIABLE: &str = "_URD_RESTART";
 /// The marker of a member whose data differ from those of a majority.
 pub(super) const DIFFERS: &str = "repair.differs";
-/// Restarts in a row without serving clients after which no file is trusted, and after which the member ends.
+/// After this many restarts in a row without serving clients, all files are replaced. After `FAILURES_MAX`, the member exits.
 const FAILURES_TO_REPLACE: u32 = 2;
 const FAILURES_MAX: u32 = 4;
 /// Time for the log's thread to write its last lines.
@@ -45,7 +45,7 @@ pub enum Cause {
     Differs,
 }
 
-/// What the former processes have done.
+/// What the processes before a restart for a repair have done.
 #[derive(Debug, Default)]
 pub struct Origin {
     /// Restarts since a process has served clients.
@@ -64,14 +64,14 @@ pub static HAS_SERVED: AtomicBool = AtomicBool::new(false);
 /// Whether the cluster has other members.
 pub static HAS_PEERS: AtomicBool = AtomicBool::new(false);
 
-/// The store's directory, and the signals.
+/// The store's directory, which gets the repair markers, and the stop flags.
 static PLACE: OnceLock<(PathBuf, Stop)> = OnceLock::new();
 /// The first damage that this process has found.
 static FOUND: Mutex<Option<(Cause, String)>> = Mutex::new(None);
-/// A byte in this pipe makes the restart's thread act.
+/// The writing end of a pipe. A byte in it makes the thread `urd-restart` restart the process.
 static WAKE: AtomicI32 = AtomicI32::new(-1);
 
-/// Call it on the main thread: the next process inherits the CPUs and the priority of the thread that it starts.
+/// Starts the thread that restarts the process. Call it on the main thread: the next process inherits its CPUs and priority.
 pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
     PLACE.get_or_init(|| (tree_dir, stop.clone()));
     let (mut reader, writer) = io::pipe()?;
@@ -158,7 +158,7 @@ fn cause(error: &RunError) -> Option<Cause> {
     is_damage.then_some(Cause::Damaged)
 }
 
-/// Returns only if the process should end, or the system refuses.
+/// Executes the binary again. Returns only after a signal, after too many failures, or if `exec` fails.
 fn execute() {
     let failures = if HAS_SERVED.load(SeqCst) { 1 } else { ORIGIN.failures + 1 };
     if failures > FAILURES_MAX || PLACE.get().is_none_or(|(_, stop)| stop.is_signalled()) {
@@ -168,7 +168,7 @@ fn execute() {
     thread::sleep(LAST_LINES);
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
-    // The link works after the binary was replaced, but would become the name of the process.
+    // `/proc/self/exe` works after the binary was replaced, but the process would be named `exe`.
     let binary = match env::current_exe() {
         Ok(path) if path.exists() => path,
         Ok(_) => "/proc/self/exe".into(),
@@ -180,7 +180,7 @@ fn execute() {
     thread::sleep(LAST_LINES);
 }
 
-/// Hands over to the restart's thread. It is safe in a signal handler.
+/// Wakes the thread that restarts the process, and blocks for ever. Safe in a signal handler.
 #[allow(unsafe_code)]
 fn wake(signal: u8) -> ! {
     let pipe: RawFd = WAKE.load(SeqCst);

@@ -32,13 +32,13 @@ use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
 use crate::system::stop::Stop;
 
-/// An empty file whose time is that of the last scrub. Before the first one, its time is that of the first start, and it has a
-/// line.
+/// An empty file whose modification time is that of the last scrub. Before the first scrub it has a line of text, and the time
+/// of the first start.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Pages that reads verify again in that interval.
+/// Pages that reads may verify again in each `LOOK_INTERVAL`.
 const RECHECKS: u32 = 512;
-/// A member with damage looks at this interval whether it can stop.
+/// Interval at which a damaged member checks whether it can stop.
 const STOP_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Scrubber {
@@ -68,7 +68,7 @@ impl Scrubber {
         zip(zip(self.scrub_when_due(last), self.watch()), self.stop_when_damaged()).await;
     }
 
-    /// Keeps the file `members`, the probes and the engine's allowance up to date.
+    /// Keeps up to date: the file `members`, the damage that probes report, and the number of pages that reads may verify again.
     async fn watch(&self) {
         let mut written = None;
         loop {
@@ -98,7 +98,7 @@ impl Scrubber {
         let (scrubs, interval) = (&self.shard.state().scrubs, self.config.scrub_interval);
         loop {
             runtime::sleep(LOOK_INTERVAL).await;
-            // A time in the future is of a wrong clock.
+            // A last scrub in the future means a wrong clock, so a scrub is due.
             let is_due = !interval.is_zero() && !last.elapsed().is_ok_and(|it| it < interval);
             let Some(number) = scrubs.begin(is_due && !self.shard.is_starting()) else { continue };
             tracing::info!("scrubbing the files");
@@ -168,7 +168,7 @@ impl Scrubber {
                 })
             });
             if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // The list is of the last heartbeat.
+                // The segment may have been deleted: the list of segments is only updated at each heartbeat.
                 runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
                 if parts().iter().any(|part| part.segment == end.segment) {
                     return Err(damage);
@@ -214,7 +214,7 @@ impl Scrubber {
         }
     }
 
-    /// Whether the cluster loses nothing if this member stops now. Of several damaged ones, that with the lowest id goes first.
+    /// Whether the cluster loses nothing if this member stops now. Among damaged members, the lowest id stops first.
     async fn can_be_spared(&self) -> bool {
         let (published, own) = (self.shard.published(), self.shard.state().identity.member);
         let voters: Vec<MemberId> = published.view.members().conf().0;
@@ -232,7 +232,7 @@ impl Scrubber {
     }
 }
 
-/// Returns the number of bytes.
+/// Verifies a file with slow reads. Returns the number of bytes read, or a description of the damage.
 fn read(
     path: &Path,
     verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String>,

@@ -42,7 +42,7 @@ use crate::system::stop::{POLL_INTERVAL, Stop};
 
 /// The reason in failed probes, and the service manager's status.
 pub const STATUS: &str = crate::api::http::starting::REPAIRING;
-/// Has the damage that was repaired last. Its time is that of the repair.
+/// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub(super) const REPAIRED: &str = "repaired";
 /// A data directory with the files of a member whose data differed from the majority's.
 const KEPT: &str = "differing";
@@ -54,7 +54,7 @@ const WARNING_DELAY: Duration = Duration::from_secs(5);
 const LEADER_WAIT: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether a former process has left a marker.
+/// Whether an earlier process has left a marker file that asks for a repair.
 pub fn is_due(config: &Config) -> bool {
     let names = [Marker::Check.file_name(), Marker::Replace.file_name(), DIFFERS];
     names.iter().any(|name| config.tree_dir().join(name).exists())
@@ -66,7 +66,7 @@ fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Records whether a repair would have other members to ask. A member that knows none has joined others.
+/// Records whether a repair would have other members to ask. An empty list of members means that this one joined a cluster.
 pub fn count_peers(config: &Config, identity: &StoredIdentity) {
     HAS_PEERS
         .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);
@@ -298,7 +298,7 @@ impl Around {
         self.transport.set_peers(&peers);
     }
 
-    /// Takes the list of a running member: the leader may have joined later.
+    /// Fetches the list of members from a running peer: the leader may have joined after this member stored its list.
     async fn update_members(&self) {
         for peer in self.peers() {
             let body = Bytes::from_static(member_list::REQUEST);

@@ -11,9 +11,9 @@ use memmap2::MmapMut;
 
 /// A write to the log waits for one read at most, so reads are short.
 const READ_BYTES: usize = 128 << 10;
-/// The pause after a read, at least. That makes 32 MB a second at most.
+/// The shortest pause after a read. It limits the rate to 32 MB a second.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
-/// The pause in units of the time that the read took. So a slow or busy disk gets fewer.
+/// The pause after a read, as a multiple of the read's duration. So a slow or busy disk gets fewer reads.
 const PAUSES: u32 = 9;
 const PAGE_BYTES: u64 = 4096;
 
@@ -28,12 +28,12 @@ impl SlowReader {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut buffer = MmapMut::map_anon(READ_BYTES)?;
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
-        // Some file systems refuse the flag, and others the reads.
+        // Some file systems refuse `O_DIRECT` when opening, others only when reading.
         let direct = direct.and_then(|file| file.read_at(&mut buffer, 0).map(|_| file));
         Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0 })
     }
 
-    /// The end of the file.
+    /// Reads the end of the file, from an aligned offset.
     pub(super) fn last(&mut self) -> io::Result<Vec<u8>> {
         let begin = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
         let begin = begin - begin % READ_BYTES as u64;

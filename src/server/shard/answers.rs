@@ -15,14 +15,14 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// The shard has written the responses to the buffers.
+    /// Records that the shard has written the responses of an entry to the send buffers.
     pub(super) fn push(&self, published: Instant, responses: usize) {
         self.entries.borrow_mut().push((published, responses));
         self.added.set();
     }
 
-    /// Measures entries for ever. The tasks that send were woken before this one, and tasks run in the order in which they were
-    /// woken.
+    /// Measures the time from publishing to sending, for ever. The responses are sent when this task runs: the sending tasks were
+    /// woken earlier, and tasks run in the order in which they were woken.
     pub(super) async fn measure(&self, metrics: &Metrics) {
         loop {
             self.added.wait().await;

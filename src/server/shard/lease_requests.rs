@@ -9,10 +9,10 @@ use urd_base::random::SplitMix64;
 use urd_member::Key;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 
-/// Takes the response about a lease. `None` after a timeout.
+/// When a lease request was made, and the sender for its response. The sender is `None` after a timeout.
 type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);
 
-/// Requests about leases.
+/// The lease requests of one shard that wait for a response.
 pub(super) struct LeaseRequests {
     open: RefCell<Vec<(Key, LeaseRequest)>>,
     /// The waiters of the requests in `open`, and of the requests that were sent.
@@ -36,7 +36,7 @@ impl LeaseRequests {
         self.open.borrow_mut().push((key, request));
     }
 
-    /// Takes the open requests.
+    /// Takes the requests that were not sent to the log shard yet.
     pub(super) fn next_batch(&self) -> Vec<(Key, LeaseRequest)> {
         self.open.take()
     }

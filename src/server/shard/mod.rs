@@ -58,8 +58,8 @@ use crate::rpc::slow::{Details, SlowCalls, Stages};
 
 pub use self::shared::Shared;
 
-/// While a shard has half as many, a connection with more requests under way than this gets "too many requests", so that others
-/// find capacity.
+/// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
+/// requests", so that other connections find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
 /// Interval at which requests are checked for timeouts.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
@@ -264,7 +264,7 @@ impl Shard {
     /// Adds a request of about `bytes` bytes to the open batch.
     fn append(&self, bytes: usize, waiter: Waiter, append: impl FnOnce(&mut BatchBuilder)) {
         let mut batches = self.batches.borrow_mut();
-        // A busy shard takes only the requests of connections with few.
+        // A busy shard accepts requests only from connections that have few in progress.
         let has_many = || waiter.under_way() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
         if batches.is_full() || batches.is_busy() && has_many() {
             drop(batches);

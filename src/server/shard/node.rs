@@ -209,11 +209,11 @@ impl Watching for Shard {
     fn set_watching(&self, watching: bool) {
         let own = self.watching();
         if watching && !own.has_watchers.load(SeqCst) {
-            // The hub reports how far it has read.
+            // The shard needs all events until its watch hub reports how far it has read.
             own.next.store(0, SeqCst);
         }
         own.has_watchers.store(watching, SeqCst);
-        // States that were published before are read in any case.
+        // Wake the watch task in any case: a state may have been published before `has_watchers` was set.
         self.news.set();
     }
 

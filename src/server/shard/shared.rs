@@ -32,7 +32,7 @@ pub struct Shared {
     /// The id, the name and the client URLs of this member, which it publishes in the table of members.
     pub advertised: Member,
     pub limits: Limits,
-    /// A random number of this start.
+    /// A random number that identifies this start of the member.
     pub start: u64,
     /// Time of the start, in nanoseconds of Unix time.
     pub started: i64,

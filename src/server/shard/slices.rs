@@ -13,17 +13,17 @@ use urd_runtime as runtime;
 
 use crate::api::node::State;
 
-/// A timer of this length expires when no task can run. Before that, the executor looks for new packets. A task that
-/// yields would keep it from that for up to 100 ms (see `runtime`).
+/// A timer of this length expires when no task can run, and after the executor has polled for new packets. Yielding instead
+/// would delay that poll for up to 100 ms (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
 /// The first pause after a slice while the CPU is shared. It doubles as long as the shard has to wait.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// How often to look whether the shard had to wait for its CPU.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// The shard shares its CPU if it has waited for more than this part of the time.
+/// The shard counts as sharing its CPU if it has waited for the CPU more than `1 / WAITED_PART` of the time.
 const WAITED_PART: u32 = 20;
-/// How often to look whether there is memory again.
+/// How often to check whether there is memory for a response again.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Lets everything else run that is ready, and lets the executor look for new packets.
@@ -66,7 +66,7 @@ impl Waits {
     }
 }
 
-/// The second of three numbers, in nanoseconds.
+/// Nanoseconds spent waiting for a CPU: the second field of `schedstat`.
 fn waited(statistics: &[u8]) -> Option<u64> {
     std::str::from_utf8(statistics).ok()?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
@@ -76,7 +76,7 @@ fn waited(statistics: &[u8]) -> Option<u64> {
 struct Pace {
     pause: Duration,
     looked: Instant,
-    /// The waits and the newest entry at the last look.
+    /// The total wait for a CPU, and the commit index, at the last check.
     waited: Duration,
     committed: Index,
 }

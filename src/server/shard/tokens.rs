@@ -19,7 +19,7 @@ pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<Simpl
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
                 }
             }
-            // Earlier tokens have the user's former hash, which ends them. These have the present one.
+            // Tokens of earlier calls end because they have the former password hash. Those in `tokens` have the new one.
             Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
             Change::Disabled => {
                 tokens.clear();

@@ -24,7 +24,7 @@ pub(super) enum Waiter {
 }
 
 impl Waiter {
-    /// `view` is the one that has published the request.
+    /// Sends the outcome to the client. `view` is the state in which the request was published.
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
@@ -54,7 +54,7 @@ impl Waiter {
         }
     }
 
-    /// The requests that its connection has under way.
+    /// The number of requests in progress on this waiter's connection.
     pub(super) fn under_way(&self) -> usize {
         match self {
             Self::Call(reply) => reply.under_way(),

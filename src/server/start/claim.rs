@@ -116,7 +116,7 @@ fn of_new_cluster(
     if config.initial_cluster.members.len() == 1 {
         return Ok(fresh);
     }
-    // Members that run already know whether this one has run before. None of them has to run.
+    // Running members know whether this one has run before. The start also continues if none of them runs.
     match discovery::members(config, certificates, stop) {
         Ok(running) if running.cluster.0 == fresh.cluster_id && running.has_started(own) => {
             Err(RunError::AlreadyBootstrapped(own))

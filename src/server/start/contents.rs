@@ -239,14 +239,14 @@ pub fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, Dat
     Ok(found)
 }
 
-/// Names that file systems, volumes, network storage, editors and backup tools leave anywhere.
+/// Whether this is a name that file systems, volumes, network storage, editors or backup tools leave in any directory.
 fn is_trace(name: &str) -> bool {
     name.starts_with(['.', '#'])
         || name.ends_with('~')
         || ["lost+found", "aquota.user", "aquota.group", "@eaDir"].contains(&name)
 }
 
-/// Names in a directory, ascending, without traces.
+/// Sorted names in a directory, without those that `is_trace` matches.
 fn entries(directory: &Path) -> Result<Vec<String>, DataDirError> {
     match fs::read_dir(directory) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {

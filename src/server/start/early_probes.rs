@@ -19,7 +19,7 @@ use crate::server::listeners::listen::Listening;
 use crate::system::executor::spawn;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 
-/// Half of the time that Kubernetes gives a probe by default.
+/// A start that takes longer than this begins to answer probes. It is half of Kubernetes' default timeout for a probe.
 const DELAY: Duration = Duration::from_millis(500);
 
 /// Answers probes until it is dropped. Dropping it blocks until its descriptors of the listeners are closed.

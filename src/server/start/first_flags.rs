@@ -27,7 +27,7 @@ pub struct FirstFlags {
 #[derive(Debug, PartialEq, Eq)]
 enum Difference {
     Token,
-    /// Both in the form of `--initial-cluster`.
+    /// The members differ. Both lists have the form of `--initial-cluster`.
     Members {
         given: String,
         first: String,
@@ -59,7 +59,7 @@ impl FirstFlags {
         }
     }
 
-    /// For a member that was in a quorum, and so has the list of members.
+    /// Warnings about first-start flags that disagree with `members`. For a member that has been in a quorum.
     pub fn warnings(&self, own: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(own) = members.iter().find(|member| member.id == own.0) {
@@ -88,7 +88,7 @@ impl FirstFlags {
         warnings
     }
 
-    /// For a member that has never been in a quorum. The flags of its first start may be the reason.
+    /// The warning for a member that has never been in a quorum: the flags of its first start may be the reason.
     pub fn warning_without_quorum(&self) -> Option<String> {
         let difference = self.difference.as_ref()?;
         Some(format!(

@@ -83,7 +83,7 @@ impl MemberList {
         Ok(Self { cluster: ClusterId(cluster), members: list.members })
     }
 
-    /// Whether a first member was started before. Then it must not start again without data.
+    /// Whether an initial member was started before. Such a member must not start again without data.
     #[must_use]
     pub fn has_started(&self, member: MemberId) -> bool {
         let mut members = self.members.iter();
@@ -103,7 +103,7 @@ impl fmt::Display for MemberList {
     }
 }
 
-/// Whether a majority has recorded a start of this member. A first member has its name before that.
+/// Whether a majority has recorded a start of this member. Client URLs show that: an initial member has a name even before.
 pub fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }

@@ -181,7 +181,7 @@ impl Drop for Flushing {
 struct Prepared {
     config: Config,
     claim: Claim,
-    /// A processor for each shard, the log shard's first.
+    /// A CPU for each shard, the log shard's first.
     cpus: Vec<usize>,
     listeners: Listeners,
     early_probes: Option<EarlyProbes>,

@@ -119,7 +119,7 @@ impl NewMember {
         tree_dir(&self.lock.state_dir())
     }
 
-    /// Builds the store. `build` gets a function that writes what an empty engine has collected in memory, if that is much.
+    /// Builds the store. `build` gets a function that writes the engine's data to disk if its memory is full.
     ///
     /// # Errors
     /// `build` fails, or the disk does.
@@ -179,7 +179,7 @@ impl NewMember {
             log_owner::remove(&built_log);
         }
         written?;
-        // The first start tries again, and warns.
+        // After an error, the first start creates these paths again, and warns if it cannot.
         etcd_paths::fill(&self.target.data_dir, self.target.wal_dir.as_deref()).ok();
         Ok(())
     }
@@ -250,7 +250,7 @@ impl NewMember {
 }
 
 impl Drop for NewMember {
-    /// After [`NewMember::finish`], only empty directories can be left there.
+    /// Removes the build directory. After [`NewMember::finish`], it has only empty directories.
     fn drop(&mut self) {
         fs::remove_dir_all(&self.building).ok();
     }

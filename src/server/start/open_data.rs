@@ -34,7 +34,7 @@ pub struct Data {
 }
 
 impl Data {
-    /// With `alone`, this member becomes the only one of its cluster (`--force-new-cluster`).
+    /// Opens checkpoint and log. With `alone`, this member becomes the only one of its cluster (`--force-new-cluster`).
     pub async fn open(
         config: &Config,
         options: &raft::Options,

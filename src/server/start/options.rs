@@ -34,7 +34,7 @@ use crate::server::tasks::observers::Observers;
 use crate::system::progress::Progress;
 use crate::{auth, net, peer};
 
-/// Shared by all shards of the member.
+/// Builds the state that all shards of the member share.
 pub fn shared(
     config: &Config,
     own: &StoredIdentity,
@@ -127,7 +127,7 @@ pub fn peer(
 ) -> peer::Options {
     let usual = peer::Options::new(cluster, member, seed, config.election_timeout);
     let PeerTimeouts { read, write } = config.network.peers;
-    // A connection without other messages has a ping in each interval.
+    // A timeout must span two pings, which are all that an idle connection carries.
     let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
     peer::Options {
         identity: Some(Arc::clone(certificate)),

@@ -137,7 +137,7 @@ impl Resolver {
     /// The URLs that have the same address as one of `others`.
     ///
     /// # Errors
-    /// There are none, but a name cannot be resolved.
+    /// No URL matches, and a name cannot be resolved.
     pub fn find(&self, urls: &[Url], others: &[Url]) -> Result<Vec<Url>, String> {
         let equal =
             urls.iter().filter(|url| others.iter().any(|it| it.normalized() == url.normalized()));

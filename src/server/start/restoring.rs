@@ -28,7 +28,7 @@ pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
     let place = restore.place.clone();
-    // The listing comes first. If the cluster has not begun after it, it has nothing that the new cluster has uploaded.
+    // List the archive first: if the cluster has not started afterwards, the listing has no uploads of the new cluster.
     let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
     let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
     let running = discovery::members(config, certificate, stop).ok();

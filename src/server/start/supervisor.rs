@@ -63,7 +63,7 @@ impl Supervisor<'_> {
                     tracing::info!(%member, ?clients, "ready to serve client requests");
                     self.manager.ready(&format!("serving clients at {}", clients.join(",")));
                 }
-                // The service goes on in the next process.
+                // The member restarts for a repair, so the service manager must not see a stop.
                 Ok(Report::Stopping) if self.stop.is_set() && !self.stop.is_signalled() => {}
                 Ok(Report::Stopping) => {
                     if !self.stop.is_set() {

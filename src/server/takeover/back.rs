@@ -84,7 +84,7 @@ impl Revert {
         Ok(!has_member && etcd_paths::data(&self.data_dir).is_some())
     }
 
-    /// Returns the directory in which Urd's files are kept.
+    /// Replaces Urd's files by a data directory for etcd. Returns the directory in which Urd's files are kept.
     ///
     /// # Errors
     /// Fails with an [`enum@Error`] if the member's files cannot be replaced.

@@ -111,7 +111,7 @@ impl Files {
 
     /// Replaces etcd's files by the member in [`Files::building`].
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
-        // The files of an earlier take-over go first: with `urd.new`, they would mean that this one is decided.
+        // Remove the files of an earlier take-over first: together with `urd.new`, they would mark this one as decided.
         let earlier = self.kept_logs().chain([self.kept(), self.reverted(), self.exported()]);
         earlier.into_iter().try_for_each(|path| remove(&path))?;
         make_private(&self.kept())?;

@@ -83,7 +83,7 @@ pub fn start(
     Ok(Some(started.map_err(failed)?))
 }
 
-/// The inner error is one that may pass.
+/// Opens the archive's directory. The outer error ends the start; the inner one may be temporary.
 fn open(
     directory: &Path,
     owner: Owner,

@@ -19,11 +19,11 @@ use crate::api::node::{Log, State};
 use crate::config::AutoCompaction;
 use crate::server::shard::Shard;
 
-/// Revisions noted in each period, or in each hour if that is shorter.
+/// How often the periodic mode records the revision in each period, or in each hour if that is shorter.
 const NOTES: u32 = 10;
 const NOTED_PERIOD_MAX: Duration = Duration::from_secs(3600);
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// How often *revision* compacts.
+/// Interval between compactions with `--auto-compaction-mode=revision`.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Proposes compactions for as long as the executor runs.
@@ -54,7 +54,7 @@ struct Plan {
     noted: VecDeque<Revision>,
     notes_max: usize,
     notes_since_compaction: u32,
-    /// Revisions to keep, for *revision*.
+    /// Revisions to keep with `--auto-compaction-mode=revision`.
     retention: Option<i64>,
 }
 

@@ -24,8 +24,8 @@ use crate::server::shard::Shard;
 /// Sets up the connection to the etcd of `--migrate-from`.
 ///
 /// # Errors
-/// A certificate or the password cannot be read. With the file this is only a warning, since these files are not needed after a
-/// migration.
+/// A certificate or the password cannot be read. If the member has the file `migrated`, this is only a warning: neither is
+/// needed after a migration.
 pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
     let Some(source) = &config.migrate_from else { return Ok(None) };
     match Client::start(source) {
@@ -66,7 +66,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
             return Ok(());
         }
         if is_empty(view) {
-            // Durable, since the member could not start again without it.
+            // Sync the marker file: the member could not start again without it.
             let synced = fs::File::create(&mark)
                 .and_then(|file| file.sync_all())
                 .and_then(|()| fs::File::open(data_dir)?.sync_all());

@@ -13,14 +13,14 @@ use crate::server::error::RunError;
 use crate::system::SystemError;
 use crate::traces::Tracer;
 
-/// Follows calls. At least one of the two is there.
+/// The audit log and the tracer, which observe calls. At least one of them is enabled.
 pub struct Observers {
     pub audit: Option<Arc<AuditLog>>,
     pub tracer: Option<Arc<Tracer>>,
 }
 
 impl Observers {
-    /// `None` if neither is enabled.
+    /// Starts the audit log and the tracer. `None` if neither is enabled.
     pub fn start(
         config: &Config,
         metrics: &Metrics,

@@ -2,7 +2,7 @@
 
 use crate::rpc::reply::{Respond, callback};
 
-/// `what` is the request, as a verb.
+/// A callback that logs the outcome of one of the member's own proposals. `what` names the request, as a verb.
 pub fn log_response(what: &'static str) -> Box<dyn Respond> {
     callback(move |response| match response {
         Ok(_) => tracing::debug!("done: {what}"),

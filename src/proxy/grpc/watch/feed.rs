@@ -50,7 +50,7 @@ impl Topic {
                 .map(|(_, it)| (*it).into())
                 .collect(),
             prev_kv: self.prev_kv,
-            // The proxy then has one copy of a large revision, and can give up on one that is too large.
+            // With fragments, the proxy holds only one copy of a large revision, and can give up on one that is too large.
             fragment: true,
             ..WatchCreateRequest::default()
         }
@@ -93,7 +93,7 @@ impl Arriving {
 }
 
 impl Batch {
-    /// The first revision after it.
+    /// The first revision after this batch.
     pub(super) fn next(&self) -> i64 {
         self.ends.last().map_or(0, |(revision, _)| revision + 1)
     }

@@ -42,9 +42,9 @@ pub(super) struct Watcher {
     pub(super) feed: usize,
     /// The first revision that was not sent yet. 0: to be set when the feed is confirmed.
     pub(super) next: i64,
-    /// Number of the batch that it reads next.
+    /// Number of the batch that the watcher reads next.
     pub(super) batch: u64,
-    /// Whether it has requested progress notifications.
+    /// Whether the watcher has requested progress notifications.
     pub(super) progress: bool,
     /// The watcher takes large responses in fragments.
     fragment: bool,

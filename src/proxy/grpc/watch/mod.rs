@@ -181,7 +181,7 @@ async fn check(
     let range =
         RangeRequest { key, range_end, serializable, count_only, limit, ..RangeRequest::default() };
     let metadata = Metadata { token: token.clone(), needs_leader: false };
-    // Many clients may begin the same watch at once. The cache responses these reads, too.
+    // Many clients may begin the same watch at once, so this read goes through the cache.
     proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
     proxy.users.borrow_mut().accept(identity, token);
     Ok(())

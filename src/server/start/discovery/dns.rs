@@ -62,7 +62,7 @@ pub fn members(
     Ok(cluster)
 }
 
-/// Sorted and without duplicates.
+/// The URLs of the servers, sorted and without duplicates.
 fn urls(servers: &[Server]) -> Result<Vec<Url>, String> {
     let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
     let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;
@@ -71,7 +71,7 @@ fn urls(servers: &[Server]) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
-/// The member `name` has the URLs `own`.
+/// Groups the URLs that DNS has returned into members. This member is called `name`, and has the URLs `own`.
 fn cluster(name: &str, own: &[Url], urls: Vec<Url>) -> InitialCluster {
     let mut groups: Vec<Vec<Url>> = Vec::new();
     for host in urls.chunk_by(|one, other| one.host() == other.host()) {

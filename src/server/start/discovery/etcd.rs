@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
-/// Short, because each first start of a new cluster may wait that long for members that do not run yet.
+/// Timeout of the search for an etcd. Short, since each first start of a new cluster may wait for members that do not run yet.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The page `/version` of a peer port.

@@ -31,10 +31,10 @@ use crate::system::stop::Stop;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// Pause between attempts to reach the discovery cluster. It doubles up to the second value.
+/// First pause between attempts to reach the discovery cluster. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The other members may start much later.
+/// Discovery practically never times out: the other members may start much later.
 const PATIENCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// Registers this member and waits for the others.
