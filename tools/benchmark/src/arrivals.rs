@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 /// A request taken by a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Arrival {
-    /// Its number in the run, from 0.
+    /// The request's number in the run, from 0.
     pub(crate) number: u64,
-    /// The time at which it was due, in nanoseconds from the start.
+    /// When the request was due, in nanoseconds from the start.
     pub(crate) due_ns: u64,
-    /// How often it was sent again, because no server had processed it or because its token had expired.
+    /// How often the request was sent again, because no server had processed it or because its token had expired.
     pub(crate) retries: u8,
 }
 

@@ -103,7 +103,7 @@ impl WorkloadArgs {
         }
     }
 
-    /// Whether all requests are alike and complete by themselves.
+    /// Whether the workload consists of independent unary calls of one kind, and so needs no scenario.
     pub(crate) fn is_alike(&self) -> bool {
         match self {
             WorkloadArgs::Put(_) => true,

@@ -12,9 +12,9 @@ use urd_tools::login::Credentials;
 use urd_tools::members;
 use urd_tools::tls::ClientTls;
 
-/// A hash over many keys takes long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of HashKV, which takes long over many keys.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Logs in at the first endpoint that responds.

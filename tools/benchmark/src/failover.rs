@@ -108,7 +108,7 @@ pub(crate) struct FailoverPlan {
 /// The failover of one thread.
 pub(crate) struct Failover {
     plan: FailoverPlan,
-    /// The last known leader's index, with the time of the request.
+    /// The result of the last search for the leader (an index in `places`), with the time at which the search began.
     leader: RefCell<Option<(Instant, Result<usize, String>)>>,
     /// A task is looking for the leader.
     asking: Cell<bool>,

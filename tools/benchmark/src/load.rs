@@ -30,7 +30,7 @@ use urd_tools::grpc::transport::{Transport, TransportError};
 use urd_tools::grpc::unary::UnaryError;
 use urd_tools::runtime::{self, Timer};
 
-/// Receives in a row before other connections are served.
+/// Maximum number of reads in a row from one connection before other connections are served.
 const RECEIVES_PER_TURN: usize = 16;
 
 /// A connection and its number of clients.
@@ -46,7 +46,7 @@ pub(crate) struct Load {
     workload: RefCell<Workload>,
     record: RefCell<Record>,
     lines: Vec<Line>,
-    /// Without it, failed requests are not repeated.
+    /// `None`: failed requests are not repeated at another member.
     failover: Option<Failover>,
     /// The lines of idle clients. The longest idle one is first. Open loop only.
     idle: RefCell<VecDeque<usize>>,
@@ -56,7 +56,7 @@ pub(crate) struct Load {
     over: Cell<bool>,
 }
 
-/// A connection, also after it was made again.
+/// One of the `--conns` connections with its clients. A line outlives reconnections; its current connection is a `Link`.
 struct Line {
     plan: LinePlan,
     /// Requests that were taken and not sent yet.
@@ -66,7 +66,7 @@ struct Line {
     dead: Cell<bool>,
     /// The current or last server.
     dial: RefCell<Dial>,
-    /// The server's error leads to another member: start no calls here.
+    /// The server returned an error that another member would not give: start no calls on this connection.
     leaving: Cell<bool>,
     /// The server refuses the token: start no calls before there is a new one.
     expired: Cell<bool>,
@@ -135,7 +135,7 @@ impl Load {
         })
     }
 
-    /// Counts an error beside the requests.
+    /// Counts an error of a step other than the measured requests, such as a compaction.
     pub(crate) fn failed(&self, error: &impl TryElsewhere, text: String) {
         let (mut record, now_ns) = (self.record.borrow_mut(), self.arrivals.now_ns());
         match self.survives(error) {
@@ -188,7 +188,7 @@ impl Load {
 
     fn set_over(&self) {
         if !self.over.replace(true) {
-            // Lines that have only idle clients would sleep on.
+            // Wake all lines: one with only idle clients would never notice the end.
             self.lines.iter().for_each(Line::wake);
         }
     }
@@ -417,7 +417,7 @@ impl Load {
                 }
             }
             let received = link.transport.poll_receive(cx, &mut link.connection);
-            // Responses that were complete before the error count.
+            // Record the responses that were complete, even if the read failed.
             link.connection.take_finished(&mut finished);
             if !finished.is_empty() {
                 link.finished += finished.len() as u64;

@@ -60,7 +60,7 @@ impl Record {
         }
     }
 
-    /// Records latencies over time, too.
+    /// A record that also keeps latencies over time, for `--report`.
     pub(crate) fn with_latencies() -> Record {
         Record { latencies: Some(Latencies::new()), ..Record::new() }
     }

@@ -34,7 +34,7 @@ pub(crate) enum Task {
 /// The results of a run.
 pub(crate) struct Finished {
     pub(crate) report: Report,
-    /// Over time, for `--report`.
+    /// Latencies over time, for `--report`.
     pub(crate) latencies: Option<Latencies>,
     pub(crate) begin: Instant,
 }
@@ -158,8 +158,8 @@ fn on_threads(jobs: Vec<Job>, arrivals: &Arc<Arrivals>) -> Result<(Record, Begin
     }
 }
 
-/// The connections of each thread. Client *k* uses connection *k* modulo their number. Connection *c* goes to endpoint
-/// and thread *c* modulo theirs.
+/// The connections of each thread. Client *k* uses connection *k* modulo the number of connections. Connections are
+/// distributed round-robin over the endpoints and over the threads.
 fn lines(
     cli: &Cli,
     endpoints: &[Endpoint],
@@ -212,7 +212,7 @@ fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compact
     }
 }
 
-/// The part of a scenario for one thread. `None` if another thread could not start.
+/// Runs one thread's part of a scenario. `None` if another thread could not start.
 fn site_thread(
     plan: SitePlan,
     scenario: Arc<dyn Scenario>,
@@ -227,7 +227,7 @@ fn site_thread(
     })
 }
 
-/// The part of alike requests for one thread. `None` if another thread could not connect.
+/// Runs one thread's part of a `Task::Alike`. `None` if another thread could not connect.
 fn load_thread(
     plan: ThreadPlan,
     arrivals: Arc<Arrivals>,

@@ -23,7 +23,7 @@ pub(crate) struct Gate {
     pub(crate) begin: OnceLock<Begin>,
 }
 
-/// Clocks at the start.
+/// This process's CPU time and the wall-clock time at the start of a run.
 #[derive(Clone, Copy)]
 pub(crate) struct Begin {
     pub(crate) cpu: Duration,
@@ -60,7 +60,7 @@ impl Gate {
     }
 }
 
-/// An executor. An error has its remedy.
+/// Creates an executor. The error's text says how to fix it.
 pub(crate) fn executor() -> Result<Executor, String> {
     Executor::new().map_err(|error| error.to_string())
 }

@@ -16,7 +16,7 @@ use crate::generate::{below, check_key_size, key, mixed, varint};
 pub(crate) struct Workload {
     /// The path of the call.
     pub(crate) path: &'static str,
-    /// The message after its gRPC head.
+    /// The request: gRPC's 5-byte prefix, then the message.
     message: Vec<u8>,
     keys: Option<Keys>,
 }
@@ -74,8 +74,7 @@ impl Workload {
         })
     }
 
-    /// The message of request `number`, which depends on nothing else. So a run can be repeated with any timing and
-    /// number of threads.
+    /// The message of request `number`. It does not depend on timing or on the number of threads, so runs are repeatable.
     pub(crate) fn message(&mut self, number: u64) -> &[u8] {
         if let Some(keys) = &self.keys {
             let key = match keys.order {

@@ -26,19 +26,19 @@ const CLIENT_NAME: &str = "root";
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
 
-/// The directory with the files.
+/// A directory with the certificates and keys of a cluster and its clients.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     directory: PathBuf,
 }
 
 impl Certificates {
-    /// The existing files in `directory`.
+    /// Uses the existing certificates in `directory`.
     pub fn at(directory: &Path) -> Certificates {
         Certificates { directory: directory.to_owned() }
     }
 
-    /// Creates the files for members with these names.
+    /// Creates certificates and keys for members with these names.
     pub fn create<'a>(
         directory: &Path,
         members: impl Iterator<Item = &'a str>,
@@ -106,7 +106,7 @@ impl Certificates {
         ]
     }
 
-    /// The same files for the clients of this crate.
+    /// The TLS flags with which this crate's clients use the client certificate.
     pub fn client(&self) -> TlsFlags {
         let [ca, cert, key] = self.client_files().map(|(_, path)| Some(path));
         TlsFlags { ca_file: ca, cert_file: cert, key_file: key, ..TlsFlags::default() }

@@ -20,7 +20,7 @@ pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }
 
-/// As [`parse`], for `line` and for the grammar that `adapt` makes. Returns the error or the help.
+/// Parses `line` with the clap command that `adapt` makes of `C`'s. Unlike [`parse`], returns the error or the help.
 pub fn try_parse<C: Parser>(
     line: Vec<OsString>,
     adapt: fn(Command) -> Command,

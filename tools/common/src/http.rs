@@ -12,7 +12,7 @@ pub use urd_client::http1::{Answer, Error, HttpRequest, Timeouts};
 use crate::target::Target;
 use crate::tls::{ClientTls, first_cause};
 
-/// For requests beside the command's own.
+/// Timeouts of `get`, which serves auxiliary requests such as `/health` and `/metrics`.
 const DEFAULT: Timeouts =
     Timeouts { connect: Duration::from_secs(2), response: Duration::from_secs(5) };
 

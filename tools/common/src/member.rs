@@ -18,18 +18,18 @@ const LOG_LINES_SHOWN: usize = 15;
 #[derive(Debug)]
 pub struct Member {
     pub name: String,
-    /// Whether it uses TLS for clients and peers.
+    /// Whether the member uses TLS for clients and peers.
     pub tls: bool,
     /// `HOST:PORT` for clients.
     pub client: String,
     /// `HOST:PORT` for peers.
     pub peer: String,
-    /// See [`server::command`].
+    /// A command through which the server is started, such as `ip netns exec NAME`. May be empty. See [`server::command`].
     pub through: Vec<String>,
     /// `--initial-cluster` and `--initial-cluster-state`.
     pub initial: (String, &'static str),
     pub data: PathBuf,
-    /// Its output of all starts.
+    /// The file with the member's output, from all its starts.
     pub log: PathBuf,
     pub child: Option<Child>,
     pub paused: bool,
@@ -75,7 +75,7 @@ impl Member {
         format!("{}://{address}", if self.tls { "https" } else { "http" })
     }
 
-    /// Its part of `--initial-cluster`.
+    /// The member's `NAME=PEER_URL` in `--initial-cluster`.
     pub fn initial_part(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
     }
@@ -98,7 +98,7 @@ impl Member {
         Ok(())
     }
 
-    /// Whether its process runs, paused or not.
+    /// Whether the member's process runs, paused or not.
     pub fn runs(&mut self) -> bool {
         let runs = self.child.as_mut().is_some_and(|child| matches!(child.ended(), Ok(None)));
         if !runs {
@@ -107,7 +107,7 @@ impl Member {
         runs
     }
 
-    /// Waits until it is healthy, for at most `timeout`. It must not use TLS.
+    /// Waits until the member is healthy, for at most `timeout`. The member must not use TLS.
     pub fn wait_until_healthy(&mut self, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {

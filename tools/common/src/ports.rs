@@ -6,7 +6,7 @@
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below Linux's default `net.ipv4.ip_local_port_range`, above the ports of common services.
+/// The first port to try: below Linux's default `net.ipv4.ip_local_port_range`, above the ports of common services.
 const FIRST: u16 = 18_000;
 const COUNT: u16 = 14_000;
 

@@ -26,13 +26,13 @@ fn running() -> MutexGuard<'static, BTreeSet<i32>> {
 /// A child process. It is killed when this is dropped, and when a signal interrupts this program.
 #[derive(Debug)]
 pub struct Child {
-    /// Its ends of pipes, if the command has any.
+    /// This process's end of the child's standard input, if that is a pipe.
     pub stdin: Option<ChildStdin>,
     pub stdout: Option<ChildStdout>,
     pub stderr: Option<ChildStderr>,
     child: std::process::Child,
     pid: Pid,
-    /// The kernel may have given the id to another process.
+    /// The child has ended, so the kernel may have given `pid` to another process.
     has_ended: bool,
 }
 
@@ -56,7 +56,7 @@ impl Child {
         self.pid
     }
 
-    /// Its exit status, if it has ended.
+    /// The child's exit status, if it has ended.
     pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
         let ended = self.child.try_wait()?;
         if ended.is_some() {
@@ -66,7 +66,7 @@ impl Child {
         Ok(ended)
     }
 
-    /// Waits for its end, for at most `timeout`.
+    /// Waits for the child to end, for at most `timeout`.
     pub fn wait(&mut self, timeout: Duration) -> io::Result<Option<ExitStatus>> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -88,7 +88,7 @@ impl Child {
 
 impl Drop for Child {
     fn drop(&mut self) {
-        // Both fail only if the process has ended.
+        // `kill` and `wait` fail only if the process has ended.
         self.child.kill().ok();
         self.child.wait().ok();
         running().remove(&self.pid.as_raw_nonzero().get());

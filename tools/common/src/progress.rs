@@ -8,7 +8,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(200);
 const WIDTH: usize = 40;
 
-/// The bar, until this is dropped. `None` without a terminal.
+/// A progress bar, which is shown until this is dropped. `None` without a terminal.
 pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 
 impl Progress {

@@ -158,7 +158,7 @@ impl Latency {
 }
 
 impl Report {
-    /// The histogram of the pairs.
+    /// Rebuilds the histogram of latencies from the pairs in `histogram`.
     pub fn latency_histogram(&self) -> Histogram<u64> {
         let mut histogram = latency_histogram();
         for &(value, count) in &self.histogram {
@@ -168,7 +168,7 @@ impl Report {
     }
 }
 
-/// The pairs of a histogram. Each value is that of its bucket.
+/// The (value, count) pairs of a histogram. Each value is the upper end of its bucket.
 pub fn histogram_pairs(histogram: &Histogram<u64>) -> Vec<(u64, u64)> {
     let recorded = histogram.iter_recorded();
     recorded.map(|step| (step.value_iterated_to(), step.count_at_value())).collect()

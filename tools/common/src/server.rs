@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 use crate::http;
 use crate::tls::{ClientTls, HTTP_1};
 
-/// The end of a log that [`log_end`] reads.
+/// Maximum number of bytes that [`log_end`] reads from the end of a log.
 const LOG_BYTES_READ: u64 = 64 << 10;
 
-/// A program that was built with this one: it is in the same directory, or above that of test programs.
+/// The path of a binary that was built with this one. It is in the same directory, or one above for test binaries.
 pub fn built(program: &str) -> io::Result<PathBuf> {
     let own = env::current_exe()?;
     let directory = own.parent().unwrap_or(Path::new("/"));

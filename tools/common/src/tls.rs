@@ -34,7 +34,7 @@ pub struct TlsFlags {
 /// How clients use TLS.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    /// From the flags.
+    /// The configuration from the TLS flags. `None` if no flag is set.
     configured: Option<Arc<ClientConfig>>,
     /// For endpoints that require TLS although no flag configures it. Loaded at the first use.
     plain: Arc<OnceLock<Arc<ClientConfig>>>,
@@ -56,7 +56,7 @@ pub const HTTP_2: &[u8] = b"h2";
 pub const HTTP_1: &[u8] = b"http/1.1";
 
 impl TlsFlags {
-    /// Reads the files.
+    /// Reads the certificate and key files that the flags name.
     pub fn load(&self, protocol: &'static [u8]) -> Result<ClientTls, TlsError> {
         let is_set = *self != TlsFlags::default();
         let configured = if is_set { Some(self.config(protocol)?) } else { None };
@@ -85,7 +85,7 @@ impl TlsFlags {
 }
 
 impl ClientTls {
-    /// Only for endpoints that require TLS.
+    /// Settings without any TLS flags: only endpoints that require TLS use it.
     pub fn none(protocol: &'static [u8]) -> ClientTls {
         ClientTls { configured: None, plain: Arc::default(), protocol }
     }
@@ -122,8 +122,8 @@ impl ClientTls {
     }
 }
 
-/// The first cause of an error, for use in a sentence: `connection refused` instead of `transport error`. An error of TLS has
-/// its remedy.
+/// The first cause of an error, for use in a sentence: `connection refused` instead of `transport error`. A TLS error comes
+/// with advice on how to fix it.
 pub fn first_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let plain = || within_sentence(&causes(error).last().unwrap_or(error).to_string());
     causes(error).find_map(explain).unwrap_or_else(plain)
@@ -143,7 +143,7 @@ fn within_sentence(error: &str) -> String {
     }
 }
 
-/// An error of TLS with its remedy. `None` for other errors.
+/// The text of a TLS error, with advice on how to fix it. `None` for other errors.
 pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let Some(failure) = Failure::of(error) else {
         // h2 keeps only the text of an error.

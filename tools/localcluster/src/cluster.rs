@@ -168,7 +168,7 @@ fn read(dir: &Path) -> Result<Option<Settings>, Failure> {
     serde_json::from_slice(&text).map(Some).map_err(|error| Failure::at(&path)(error.into()))
 }
 
-/// The members' current directory differs from that of this program.
+/// Makes `dir` absolute, because the members have another working directory than this program.
 fn absolute(dir: &Path) -> Result<PathBuf, Failure> {
     fs::canonicalize(dir).map_err(Failure::at(dir))
 }

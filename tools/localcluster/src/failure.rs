@@ -36,7 +36,7 @@ impl Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// For errors of standard output. All others get a context.
+    /// Only for errors of standard output. Other I/O errors need a context, such as a path.
     fn from(error: io::Error) -> Failure {
         Failure::Failed(format!("cannot write the result: {error}"))
     }

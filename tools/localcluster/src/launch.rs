@@ -79,7 +79,7 @@ impl Cluster {
         arguments
     }
 
-    /// Waits until the members at `places` respond and know a leader.
+    /// Waits until the members with the indexes `places` respond and know a leader.
     pub(crate) fn wait_until_ready(
         &self,
         places: &[usize],
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// One of the members at `places` that is not ready, with the reason.
+    /// One of the members with the indexes `places` that is not ready, with the reason.
     fn not_ready(&self, places: &[usize]) -> Result<Option<(usize, String)>, Failure> {
         let answers = ask::all(self)?;
         for &nth in places {
@@ -119,7 +119,7 @@ impl Cluster {
             }
         }
         let leads = members::leader(answers.iter().map(|answer| answer.as_ref()?.as_ref().ok()));
-        // The leader that they report may have ended.
+        // The leader that the members report may have ended.
         Ok(places.first().filter(|_| leads.is_none()).map(|&nth| (nth, "nobody leads".into())))
     }
 }

@@ -110,7 +110,7 @@ impl Process {
                 let text = file.to_string_lossy();
                 Path::new(text.strip_suffix(" (deleted)").unwrap_or(&text)) == self.program
             }
-            // Another user's process: id and start time must do.
+            // The link of another user's process is unreadable, so its id and start time must suffice.
             Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
         }
     }

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-/// A process that waits for the disk handles signals later.
+/// How long to wait for a signal's effect. A process that waits for the disk handles signals late.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 // Arguments of the three commands. A doc comment would become the help text of all three.

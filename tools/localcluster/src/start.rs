@@ -13,13 +13,13 @@ use urd_tools::certificates::Certificates;
 use urd_tools::flags::seconds;
 use urd_tools::server::built;
 
-/// The first member has etcd's port for clients. Each further one adds the step. The port for peers is the next one. So
-/// infra1 to infra3 have the ports of etcd's Procfile.
+/// Client port of infra1. infra2 has 22379, infra3 32379, and so on. A member's peer port is its client port plus 1.
+/// So infra1 to infra3 have the ports of etcd's Procfile.
 const PORT_WELL_KNOWN: u16 = 2379;
 const PORT_STEP_WELL_KNOWN: u16 = 10_000;
-/// More members would need ports above 65535.
+/// Maximum number of members without `--base-port`. More would need ports above 65535.
 const MEMBERS_WELL_KNOWN_MAX: u16 = 6;
-/// The step with `--base-port`.
+/// Distance between the client ports of consecutive members with `--base-port`.
 const PORT_STEP: u16 = 2;
 const MEMBERS_DEFAULT: u16 = 3;
 

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
-    /// `None` if it is printed already.
+    /// The error's text. `None` if it is printed already.
     text: Option<String>,
 }
 
@@ -76,7 +76,7 @@ impl Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// For errors of standard output. All others get a context.
+    /// Only for errors of standard output. Other I/O errors need a context, such as a path.
     fn from(error: io::Error) -> Failure {
         Failure::error(format!("cannot write the result: {error}"))
     }

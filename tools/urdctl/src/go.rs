@@ -67,12 +67,12 @@ fn number(
     Some(rest)
 }
 
-/// Reads a number as `strconv.ParseInt` does. The error is its text.
+/// Reads a number as `strconv.ParseInt` does, with the same error texts.
 pub(crate) fn parse_i64(text: &str, radix: u32) -> Result<i64, String> {
     i64::from_str_radix(text, radix).map_err(|error| refused("ParseInt", text, error.kind()))
 }
 
-/// Reads a number as `strconv.ParseUint` does. The error is its text.
+/// Reads a number as `strconv.ParseUint` does, with the same error texts.
 pub(crate) fn parse_u64(text: &str, radix: u32) -> Result<u64, String> {
     let digits = if text.starts_with('+') { "" } else { text };
     u64::from_str_radix(digits, radix).map_err(|error| refused("ParseUint", text, error.kind()))

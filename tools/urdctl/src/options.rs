@@ -37,7 +37,7 @@ pub(crate) struct RoleName {
     pub words: Vec<String>,
 }
 
-/// The only one of `words`, or `refusal`.
+/// Returns the word if `words` has exactly one. Otherwise fails with `refusal`.
 pub(crate) fn one(words: &[String], refusal: impl FnOnce() -> Failure) -> Result<&str, Failure> {
     if let [word] = words { Ok(word) } else { Err(refusal()) }
 }
@@ -74,7 +74,7 @@ fn variable_of(arg: &Arg) -> Option<String> {
     Some(format!("{PREFIX}{}", long.to_uppercase().replace('-', "_")))
 }
 
-/// Fails if a flag is given both ways. Warns of unknown variables.
+/// Fails if a flag is given both on the command line and as a variable. Warns of unknown variables.
 pub(crate) fn check_environment(
     command: &Command,
     matches: &ArgMatches,

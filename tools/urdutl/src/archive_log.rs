@@ -99,7 +99,7 @@ pub(crate) fn create_scratch() -> io::Result<TempDir> {
     let path = scratch.path().to_owned();
     std::thread::Builder::new().spawn(move || {
         if let Some(signal) = signals.forever().next() {
-            // The replay may create a file meanwhile.
+            // Several attempts, because the replay may create a file during the removal.
             (0..3).any(|_| std::fs::remove_dir_all(&path).is_ok());
             emulate_default_handler(signal).ok();
         }

@@ -20,7 +20,7 @@ use crate::archive_place::Place;
 use crate::failure::Failure;
 use crate::member::check_store;
 
-/// The cluster reads its whole history.
+/// Timeout of HashKV, for which the cluster reads its whole history.
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Restore the newest state of an archive in a temporary directory, check it, and compare HashKV with the cluster
@@ -58,7 +58,7 @@ fn endpoint(text: &str) -> Result<Url, String> {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (source, client) = (args.place.open()?, args.connect()?);
-    // The cluster comes first, since it may compact that revision during the restore.
+    // Request the cluster's hash first, since the cluster may compact the archive's newest revision during the restore.
     let newest = source.catalogue().spans().pop().map(|span| span.end().revision.0);
     let theirs =
         client.as_ref().zip(newest).map(|(client, revision)| request_hash(client, revision));

@@ -14,7 +14,7 @@ use urd_wal::ReadError;
 
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The damage, on a line each.
+    /// The data is damaged. Each string is one line that describes damage.
     Damaged(Vec<String>),
     /// The data could not be read.
     Unusable(String),
@@ -22,7 +22,7 @@ pub(crate) enum Failure {
     InUse(String),
     /// Flags or arguments do not fit together.
     Arguments(String),
-    /// The command does not have the format of `--write-out`.
+    /// The command does not support the format that `--write-out` names.
     Format(String),
 }
 
@@ -53,7 +53,7 @@ impl Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// For errors of standard output. All others get a context.
+    /// Only for errors of standard output. Other I/O errors need a context, such as a path.
     fn from(error: io::Error) -> Failure {
         Failure::Unusable(format!("cannot write the result: {error}"))
     }

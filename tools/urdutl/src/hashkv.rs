@@ -33,7 +33,7 @@ pub(crate) struct Args {
     checkpoint_only: bool,
 }
 
-/// The names are those of etcd's JSON.
+/// The result of `hashkv`, with the field names of etcd's JSON.
 #[derive(Debug, Serialize)]
 struct Hash {
     hash: u32,

@@ -126,7 +126,7 @@ fn main() -> ExitCode {
     match ran.and_then(|()| Ok(out.flush()?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // The output before the error.
+            // Flush the output so far, so that it appears before the error.
             out.flush().ok();
             for line in failure.lines() {
                 complain(line);

@@ -31,7 +31,7 @@ pub(crate) struct Place {
     pub(crate) wal_dir: Option<PathBuf>,
 }
 
-/// Damaged pages that are reported.
+/// Maximum number of damaged pages that are reported.
 const DAMAGES_MAX: usize = 1000;
 
 pub(crate) type Log = Offline<ReadOnlyDisk>;
@@ -61,7 +61,7 @@ impl Member {
         Ok(self.data_dir.stored_identity()?)
     }
 
-    /// The newest checkpoint, whose files have not been verified. That of an earlier release is converted in memory.
+    /// The newest checkpoint, whose files have not been verified. A checkpoint of an earlier release is converted in memory.
     pub(crate) fn checkpoint(&self) -> Result<Engine, Failure> {
         let mut warnings = Vec::new();
         let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.tree_dir), &mut warnings));

@@ -15,7 +15,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Fails for a format that only a [`Row`] has.
+    /// Refuses `table` and `fields`, which only a [`Row`] can be printed in.
     pub(crate) fn of_document(self) -> Result<Self, Failure> {
         match self {
             Format::Simple | Format::Json => Ok(self),

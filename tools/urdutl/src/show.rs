@@ -71,7 +71,7 @@ pub(crate) fn command(request: &Command) -> String {
     }
 }
 
-/// A step of the copy of another cluster. Without keys, as there are many.
+/// The text of a step in copying another cluster. It omits the keys, as there are many.
 fn mirror(request: &mirror::Request) -> String {
     let Some(step) = &request.step else { return "copy nothing".to_owned() };
     match step {
@@ -108,7 +108,7 @@ fn mirror(request: &mirror::Request) -> String {
     }
 }
 
-/// Without the hashes of passwords, and without tokens.
+/// The text of an auth request, without password hashes and tokens.
 fn auth(request: &auth::Request) -> String {
     use auth::Request;
     match request {

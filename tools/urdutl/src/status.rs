@@ -44,11 +44,11 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 struct Status {
     /// Missing if no member was ever started.
     identity: Option<Identity>,
-    /// A program that does not support this version cannot continue with the data.
+    /// A release that does not support this version cannot use the data.
     cluster_version: u8,
     /// Missing before the first checkpoint.
     checkpoint: Option<Checkpoint>,
-    /// At the checkpoint, without the later entries of the log.
+    /// The store's numbers at the checkpoint, without the later entries of the log.
     store: StoreNumbers,
     log: LogNumbers,
 }
@@ -64,7 +64,7 @@ fn cluster_version(view: &View, log: &Log) -> Result<Version, Failure> {
     Ok(highest)
 }
 
-/// Ids in hexadecimal.
+/// The ids of the cluster and its members, in hexadecimal.
 #[derive(Debug, Serialize)]
 struct Identity {
     cluster_id: String,
@@ -98,10 +98,10 @@ struct Checkpoint {
     /// Length of the files.
     bytes: u64,
     bytes_in_use: u64,
-    /// The two sizes above as pages of 4096 bytes: all, and those that are not in use.
+    /// `bytes` in pages of 4096 bytes. `pages_free` counts those that are not in use.
     pages: u64,
     pages_free: u64,
-    /// Always 0. They described the tree of earlier releases, and scripts may still read them.
+    /// Always 0, like `root` and `depth`. The three described the tree of earlier releases, and scripts may still read them.
     publication: u64,
     root: u64,
     depth: u64,

@@ -23,7 +23,7 @@ enum Scale {
 }
 
 impl Axis {
-    /// From 0 to a round number above all `values`.
+    /// A linear axis from 0 to a round number above all `values`.
     pub(super) fn linear(unit: Unit, values: impl Iterator<Item = f64>) -> Axis {
         let highest = values.fold(0.0, f64::max);
         let step = round_step(highest);
@@ -31,8 +31,8 @@ impl Axis {
         Axis { unit, scale: Scale::Linear { to, step } }
     }
 
-    /// Between round numbers around all `values` from 10,000 on. Lower ones are at the bottom, such as the delay of an event
-    /// that came before the response to its put.
+    /// A logarithmic axis between round numbers around `values`. Values below `LOWEST` are drawn at the bottom, such as the
+    /// delay of an event that came before the response to its put.
     pub(super) fn logarithmic(unit: Unit, values: impl Iterator<Item = f64> + Clone) -> Axis {
         let lowest = values.clone().fold(f64::INFINITY, f64::min).max(LOWEST);
         let highest = values.fold(lowest, f64::max);
@@ -43,7 +43,7 @@ impl Axis {
         Axis { unit, scale: Scale::Logarithmic { from, to } }
     }
 
-    /// The place of a value: 0 at the bottom, 1 at the top.
+    /// The position of a value on the axis: 0 at the bottom, 1 at the top.
     pub(super) fn place(&self, value: f64) -> f64 {
         let place = match self.scale {
             Scale::Linear { to, .. } => value / to,
@@ -52,7 +52,7 @@ impl Axis {
         place.clamp(0.0, 1.0)
     }
 
-    /// Labels and their places.
+    /// The position of each tick, from 0 to 1, and its label.
     pub(super) fn ticks(&self) -> Vec<(f64, String)> {
         let values: Vec<f64> = match self.scale {
             Scale::Linear { to, step } => {
@@ -88,7 +88,7 @@ fn round_above(value: f64) -> f64 {
     above.unwrap_or(power * 10.0)
 }
 
-/// The smallest round number of which `STEPS_MAX` reach `highest`.
+/// The smallest round step that reaches `highest` within `STEPS_MAX` steps.
 fn round_step(highest: f64) -> f64 {
     if highest <= 0.0 {
         return 1.0;
@@ -109,7 +109,7 @@ pub(super) enum Across {
 }
 
 impl Across {
-    /// Labels and their places.
+    /// The position of each tick, from 0 to 1, and its label.
     pub(super) fn ticks(self) -> Vec<(f64, String)> {
         match self {
             Across::Seconds(end) => {
@@ -136,7 +136,7 @@ impl Across {
         }
     }
 
-    /// The number of nines of a curve.
+    /// A percentile axis with as many nines as the longest of `curves` has.
     pub(super) fn of_curves<'a>(curves: impl Iterator<Item = &'a Vec<u64>>) -> Across {
         let longest = curves.map(Vec::len).max().unwrap_or(0);
         Across::Nines((longest.saturating_sub(1) / POINTS_PER_NINE).max(1))

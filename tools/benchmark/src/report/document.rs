@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use urd_tools::report::{Report, latency_histogram};
 
-/// Around the JSON in a page.
+/// The tag before the JSON of the runs in a page. `END` follows the JSON.
 pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
 pub(super) const END: &str = "</script>";
 
@@ -17,7 +17,7 @@ pub(super) const POINTS_PER_NINE: usize = 40;
 /// The last percentile of a curve is 99.999.
 const NINES_MAX: usize = 5;
 
-/// Errors with different texts that a page has. The others are counted together.
+/// Maximum number of different error texts on a page. The other errors are counted together.
 const ERRORS_MAX: usize = 20;
 const ERROR_CHARACTERS_MAX: usize = 300;
 
@@ -31,7 +31,7 @@ pub(super) struct Run {
     /// The name of the page's file, without its ending.
     pub(super) name: String,
     pub(super) setup: Setup,
-    /// Without histograms and seconds.
+    /// The report, without its histograms and `over_time`.
     pub(super) report: Report,
     pub(super) curve: Curve,
     /// In the order of the report's kinds.
@@ -66,7 +66,7 @@ impl Run {
         Run { name, setup, report, curve, kind_curves, timeline, members }
     }
 
-    /// The run of an earlier page, of which it is the first.
+    /// Reads the first run from the HTML of an earlier `--report`.
     pub(super) fn read(page: &str) -> Result<Run, String> {
         let (_, rest) = page.split_once(BEGIN).ok_or("it is not a page of --report")?;
         let json = rest.split(END).next().unwrap_or_default();
@@ -95,7 +95,7 @@ impl Run {
     }
 }
 
-/// JSON that can stand in a page: no `<` ends the script.
+/// The runs as JSON for a `<script>` element. Each `<` is escaped, so that no text can end the element.
 pub(super) fn json(runs: &[&Run]) -> Result<String, String> {
     let json = serde_json::to_string(runs).map_err(|error| error.to_string())?;
     Ok(json.replace('<', "\\u003c"))
@@ -105,7 +105,7 @@ fn curve(histogram: &Histogram<u64>) -> Curve {
     if histogram.is_empty() {
         return Curve::new();
     }
-    // Beyond the last of so many requests there is nothing to see.
+    // A sample of 10^n requests resolves at most n nines.
     let nines = (histogram.len() as f64).log10().ceil().clamp(1.0, NINES_MAX as f64) as usize;
     let quantile = |nth: usize| 1.0 - 10_f64.powf(-(nth as f64) / POINTS_PER_NINE as f64);
     let points = 0..=nines * POINTS_PER_NINE;

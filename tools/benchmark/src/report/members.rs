@@ -25,7 +25,7 @@ pub(crate) struct Member {
     pub(crate) error: Option<String>,
     /// CPU time during the run.
     pub(crate) cpu_seconds: Option<f64>,
-    /// Processors in use in each interval of the timeline. `None` while the server does not respond.
+    /// CPU cores in use in each interval of the timeline. `None` while the server does not respond.
     pub(crate) cpu: Vec<Option<f64>>,
     /// Resident memory at the end of each interval.
     pub(crate) memory_bytes: Vec<Option<u64>>,
@@ -47,7 +47,7 @@ struct Sample {
     memory_bytes: f64,
 }
 
-/// The threads, which end when this is stopped or dropped.
+/// The threads that sample the servers' metrics. They end when this is stopped or dropped.
 pub(crate) struct Watch {
     stop: Vec<mpsc::Sender<()>>,
     threads: Vec<(String, JoinHandle<Samples>)>,
@@ -92,7 +92,7 @@ impl Watch {
     }
 }
 
-/// Where an endpoint has its metrics: `text` with its port.
+/// The address for an endpoint's metrics: the scheme of `text` with `authority`, which has the port.
 fn url(text: &str, authority: &str) -> String {
     match text.split_once("://") {
         _ if text.starts_with("unix") => text.to_owned(),
@@ -114,7 +114,7 @@ impl Samples {
             Ok(answer) => Err(format!("/metrics: HTTP status {}", answer.status)),
             Err(error) => Err(format!("/metrics: {error}")),
         };
-        // After the response, as the server takes its figures shortly before.
+        // The time is taken after the response, as the server measures shortly before it responds.
         self.samples.push((Instant::now(), taken.as_ref().ok().copied()));
         if let Err(error) = taken {
             self.error.get_or_insert(error);
@@ -171,7 +171,7 @@ fn sample(page: &str) -> Option<Sample> {
     })
 }
 
-/// The server's program and its version. Both programs have `etcd_server_version`, of etcd's API.
+/// The server's name and version, from its metrics. Urd has `etcd_server_version` too, with the version of etcd's API.
 fn program(page: &str) -> String {
     let version = page.lines().find_map(|line| line.strip_prefix("etcd_server_version{"));
     let version = version.and_then(|labels| labels.split('"').nth(1)).unwrap_or_default();

@@ -87,7 +87,7 @@ fn counted(number: u64, what: &str) -> String {
     format!("{} {what}{}", grouped(number as f64), if number == 1 { "" } else { "s" })
 }
 
-/// One series of each run over time. `values` has one for each interval.
+/// The series of run `of` over time. `values` has one value for each interval.
 fn timed(
     run: usize,
     of: &Run,
@@ -99,7 +99,7 @@ fn timed(
     let last = spans.len().saturating_sub(1);
     let mut points = Vec::new();
     for ((nth, (from, to)), value) in spans.enumerate().zip(values) {
-        // The line covers the whole run: its first and its last interval to their ends.
+        // Points are at the middle of their intervals, except the first and the last, so that the line covers the whole run.
         if nth == 0 {
             points.push((from / end, value));
         }
@@ -219,7 +219,7 @@ fn distribution(
         let points = curve.iter().enumerate();
         let mut points: Vec<_> =
             points.map(|(nth, &latency)| (place(nth), Some(latency as f64))).collect();
-        // A run with fewer requests has no slower one.
+        // Extend the curve of a run with fewer requests to the right edge, at its highest latency.
         points.extend(points.last().map(|&(_, slowest)| (1.0, slowest)));
         Series { run, shade: 0, name, path, points }
     });
@@ -234,7 +234,7 @@ fn distribution(
     }
 }
 
-/// The table of figures, and of two runs the ratio of the first to the second.
+/// The table of figures. With two runs it also has the ratio of the first to the second.
 fn figures(runs: &[&Run]) -> String {
     type Figure = (&'static str, Unit, fn(&Run) -> Option<f64>);
     fn latency(run: &Run, of: fn(&urd_tools::report::Latency) -> u64) -> Option<f64> {

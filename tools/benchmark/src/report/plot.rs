@@ -10,7 +10,7 @@ use std::fmt::Write;
 /// Size of the drawing in its own units.
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 1000.0;
-/// A line with more points is thin.
+/// A line with more points than this is drawn thin.
 const MANY: usize = 600;
 
 /// Values of a run.
@@ -20,9 +20,9 @@ pub(super) struct Series {
     /// 0 is the darkest line of the run.
     pub(super) shade: usize,
     pub(super) name: String,
-    /// Where the run's data have the values.
+    /// The path to the values in the run's JSON, with dots between the keys. The page's script reads it.
     pub(super) path: String,
-    /// Places across, from 0 to 1, and values.
+    /// Horizontal positions, from 0 to 1, with their values.
     pub(super) points: Vec<(f64, Option<f64>)>,
 }
 
@@ -50,7 +50,6 @@ impl Series {
     }
 }
 
-/// A plot.
 pub(super) struct Plot {
     pub(super) title: String,
     /// A few words after the title.
@@ -58,7 +57,7 @@ pub(super) struct Plot {
     pub(super) axis: Axis,
     pub(super) across: Across,
     pub(super) series: Vec<Series>,
-    /// Dots at errors: the place across and the value.
+    /// Dots that mark errors: the horizontal position and the value.
     pub(super) errors: Vec<(f64, f64)>,
     pub(super) has_legend: bool,
 }
@@ -120,7 +119,7 @@ impl Plot {
         format!("<ul>{}{errors}</ul>", named.iter().map(entry).collect::<String>())
     }
 
-    /// For those who do not see the drawing.
+    /// A text alternative of the drawing, for screen readers.
     fn summary(&self) -> String {
         let range = |series: &Series| {
             let lowest = series.values().fold(f64::INFINITY, f64::min);

@@ -51,7 +51,7 @@ fn command(words: impl Iterator<Item = String>) -> String {
     line.join(" ")
 }
 
-/// The value of `flag`.
+/// The value of `flag`, with any password replaced by `***`.
 fn without_secret(flag: &str, value: &str) -> String {
     match value.split_once(':') {
         _ if flag == "--password" => "***".into(),
@@ -68,7 +68,7 @@ fn quoted(word: &str) -> String {
     }
 }
 
-/// Processors, memory and kernel, as far as `/proc` has them.
+/// CPUs, memory and kernel, as far as `/proc` has them.
 fn machine() -> String {
     let value = |file: &str, name: &str| {
         let text = fs::read_to_string(file).unwrap_or_default();

@@ -6,7 +6,7 @@ use urd_tools::report::Second;
 
 /// Maximum number of intervals.
 const INTERVALS_MAX: usize = 3600;
-/// A shorter end of the run belongs to the interval before it: the rate of so few requests means nothing.
+/// A last interval shorter than this joins the one before it: the rate of so few requests means nothing.
 const SECONDS_MIN: f64 = 0.25;
 
 /// The latencies of each interval.
@@ -39,7 +39,7 @@ impl Spread {
     }
 }
 
-/// The number with its seven highest bits, and the middle of the others.
+/// Keeps the seven highest bits of `number`, and sets the lower bits to the middle of their range.
 fn rounded(number: u64) -> u64 {
     let dropped = (u64::BITS - number.leading_zeros()).saturating_sub(7);
     (number >> dropped << dropped) + ((1 << dropped) >> 1)

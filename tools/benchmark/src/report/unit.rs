@@ -13,7 +13,7 @@ const TIMES: [(f64, &str); 4] = [(1.0, "ns"), (1e3, "µs"), (1e6, "ms"), (1e9, "
 const SIZES: [(f64, &str); 4] = [(1.0, "B"), (1e3, "kB"), (1e6, "MB"), (1e9, "GB")];
 
 impl Unit {
-    /// Its name in the script.
+    /// The unit's name in `page.js`.
     pub(super) fn name(self) -> &'static str {
         match self {
             Unit::PerSecond => "rate",

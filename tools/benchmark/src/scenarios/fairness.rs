@@ -32,14 +32,14 @@ use urd_tools::runtime::{self, Timer};
 const ALONE: &str = "put-alone";
 const BESIDE: &str = "put-beside";
 const LIST: &str = "list";
-/// Of the keys that are listed.
+/// Prefix of the keys that are listed.
 const PREFIX: &str = "fairness/";
 const PUT_KEY: &str = "fairness-put";
 /// Puts in one transaction of the preparation.
 const FILL_OPS: u64 = 64;
 /// Clients of the preparation.
 const FILL_CLIENTS: u64 = 16;
-/// Interval at which lists notice the end.
+/// Interval at which the listing clients check whether to begin or stop.
 const STOP_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which the server's memory is read.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
@@ -88,7 +88,7 @@ struct Listers {
     thread: JoinHandle<Result<Lists, String>>,
 }
 
-/// Lists that have ended, from begin to end, and the errors of others.
+/// The start and end time of each finished list, and the errors of failed lists.
 #[derive(Default)]
 struct Lists {
     ended: Vec<(Instant, Instant)>,
@@ -110,7 +110,7 @@ impl Fairness {
         }
     }
 
-    /// Writes the keys to list, unless there are so many.
+    /// Writes the keys to list, unless exactly `--keys` exist already.
     async fn fill(self: &Arc<Self>, site: &Rc<Site>) -> Result<(), String> {
         let count = RangeRequest { count_only: true, ..self.list() };
         let channel = site.channel(0);
@@ -211,7 +211,7 @@ impl Fairness {
             };
             let half = usize::from(listers.load(Ordering::SeqCst));
             let name = ["server-bytes-alone", "server-bytes-beside"][half];
-            // The counters add up.
+            // `count` adds, so pass only the growth of the peak.
             site.count(name, bytes.saturating_sub(peaks[half]));
             peaks[half] = peaks[half].max(bytes);
             Timer::new(MEMORY_INTERVAL).await;

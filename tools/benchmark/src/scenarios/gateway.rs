@@ -20,7 +20,7 @@ use urd_tools::runtime::TcpStream;
 
 /// Size of the receive buffer.
 const RECEIVE_BYTES: usize = 16 * 1024;
-/// Headers of a response.
+/// Maximum number of headers in a response.
 const HEADERS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -29,7 +29,7 @@ pub(super) struct Read {
     pub(super) at: Instant,
 }
 
-/// Receives the pairs.
+/// A callback that receives each key-value pair of a range.
 pub(super) type Take<'a> = &'a mut dyn FnMut(KeyValue);
 
 /// Error of a stream that `--survive-failover` tolerates: the range is read again.

@@ -46,7 +46,7 @@ impl Method {
         "/etcdserverpb.Lease/LeaseKeepAlive",
     ];
 
-    /// Its index in [`PATHS`](Self::PATHS).
+    /// The method's index in [`PATHS`](Self::PATHS).
     pub(crate) fn path(self) -> usize {
         self as usize
     }
@@ -56,12 +56,12 @@ impl Method {
 pub(crate) struct SitePlan {
     pub(crate) thread: usize,
     pub(crate) threads: usize,
-    /// Connections of all threads.
+    /// The number of connections of all threads together.
     pub(crate) conns: usize,
     pub(crate) lines: Vec<LinePlan>,
-    /// Without it, failed requests are not repeated.
+    /// `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
-    /// For the results.
+    /// An empty record for the thread's results.
     pub(crate) record: Record,
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct Site {
     /// No further requests start.
     stopped: Cell<bool>,
     failover: Option<FailoverPlan>,
-    /// By line.
+    /// The server of each of the thread's connections.
     dials: Vec<Dial>,
     channels: RefCell<Vec<Rc<Channel>>>,
     clients: Vec<Client>,
@@ -92,9 +92,9 @@ enum Begun {
 /// A client, which has one open request at a time.
 #[derive(Clone)]
 pub(crate) struct Client {
-    /// Its number in the thread.
+    /// The client's number in its thread.
     pub(crate) nth: usize,
-    /// Its number in the run.
+    /// The client's number in the whole run.
     pub(crate) number: u64,
     pub(crate) channel: Rc<Channel>,
 }
@@ -212,7 +212,7 @@ impl Site {
         &self.dials[client.nth % self.dials.len()]
     }
 
-    /// This thread's part of `all`.
+    /// The numbers below `all` that belong to this thread.
     pub(crate) fn share(&self, all: u64) -> impl Iterator<Item = u64> + use<> {
         (self.thread as u64..all).step_by(self.threads)
     }
@@ -248,7 +248,7 @@ impl Site {
         Ok(())
     }
 
-    /// One attempt at a call. Leaves a member that is silent for too long, if the run may use others.
+    /// One attempt at a call. With `--survive-failover`, leaves a member that is silent for too long.
     async fn answer(&self, channel: &Channel, method: Method, request: &impl Message) -> Answer {
         let answer = channel.call(method.path(), framed(request), Keep::Message);
         let Some(failover) = &self.failover else { return answer.await };
@@ -323,7 +323,7 @@ impl Site {
         record.kind(kind).ended(self.arrivals.due_at(request), at);
     }
 
-    /// Records a successful step beside the requests.
+    /// Records a successful step other than the measured requests.
     pub(crate) fn ended(&self, kind: &'static str, begin: Instant, end: Instant) {
         self.record.borrow_mut().kind(kind).ended(begin, end);
     }

@@ -25,9 +25,9 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
-/// As in etcd's benchmark tool.
+/// Bytes of a key, as in etcd's benchmark tool.
 const KEY_SIZE: u32 = 16;
-/// A failed attempt means that another client's succeeded. So many in a row mean an error of the server.
+/// An attempt fails only if another client's succeeded. This many failures in a row indicate a fault of the server.
 const ATTEMPTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Args)]
@@ -94,9 +94,9 @@ pub(crate) struct Stm {
 /// The result of an attempt's reads.
 #[derive(Debug, Default)]
 struct ReadSet {
-    /// By key.
+    /// The mod revision of each key, in the order of the reads. 0 for a missing key.
     mod_revisions: Vec<i64>,
-    /// Of the first read.
+    /// The store's revision at the first read.
     revision: i64,
 }
 
@@ -120,7 +120,7 @@ impl Stm {
         let seed = mixed(self.seed, number);
         let mut chosen = BTreeSet::new();
         let choose = |nth| {
-            // One of so many neighbours is free. Drawing again could take long.
+            // If the drawn key is taken, use the next free one, which is within `wanted` steps. Drawing again could take long.
             let drawn = below(mixed(seed, nth), self.args.keys);
             let near = (0..wanted).map(|step| (drawn + step) % self.args.keys);
             let mut free = near.filter(|&number| chosen.insert(number));

@@ -54,7 +54,7 @@ impl TxnMixed {
         Ok(TxnMixed { args: args.clone(), seed, value: args.pairs.value(seed) })
     }
 
-    /// Whether request `number` is a range, which depends on nothing else.
+    /// Whether request `number` is a range. The result depends only on the seed, the number and `--rw-ratio`.
     fn is_range(&self, number: u64) -> bool {
         const PARTS: u64 = 1 << 32;
         let ranges = self.args.rw_ratio / (1.0 + self.args.rw_ratio) * PARTS as f64;

@@ -71,7 +71,7 @@ impl WatchArgs {
 pub(crate) struct Watch {
     args: WatchArgs,
     value: Bytes,
-    /// The watched keys, each with its number among the different ones.
+    /// The watched keys, each with its index among the distinct keys.
     keys: Vec<(Bytes, usize)>,
     writes: Arc<Writes>,
     memory: ServerMemory,

@@ -52,7 +52,7 @@ impl WatchGetArgs {
 pub(crate) struct WatchGet {
     args: WatchGetArgs,
     writes: Arc<Writes>,
-    /// Of the first event.
+    /// Revision of the first event, at which the watchers start.
     revision: AtomicI64,
 }
 

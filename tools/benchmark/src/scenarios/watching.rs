@@ -49,7 +49,7 @@ pub(crate) struct WatchingArgs {
 pub(super) enum Measure {
     /// The delay from the write's response.
     FromAcknowledgement,
-    /// The delay from the write's response, and from when the put was due, which its value has ([`value_due`]).
+    /// The delay from the write's response, and from the put's due time, which is stored in the value ([`value_due`]).
     FromPutToo,
     /// The time from a watcher's creation to its last event.
     CatchingUp,
@@ -130,13 +130,13 @@ struct Times(Vec<AtomicU64>);
 enum Acknowledged {
     NotYet,
     AtNs(u64),
-    /// The slot has been used again, as the event is too old.
+    /// The event is so old that a later revision has reused its slot.
     Forgotten,
 }
 
 impl Times {
     const SLOTS: u64 = 1 << 20;
-    /// 78 hours in nanoseconds.
+    /// Bits of a slot that hold the time. In nanoseconds they cover 78 hours.
     const TIME_BITS: u32 = 48;
 
     fn new() -> Times {
@@ -189,7 +189,7 @@ struct Watcher {
     target: usize,
     created: Instant,
     events: u64,
-    /// Of the last event.
+    /// Revision of the watcher's last event.
     revision: i64,
 }
 
@@ -361,7 +361,7 @@ impl Following {
         self.broken.get()
     }
 
-    /// Waits for the events of all writes while one arrives within `timeout`. Then checks their numbers.
+    /// Waits for the events of all writes, until none has arrived for `timeout`. Then checks each watcher's number of events.
     pub(super) async fn finish(self, site: &Site, writes: &Writes, timeout: Duration) {
         let (mut before, mut deadline) = (0, Instant::now() + timeout);
         while !self.broken.get() {

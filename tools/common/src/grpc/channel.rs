@@ -28,12 +28,12 @@ use super::login::Token;
 use super::status::{CallError, RETRIES_MAX};
 use super::transport::{Transport, TransportError};
 
-/// Receives in a row before other connections are served.
+/// Maximum number of reads in a row from one connection before other connections are served.
 const RECEIVES_PER_TURN: usize = 16;
 /// Pause after a failed attempt to connect to one of several servers.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The end of a call.
+/// The outcome of a call.
 #[derive(Debug)]
 pub struct Answer {
     /// Time of receipt.
@@ -51,7 +51,7 @@ pub struct Message {
 
 pub struct Channel {
     shared: Rc<Shared>,
-    /// Cancelled when dropped.
+    /// The task that drives the connection. Dropping the channel cancels it.
     _driver: runtime::Task<()>,
 }
 
@@ -65,7 +65,7 @@ struct Shared {
     places: Places,
     /// [`Channel::leave`] was called: the driver drops the connection and connects to the next server.
     leaving: Cell<bool>,
-    /// Calls that wait for room.
+    /// Calls that wait until the connection admits another stream.
     waiting: RefCell<VecDeque<Rc<Call>>>,
     /// Streams with data to send.
     sending: RefCell<Vec<Rc<Call>>>,
@@ -111,7 +111,7 @@ struct Call {
 struct CallState {
     /// The request. For a stream, the data to send next.
     request: Vec<u8>,
-    /// Its HTTP/2 stream, once started.
+    /// The id of the call's HTTP/2 stream, once the call has started.
     stream: Option<u32>,
     retries: u8,
     inbox: VecDeque<Message>,
@@ -190,7 +190,7 @@ impl Channel {
         (self.shared.bytes_sent.get(), self.shared.bytes_received.get())
     }
 
-    /// Calls path number `path` of the head. `request` begins with the head of a gRPC message.
+    /// Calls method number `path` of the `RequestHead`. `request` begins with the 5-byte prefix of a gRPC message.
     pub async fn call(&self, path: usize, request: Vec<u8>, keep: Keep) -> Answer {
         let call = self.shared.begin(path, request, keep, false);
         poll_fn(|cx| {
@@ -203,13 +203,13 @@ impl Channel {
         .await
     }
 
-    /// Calls path number `path` of the head, whose response is a stream.
+    /// Calls method number `path` of the `RequestHead`, whose response is a stream.
     pub fn stream(&self, path: usize, request: Vec<u8>) -> Stream {
         let call = self.shared.begin(path, request, Keep::Each, false);
         Stream { shared: self.shared.clone(), call }
     }
 
-    /// Opens a stream of path number `path` of the head.
+    /// Opens a bidirectional stream of method number `path` of the `RequestHead`.
     pub fn open(&self, path: usize) -> Stream {
         let call = self.shared.begin(path, Vec::new(), Keep::Each, true);
         Stream { shared: self.shared.clone(), call }
@@ -217,7 +217,7 @@ impl Channel {
 }
 
 impl Stream {
-    /// Sends a message, which begins with the head of a gRPC message. Does nothing if the stream has ended:
+    /// Sends a message, which begins with gRPC's 5-byte prefix. Does nothing if the stream has ended:
     /// [`next`](Self::next) returns the reason.
     pub fn send(&self, message: &[u8]) {
         let mut state = self.call.state.borrow_mut();

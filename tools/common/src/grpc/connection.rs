@@ -64,9 +64,9 @@ pub struct Arrived {
 /// Data of a stream that the peer's windows do not admit yet.
 struct Upload {
     stream: u32,
-    /// Messages with their heads.
+    /// Messages with their gRPC prefixes.
     bytes: Vec<u8>,
-    /// Bytes of these that were sent.
+    /// How many of `bytes` were sent.
     sent: usize,
     /// The peer's window of the stream, relative to its initial size.
     credit: i64,
@@ -83,7 +83,7 @@ struct Peer {
     frame_bytes_max: usize,
 }
 
-/// Stream ids are odd and ascending. A multiplication spreads them well and costs a nanosecond.
+/// Hashes stream ids, which are odd and ascending. A multiplication spreads them well and costs a nanosecond.
 #[derive(Default)]
 struct StreamIdHasher(u64);
 
@@ -213,7 +213,7 @@ impl<T> Connection<T> {
         self.streams.into_values().map(|incoming| incoming.context)
     }
 
-    /// Starts a call of the head's first path. `message` begins with the head of a gRPC message. There must be
+    /// Starts a call of the first path of the `RequestHead`. `message` begins with gRPC's 5-byte prefix. There must be
     /// [room](Self::room).
     pub fn start(&mut self, message: &[u8], keep: Keep, context: T) {
         self.start_at(0, message, keep, context);
@@ -246,8 +246,7 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Sends a message on an open stream. It begins with the head of a gRPC message. Does nothing if the stream has
-    /// ended.
+    /// Sends a message, which begins with gRPC's 5-byte prefix, on an open stream. Does nothing if the stream has ended.
     pub fn send(&mut self, stream: u32, message: &[u8]) {
         if let Some(upload) = self.open_ended.get_mut(&stream) {
             upload.bytes.extend_from_slice(message);

@@ -13,7 +13,7 @@ use super::request_head::RequestHead;
 use super::transport::{Address, Transport, TransportError};
 use crate::tls::Encryption;
 
-/// Pauses between attempts to connect again. They double from the first to the last.
+/// Pauses between attempts to reconnect double from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Timeout of an attempt at one of several servers. A stopped process accepts connections and never responds.
@@ -34,7 +34,7 @@ pub struct Dial {
 }
 
 impl Dial {
-    /// Without TLS and without a user.
+    /// A dial without TLS and without a login.
     #[cfg(test)]
     pub fn plain(address: Address, head: RequestHead, timeout: Duration) -> Dial {
         Dial { address, name: None, head, timeout, encryption: None, login: None }
@@ -85,7 +85,7 @@ impl Dial {
         Err(error)
     }
 
-    /// The current addresses of the name, without the one in use.
+    /// The addresses to which `name` resolves now, other than `address`.
     async fn other_addresses(&self) -> Vec<Address> {
         let name = self.name.clone().filter(|name| name.parse::<SocketAddr>().is_err());
         let Some(name) = name else { return Vec::new() };

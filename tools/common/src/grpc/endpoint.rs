@@ -44,7 +44,7 @@ pub enum EndpointError {
 impl FromStr for Endpoint {
     type Err = EndpointError;
 
-    /// Without flags about TLS: only endpoints that require TLS use it.
+    /// Parses an endpoint without any TLS flags: it uses TLS only if its scheme requires it.
     fn from_str(text: &str) -> Result<Endpoint, EndpointError> {
         Endpoint::new(text, &ClientTls::none(HTTP_2))
     }
@@ -65,7 +65,7 @@ impl Endpoint {
         Ok(Endpoint { authority, server: target.server, encryption, login: None })
     }
 
-    /// The same endpoint, with the token of a login.
+    /// Returns this endpoint with a login, whose token is sent with each request.
     pub fn with_login(self, login: Option<Arc<Login>>) -> Endpoint {
         Endpoint { login, ..self }
     }

@@ -22,7 +22,7 @@ pub struct RequestHead {
 
 /// `:method: POST` and `:scheme: http`, both in the static table.
 const POST_HTTP: [u8; 2] = [0x83, 0x86];
-/// Empties the dynamic table. At the start of a block.
+/// HPACK's table size update to 0, which empties the dynamic table. It must be at the start of a header block.
 pub(super) const TABLE_RESIZE_TO_0: u8 = 0x20;
 
 const AUTHORITY_BYTES_MAX: usize = 1024;
@@ -97,7 +97,7 @@ pub struct HeadEncoder {
     once: Vec<u8>,
 }
 
-/// The peer's table.
+/// How the peer's HPACK dynamic table is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Table {
     Usual,
@@ -214,7 +214,7 @@ impl HeadEncoder {
     }
 }
 
-/// Appends a reference to field number `nth` of `entered`.
+/// Appends an HPACK index of the `nth` field that was added to the dynamic table, which has `entered` fields.
 fn put_reference(block: &mut Vec<u8>, entered: usize, nth: usize) {
     put_integer(block, 0x80, 7, STATIC_ENTRIES + entered - nth);
 }

@@ -5,7 +5,7 @@ use super::window::StreamWindow;
 
 /// The largest first allocation for a message.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
-/// Head of a gRPC message: compressed flag and length.
+/// Size of the prefix (here: head) of a gRPC message: the compressed flag and the length.
 pub const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// Which part of a response to keep.
@@ -79,7 +79,7 @@ impl Body {
             self.received += message.len() as u64;
             if self.keep != Keep::Nothing {
                 if self.message.is_empty() {
-                    // The length is the server's claim, so only some of it is believed.
+                    // The server may declare a false length, so the first allocation is limited.
                     self.message.reserve_exact(missing.min(RESERVED_BYTES_MAX));
                 }
                 self.message.extend_from_slice(message);

@@ -30,8 +30,8 @@ pub enum CallError {
     Interim,
 }
 
-/// How often a call is sent again that no server has processed, or whose token was refused. Users may change several
-/// times before a new token is used.
+/// Maximum number of retries of a call that no server has processed, or whose token was refused. The cluster's users may
+/// change several times before a new token is used.
 pub const RETRIES_MAX: u8 = 10;
 
 impl CallError {

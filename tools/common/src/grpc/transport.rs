@@ -49,7 +49,7 @@ pub struct Transport {
     sent: usize,
     /// Received bytes of an incomplete frame.
     partial: Vec<u8>,
-    /// Totals, without the bytes that TLS adds.
+    /// Total bytes sent, without those that TLS adds.
     pub bytes_sent: u64,
     pub bytes_received: u64,
 }
@@ -109,7 +109,7 @@ impl Transport {
                 return Poll::Ready(Err(TransportError::Closed));
             }
             self.bytes_received += received as u64;
-            // The beginning of the buffer is kept free for this.
+            // The read left the beginning of the buffer free for the incomplete frame of the previous read.
             buffer[..begin].copy_from_slice(&self.partial);
             self.partial.clear();
             let filled = begin + received;
@@ -146,7 +146,7 @@ async fn connect(address: &Address, timeout: Duration) -> io::Result<TcpStream> 
     }
 }
 
-/// The text of an error. An error of TLS has its remedy.
+/// The text of an error, with advice on how to fix it if it is a TLS error.
 fn explained(error: &io::Error) -> String {
     tls::explain(error).unwrap_or_else(|| error.to_string())
 }

@@ -98,7 +98,7 @@ async fn converse<Q: Message, R: Message + Default>(
     Ok(R::decode(&*response.message)?)
 }
 
-/// A message after its gRPC head.
+/// Encodes a message after gRPC's 5-byte prefix.
 pub fn framed(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
     let mut frame = Vec::with_capacity(MESSAGE_HEAD_BYTES + length);

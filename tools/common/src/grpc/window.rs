@@ -31,12 +31,12 @@ pub(super) struct Windows {
     used: u32,
     /// When the current ping was sent.
     pinged: Option<Instant>,
-    /// Bytes received since then.
+    /// Bytes received since the current ping was sent.
     sample: u32,
     samples: u64,
-    /// Seconds.
+    /// Average round-trip time, in seconds.
     round_trip: f64,
-    /// Bytes a second.
+    /// Highest bandwidth measured so far, in bytes per second.
     bandwidth_max: f64,
 }
 
@@ -67,7 +67,7 @@ impl Windows {
             Head { length: PING.len(), kind: kind::PING, flags: 0, stream: 0 }.put(output);
             output.extend_from_slice(&PING);
         }
-        // No ping resets it once the windows have their largest size.
+        // Saturates, because no ping resets the sample once the windows have their largest size.
         self.sample = self.sample.saturating_add(bytes);
     }
 

@@ -99,7 +99,7 @@ impl Client {
         self.send_for(request, false)
     }
 
-    /// Sends a request. One that waits for a change has no timeout.
+    /// Sends a request. `waits`: the request waits for a change, and so has no timeout.
     pub(crate) fn send_for(&self, request: &HttpRequest, waits: bool) -> Result<Answer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {
@@ -194,7 +194,7 @@ pub(crate) fn expect(answer: &Answer, statuses: &[u16]) -> Result<(), Failure> {
     if statuses.contains(&answer.status) { Ok(()) } else { Err(refusal(answer)) }
 }
 
-/// The server's error that is not about keys.
+/// The failure for an error response that is not in the error format of the keys API.
 pub(crate) fn refusal(answer: &Answer) -> Failure {
     let message = serde_json::from_slice::<Value>(&answer.body)
         .ok()

@@ -89,7 +89,7 @@ impl Global {
         }
     }
 
-    /// From the flags, the newest name first, each before its variable.
+    /// The first that is set of `--endpoints`, `--endpoint` and `--peers`, each before its variable. Otherwise the default.
     fn given_endpoints(&self) -> Vec<String> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let given = [

@@ -14,7 +14,7 @@ pub(crate) struct Response {
     pub node: Node,
     #[serde(rename = "prevNode")]
     pub previous: Option<Node>,
-    /// From the response's headers.
+    /// The store's index, from the response's headers.
     #[serde(skip)]
     pub index: u64,
 }

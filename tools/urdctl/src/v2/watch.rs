@@ -53,7 +53,7 @@ struct Watcher {
     client: Client,
     path: String,
     recursive: bool,
-    /// The index to wait for. `None`: the next change.
+    /// The index to wait for. 0: the next change.
     index: u64,
 }
 

@@ -37,7 +37,7 @@ use crate::go;
 
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
-/// gRPC servers end connections with more frequent pings.
+/// Shortest interval of keepalive pings. gRPC servers end connections that ping more often.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// A connection, with its endpoint as the user wrote it.
@@ -248,7 +248,7 @@ impl CommandPolicy {
         let channel = connector.endpoint(self.timing)?.connect_with_connector(connector).await;
         let channel = channel.map_err(|error| first_cause(&error))?;
         let link = Link::new(endpoint.to_owned(), channel, self.answer_bytes_max);
-        // Any response will do, also an error.
+        // Of several endpoints, accept only one that responds to a status request. An error from the server counts as a response.
         if self.endpoints.len() > 1
             && let Err(status) = link.status().await
             && is_broken(&status)

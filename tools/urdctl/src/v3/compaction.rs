@@ -26,7 +26,7 @@ pub(crate) async fn run(global: &Global, args: CompactionArgs) -> Result<(), Fai
         return Err(Failure::bad_arguments("compaction command needs 1 argument"));
     };
     let revision = go::parse_i64(revision, 10).map_err(Failure::error)?;
-    // Reports an unknown output format.
+    // Called only to fail for an unknown output format.
     global.printer()?;
     let request = pb::CompactionRequest { revision, physical: args.physical };
     Client::new(global)?.call(&COMPACT, &request).await?;

@@ -64,7 +64,7 @@ pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Result<Vec<Stri
 }
 
 async fn health(global: &Global, client: Client, endpoints: Vec<String>) -> Result<(), Failure> {
-    // All at the same time, as an endpoint may take its whole timeout.
+    // Check all endpoints at the same time, as each may take its whole timeout.
     let mut asked = Vec::new();
     for endpoint in endpoints {
         let client = client.only(&endpoint)?;
@@ -88,7 +88,7 @@ async fn ask_health(client: &Client, endpoint: String) -> Health {
     let took = go::GoDuration(begin.elapsed()).to_string();
     let denied = "etcdserver: permission denied";
     let error = match read {
-        // A refused read has a response of a majority too.
+        // "Permission denied" counts as healthy: a majority has responded to such a read too.
         Err(failure) if failure.text() != Some(denied) => Some(failure.to_string()),
         _ => alarms(client).await,
     };

@@ -113,8 +113,8 @@ impl Load {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate)
     }
 
-    /// When the put after those until `next` is due. Like etcdctl, a load makes up for at most one late put for each
-    /// client, so that a server that stalls has a lower throughput.
+    /// When the next put is due: at `next`, unless the load lags. Like etcdctl, a load makes up for at most one late put for
+    /// each client, so that a server that stalls has a lower throughput.
     fn due(&self, next: Duration, now: Duration) -> Duration {
         let late_max = self.interval().saturating_mul(self.clients.try_into().unwrap_or(u32::MAX));
         next.max(now.saturating_sub(late_max))
@@ -156,7 +156,7 @@ impl Outcome {
     }
 }
 
-/// For the deletion, compaction and defragmentation after a check.
+/// Timeout of the deletion, compaction and defragmentation after a check.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The next step after a check.
@@ -170,7 +170,7 @@ pub(crate) struct After {
     pub auto_defrag: bool,
 }
 
-/// The index of a load of `--load`.
+/// The index of a `--load` size, from 0 for small to 3 for xLarge.
 pub(crate) fn size_of(name: &str) -> Result<usize, Failure> {
     match name {
         "s" | "small" => Ok(0),

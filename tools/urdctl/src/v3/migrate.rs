@@ -10,9 +10,9 @@ use super::global::Global;
 use super::methods::{MIGRATION_ABORT, MIGRATION_FINISH, MIGRATION_RELEASE, MIGRATION_STATUS};
 use crate::failure::Failure;
 
-/// The checks hash the data of both clusters.
+/// Timeout of `migrate finish`, whose checks hash the data of both clusters.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
-/// Ids of leases that are printed in a line.
+/// Maximum number of lease ids that are printed in a line.
 const LEASES_SHOWN: usize = 10;
 const NEXT_STEPS: &str =
     "Move all clients to this cluster, stop etcd, then run `urdctl migrate release`";

@@ -11,7 +11,7 @@ use urd_base::command_line::{commands_first, is_called, takes_next_word};
 
 use crate::failure::Failure;
 
-/// The flags of these commands that have a value.
+/// The flags with a value of the commands that are passed on to `urdutl`.
 const FLAGS: [&str; 7] = [
     "data-dir",
     "wal-dir",
@@ -22,7 +22,7 @@ const FLAGS: [&str; 7] = [
     "bump-revision",
 ];
 
-/// Replaces this process by `urdutl` if `line` has such a command. `program` is the command line of `urdctl`.
+/// Replaces this process by `urdutl` if `line` has a command that works on files. `program` is `urdctl`'s clap command.
 pub(crate) fn pass_on(program: &Command, line: &[OsString]) -> Result<(), Failure> {
     let Some(arguments) = arguments(program, line) else { return Ok(()) };
     let own = std::env::current_exe().unwrap_or_default();
@@ -30,7 +30,7 @@ pub(crate) fn pass_on(program: &Command, line: &[OsString]) -> Result<(), Failur
     let tool = beside.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
     let name = if is_called("etcdctl") { "etcdutl" } else { "urdutl" };
     let mut command = process::Command::new(&tool);
-    // A flag on the line counts instead, since it comes later.
+    // A `--write-out` on the command line overrides the variable, since it comes later in the arguments.
     let format = std::env::var("ETCDCTL_WRITE_OUT").ok().filter(|format| !format.is_empty());
     command.arg0(name).args(format.map(|format| format!("--write-out={format}")));
     let error = command.args(arguments).exec();

@@ -82,7 +82,7 @@ pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAlive
 async fn try_to_renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResponse, Broken> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    // The channel has room for one.
+    // Cannot fail: the channel is new and holds one request.
     sender.try_send(pb::LeaseKeepAliveRequest { id }).ok();
     let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
     let failed = |status| Broken::Status(client.endpoint(), status);

@@ -70,7 +70,7 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     if version.is_empty() { Ok(()) } else { print(format!("Server version {version}\n")) }
 }
 
-/// Returns the version that the server reports.
+/// Downloads a snapshot to `part` and renames it to `path`. Returns the version that the server reports.
 async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = Writer::create(part)?;
     let mut stream =

@@ -97,7 +97,7 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
         }
         UserCommand::Passwd { words, interactive } => {
             let name = name_of(&words, "passwd")?;
-            // Reports an unknown output format before it asks.
+            // Fail for an unknown output format before asking for the password.
             global.printer()?;
             let password =
                 if interactive { prompt::new_password(&name)? } else { prompt::from_stdin()? };

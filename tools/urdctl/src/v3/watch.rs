@@ -73,7 +73,7 @@ struct Line {
     flags: Flags,
 }
 
-/// The watch in the environment.
+/// The values of `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
 struct FromEnvironment {
     key: Option<OsString>,
     end: Option<OsString>,
@@ -92,7 +92,7 @@ impl FromEnvironment {
         }
     }
 
-    /// `words`, or those of the environment.
+    /// The key and range end from the environment, or else `words`. Fails if both are given.
     fn or(&self, words: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         match &self.key {
             None => Ok(words),

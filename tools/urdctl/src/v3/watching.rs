@@ -14,9 +14,9 @@ use super::client::{Broken, Client};
 use super::methods::WATCH;
 use crate::failure::Failure;
 
-/// Pause between two attempts to continue.
+/// Pause between two attempts to resume a watch.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The request to create the watch, and some for its progress.
+/// Capacity of a watch's request queue, which holds the create request and progress requests.
 const REQUESTS_QUEUED_MAX: usize = 16;
 
 /// One watch.

@@ -119,7 +119,7 @@ impl Contents {
         Ok(())
     }
 
-    /// The first difference.
+    /// Compares the cache with the result of a list. Fails with the first difference.
     fn compare(&self, listed: &Entries) -> Result<(), String> {
         let keys = self.entries.keys().chain(listed.keys());
         let differs = |key: &&Bytes| self.entries.get(*key) != listed.get(*key);
@@ -220,7 +220,7 @@ impl Cache {
         }
     }
 
-    /// The next message. Leaves a member that does not even report progress, if the run may.
+    /// The next message. With `--survive-failover`, leaves a member that does not even answer progress requests.
     async fn next(&self, stream: &Stream) -> Result<Message, Ended> {
         let next = async {
             match stream.next().await {

@@ -62,7 +62,7 @@ impl Random {
         format!("10.{}.{}.{}", self.below(256), self.below(256), self.below(256))
     }
 
-    /// The value of a variable, as people set them.
+    /// A realistic value of an environment variable.
     fn setting(&mut self) -> String {
         match self.below(6) {
             0 => format!(
@@ -107,7 +107,7 @@ impl Container {
         Container { name, image, port: 8000 + random.below(2000), settings, mounts }
     }
 
-    /// The fields that their owner has set, as in `fieldsV1`.
+    /// The container's managed fields, in the form of `fieldsV1`.
     fn fields(&self) -> Value {
         let probe = json!({
             ".": {}, "f:failureThreshold": {},
@@ -132,7 +132,7 @@ impl Container {
     }
 }
 
-/// The fields of a list whose elements are known by one of their fields.
+/// The `fieldsV1` of a list whose elements are identified by the field `key`.
 fn listed<'a>(key: &str, names: impl Iterator<Item = &'a String>, fields: &Value) -> Value {
     let element = |name| (format!("k:{{\"{key}\":\"{name}\"}}"), fields.clone());
     let list = [(".".to_owned(), json!({}))].into_iter().chain(names.map(element));

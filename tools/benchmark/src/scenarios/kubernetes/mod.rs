@@ -61,7 +61,7 @@ enum Change {
     Delete,
 }
 
-/// The part of one thread.
+/// One thread's part of the Kubernetes scenario.
 struct Part {
     plan: Arc<Kubernetes>,
     site: Rc<Site>,
@@ -132,7 +132,7 @@ impl Part {
                     self.plan.newest.fetch_max(made, Ordering::SeqCst);
                     return Ok(at);
                 }
-                // No other client deletes this object. So an earlier attempt did, whose response was lost.
+                // No other client deletes this object, so an earlier attempt deleted it and its response was lost.
                 (Err(0), at) if change == Change::Delete => return Ok(at),
                 (Err(found), _) => {
                     self.site.count("conflicts", 1);

@@ -9,7 +9,7 @@ pub(super) struct Object {
     pub(super) revision: i64,
 }
 
-/// The objects of a thread: every so many numbers, one.
+/// The objects of one thread. Their numbers are `step` apart.
 pub(super) struct Objects {
     present: Vec<Object>,
     /// Deleted objects, to be created again.
@@ -24,7 +24,7 @@ impl Objects {
         Objects { present: Vec::new(), absent: Vec::new(), next: first, step }
     }
 
-    /// `wanted`, or a creation if it needs an object and all are taken.
+    /// Returns `wanted`, or a creation if `wanted` needs an existing object and all are taken.
     pub(super) fn possible(&self, wanted: Operation) -> Operation {
         let needs_one = matches!(wanted, Operation::Update | Operation::Delete | Operation::Get);
         if needs_one && self.present.is_empty() { Operation::Create } else { wanted }
@@ -50,7 +50,7 @@ impl Objects {
         self.present.swap_remove(nth as usize)
     }
 
-    /// The number of an existing object, which stays. There must be one.
+    /// The number of an existing object, without taking it. There must be one.
     pub(super) fn present(&self, random: u64) -> u64 {
         self.present[(random % self.present.len() as u64) as usize].number
     }

@@ -156,7 +156,7 @@ impl Kubernetes {
         ]
     }
 
-    /// The operation of request `number`, which depends on nothing else.
+    /// The operation of request `number`. It does not depend on timing or threads.
     pub(super) fn operation(&self, number: u64) -> Operation {
         let weights = self.weights();
         let all = weights.iter().map(|(weight, _)| u64::from(*weight)).sum();

@@ -16,7 +16,7 @@ pub(super) struct Values {
     seed: u64,
     /// The size of every value, if it is fixed.
     bytes: Option<u32>,
-    /// In the order of their sizes, which are distributed as those of the objects.
+    /// Manifests sorted by size. Their sizes are distributed like those of the objects.
     manifests: Vec<Vec<u8>>,
 }
 
@@ -59,7 +59,7 @@ impl Values {
     }
 }
 
-/// The logarithms of sizes are evenly distributed.
+/// Maps `drawn`, from 0 to 1, to a size in bytes with a log-uniform distribution.
 fn size(drawn: f64) -> usize {
     (BYTES_MIN * (BYTES_MAX / BYTES_MIN).powf(drawn)) as usize
 }

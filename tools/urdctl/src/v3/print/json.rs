@@ -73,7 +73,7 @@ fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64.encode(bytes))
 }
 
-/// The members of a header, for an object with further members.
+/// A header's JSON fields without braces and with a comma at the end, to begin an object that has further fields.
 fn flattened(header: &Header) -> String {
     let Some(header) = header else { return String::new() };
     let members = of_type("etcdserverpb.ResponseHeader", header);
@@ -125,7 +125,7 @@ fn event(event: &Event) -> String {
     of_type("mvccpb.Event", event)
 }
 
-/// With hexadecimal ids, which only members have.
+/// The JSON of a membership response, with ids in hexadecimal. Only these responses have that form.
 pub(super) fn hex_members(
     header: &Header,
     member: Option<&pb::Member>,
@@ -187,7 +187,7 @@ pub(super) fn hashes(endpoints: &[EndpointHash]) -> String {
     nothing_is_null(endpoints.iter().map(one))
 }
 
-/// An empty list in Go is `null`.
+/// A JSON list on one line, or `null` if it is empty, as Go prints a nil slice.
 fn nothing_is_null(values: impl ExactSizeIterator<Item = String>) -> String {
     if values.len() == 0 { "null\n".to_owned() } else { list(values) + "\n" }
 }

@@ -127,8 +127,7 @@ impl Printer {
         }
     }
 
-    /// Prints the response to a change of the membership. `simple` is its line for that format, `member` the new
-    /// member.
+    /// Prints the response to a change of the membership. `simple` is the line for simple output, `member` the new member.
     pub(crate) fn membership(
         &self,
         simple: String,
@@ -176,7 +175,7 @@ impl Printer {
         }
     }
 
-    /// Prints a response of which `fields` has only the header.
+    /// Prints a response for which `--write-out=fields` shows only the header.
     pub(crate) fn with_header(&self, simple: String, response: &impl Named) -> Result<(), Failure> {
         self.show(response, Some(simple), Some(fields::header(*self, &response.header())))
     }
@@ -197,7 +196,7 @@ impl Printer {
         self.show(response, Some(simple), Some(fields::roles(*self, response)))
     }
 
-    /// Prints any message. Refuses a format without text.
+    /// Prints any message. Refuses `table`, and `simple` or `fields` if its text is `None`.
     pub(crate) fn show<M: Named>(
         &self,
         response: &M,

@@ -109,7 +109,7 @@ pub(super) fn alarms(answer: &pb::AlarmResponse) -> String {
     answer.alarms.iter().map(line).collect()
 }
 
-/// Unhealthy endpoints are printed on standard error.
+/// Returns the lines of healthy endpoints. Prints those of unhealthy ones on standard error.
 pub(super) fn health(endpoints: &[Health]) -> String {
     let mut out = String::new();
     for health in endpoints {

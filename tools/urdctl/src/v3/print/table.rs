@@ -5,7 +5,6 @@ use urd_proto::etcdserverpb as pb;
 use super::endpoints::{EndpointHash, EndpointStatus, Health};
 use crate::go;
 
-/// Columns and rows.
 #[derive(Debug)]
 pub(crate) struct Table {
     heads: &'static [&'static str],

@@ -26,7 +26,7 @@ use crate::output::print;
 /// Bounds of a transaction, within a server's default limits.
 const CHANGES_MAX: usize = 128;
 const BYTES_MAX: usize = 1 << 20;
-/// Ends of the errors that a smaller transaction may avoid. The server has changed nothing then.
+/// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server has changed nothing.
 const REFUSALS: [&str; 3] =
     ["too many operations in txn request", "request is too large", "requested lease not found"];
 

@@ -15,7 +15,7 @@ use crate::v3::client::Client;
 use crate::v3::kv::Span;
 use crate::v3::methods::{LEASE_TIME_TO_LIVE, RANGE};
 
-/// So many values of the default maximum size fit into a response.
+/// Keys per page. This many values of the default maximum size fit into a response.
 const PAGE_KEYS: i64 = 1000;
 
 #[derive(Default)]

@@ -11,7 +11,7 @@ pub(super) struct Checker {
     hash: Context,
     /// The last bytes, which may be the hash.
     last: Vec<u8>,
-    /// Length so far.
+    /// Length of the snapshot so far.
     bytes: u64,
 }
 

@@ -83,7 +83,7 @@ fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Re
     checker.finish()
 }
 
-/// Syncs the written data at each message.
+/// Syncs the file's data each time `due` receives a message.
 fn sync(file: &File, due: &Receiver<()>) -> io::Result<()> {
     due.iter().try_for_each(|()| file.sync_data())
 }
