@@ -19,11 +19,11 @@ use crate::rpc::call::Call;
 use crate::rpc::method::Method;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// Samples of a shard in a [`PERIOD`]. With more, the interval between them is doubled.
+/// After each multiple of this many samples in a [`PERIOD`], a shard doubles the interval between its samples.
 const SAMPLES_MAX: u32 = 2048;
-/// Names in a table.
+/// The most prefixes, or clients, that one table of counts holds.
 const NAMES_MAX: usize = 64;
-/// Names in the answer.
+/// The most prefixes, and the most clients, that are reported as the busiest.
 const SHOWN: usize = 8;
 /// Longer prefixes are cut.
 const PREFIX_BYTES_MAX: usize = 256;
@@ -131,7 +131,7 @@ struct Open {
 }
 
 impl Sampler {
-    /// Counts a call, if it is its turn.
+    /// Counts a call, and samples it if the interval since the last sample is over.
     pub fn count_call(&self, call: &Call) {
         match self.left.get() {
             0 => self.sample(call, Instant::now()),

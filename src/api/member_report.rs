@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use prost::Message;
 use urd_base::ids::MemberId;
 
-/// A protobuf message, so that later versions can add fields. Zero also means that an earlier version does not report it.
+/// A member's state for the others. Protobuf, so later versions can add fields. Zero may mean that the version lacks the field.
 #[derive(Clone, PartialEq, Message)]
 pub struct MemberReport {
     /// Newest committed entry that the member knows.
@@ -17,7 +17,7 @@ pub struct MemberReport {
     /// Newest entry that the member has applied.
     #[prost(uint64, tag = "2")]
     pub applied: u64,
-    /// The revision after that entry.
+    /// The store's revision after the entry `applied`.
     #[prost(int64, tag = "20")]
     pub revision: i64,
     #[prost(uint64, tag = "3")]
@@ -28,7 +28,7 @@ pub struct MemberReport {
     /// Bytes of the file with the data.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
-    /// Used bytes of that file.
+    /// Used bytes of the file with the data.
     #[prost(uint64, tag = "6")]
     pub bytes_in_use: u64,
     /// `--quota-backend-bytes`; negative: no quota.
@@ -99,7 +99,7 @@ pub struct MemberReports {
 }
 
 impl MemberReports {
-    /// Returns the reports that are known, and has newer ones requested. There are none at first.
+    /// Returns the known reports, and requests newer ones. There are none at first.
     pub fn get(&self) -> Arc<Vec<Reported>> {
         self.is_wanted.store(true, Relaxed);
         self.known.load_full()

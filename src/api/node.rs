@@ -106,10 +106,10 @@ pub trait Log: Tasks {
     fn read(&self, read: Read);
 }
 
-/// The outcome of a change of v2's keys. An error of the v2 API is an outcome, too.
+/// The outcome of a change of v2's keys. Errors of the v2 API are in the `Ok` value.
 pub type V2Response = Result<v2::Outcome, Error>;
 
-/// The leader.
+/// Requests that need the leader, and what this member knows about the leader.
 pub trait Leader: Log {
     /// Sends a request about a lease to the leader.
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse>;
@@ -151,7 +151,7 @@ pub trait Upkeep: Tasks {
     /// The hash that a revision had when it was compacted. Only the last compactions are known.
     fn compaction_hash(&self, revision: i64) -> Option<HashKv>;
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
-    /// Counts a range.
+    /// Counts a range request in the metrics.
     fn count_range(&self);
     /// Counts the duration of a read.
     fn measure(&self, read: Measured, took: Duration);
@@ -200,7 +200,7 @@ pub async fn linearizable<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
 }
 
-/// Waits for `event`, and returns `value`. It gives a timeout or a stop the type of the work that it races with.
+/// Waits for `event`, and returns `value`. With it, a timeout or a stop has the same output type as the work that it races with.
 pub async fn after<T>(event: impl Future<Output = ()>, value: T) -> T {
     event.await;
     value

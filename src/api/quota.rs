@@ -46,7 +46,7 @@ pub fn txn_cost(request: &TxnRequest) -> u64 {
     cost(&request.success).max(cost(&request.failure))
 }
 
-/// 0 for requests that are always allowed.
+/// A command's cost in bytes against the quota. 0 for commands that are always allowed.
 pub fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(request) | Command::CompressedPut(request) => put_cost(request),
@@ -68,7 +68,7 @@ pub fn exceeds(quota_bytes: i64, bytes_in_use: u64, cost: u64) -> bool {
     cost > 0 && bytes_in_use + cost >= quota
 }
 
-/// The request that raises the alarm. `None` if it is raised.
+/// The request that raises the NOSPACE alarm for `member`. `None` if that alarm is already raised.
 pub fn alarm_to_raise(view: &View, member: MemberId) -> Option<AlarmRequest> {
     let (alarm, action) = (AlarmType::Nospace, AlarmAction::Activate.into());
     let is_raised = view.alarms(alarm).iter().any(|raised| raised.member_id == member.0);
@@ -79,7 +79,7 @@ pub fn is_exceeded<N: State>(node: &Rc<N>, cost: u64) -> bool {
     exceeds(node.state().limits.quota_bytes, node.bytes_in_use(), cost)
 }
 
-/// Rejects a request that exceeds the quota, after the alarm is raised or has failed to be.
+/// Rejects a request that exceeds the quota, after an attempt to raise the NOSPACE alarm.
 pub fn refuse<N: Log>(node: &Rc<N>, reply: Box<dyn Respond>) {
     let Some(raise) = alarm_to_raise(&node.published().view, node.state().identity.member) else {
         return reply.fail(Unavailable::NoSpace.into());

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 /// Time between two samples.
 pub const INTERVAL: Duration = Duration::from_secs(10);
-/// An hour.
+/// Samples that are kept: those of one hour.
 const SAMPLES_MAX: usize = 360;
 
-/// The load since the sample before.
+/// The load in the interval since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
     /// End of the interval, in milliseconds of Unix time.

@@ -1,4 +1,4 @@
-//! What a member knows about the soundness of its files.
+//! What a member knows about its scrubs and about damage in its files.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 pub struct ScrubState {
     /// The first damage that this process has found.
     pub damage: Option<String>,
-    /// The damage is in a file that follows from others.
+    /// The damage is in an index file, whose content is derived from other files.
     pub is_index_damaged: bool,
     /// The numbers of the newest scrubs that were requested, have begun and have ended.
     requested: u64,
@@ -25,7 +25,7 @@ impl ScrubState {
     }
 }
 
-/// All shards share it.
+/// The state of scrubs, which all shards share.
 #[derive(Debug, Default)]
 pub struct Scrubs(Mutex<ScrubState>);
 

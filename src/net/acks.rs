@@ -3,20 +3,20 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// An acknowledgement waits for so long, and at most twice as long.
+/// How long the acknowledgement of a ping is held back. It may take up to twice as long.
 pub(super) const HOLD: Duration = Duration::from_millis(1);
 
-/// A connection's acknowledgements.
+/// The acknowledgements of pings that a connection holds back.
 #[derive(Default)]
 pub(super) struct Acks {
-    /// Since when the oldest one waits.
+    /// The time since which the oldest acknowledgement is held back.
     pub(super) since: Cell<Option<Instant>>,
     /// The connection is in [`HeldAcks`](super::held_acks::HeldAcks).
     pub(super) is_listed: Cell<bool>,
 }
 
 impl Acks {
-    /// The connection has sent all its frames.
+    /// Records that the connection has sent all its frames, so that no acknowledgement is held back.
     pub(super) fn sent(&self) {
         self.since.set(None);
     }

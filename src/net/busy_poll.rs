@@ -1,4 +1,4 @@
-//! Waiting with the whole thread for the next request of a lone client.
+//! Busy polling for the next request of a shard's only active client.
 //!
 //! A client that makes one request after the other sends the next one some tens of microseconds after a response. The
 //! executor takes as long to fall asleep and to wake up. So the thread looks at the socket itself for a short while.
@@ -9,13 +9,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-/// How long the thread waits.
+/// How long the thread busy-polls for the next request.
 pub(super) const BUSY_POLL: Duration = Duration::from_micros(100);
-/// A connection is alone if the shard's last polls were all its own.
+/// A connection is alone on its shard after this many polls in a row without a poll of another connection.
 const POLLS_ALONE: u32 = 16;
-/// After so many requests in a row, the executor looks for other packets and expired timers.
+/// After this many busy-polled requests in a row, the executor gets to look for other packets and expired timers.
 const REQUESTS_IN_A_ROW: u32 = 4;
-/// The most responses in a row after which the thread does not wait, because the client was slow.
+/// The most responses in a row after which busy polling is skipped, because the client was slow.
 const PAUSE_MAX: u32 = 1023;
 
 /// The connection that a shard has polled last, and how often in a row.
@@ -32,19 +32,19 @@ impl LastPolled {
     }
 }
 
-/// Decides for one connection whether it is worth to wait.
+/// Decides for one connection whether busy polling is worthwhile.
 #[derive(Default)]
 pub(super) struct BusyPoll {
     /// Requests that came in time, one after the other.
     in_a_row: u32,
-    /// Number of further responses after which the thread does not wait.
+    /// Number of further responses after which busy polling is skipped.
     pause: u32,
-    /// The last pause.
+    /// The initial value of the last `pause`. It roughly doubles each time the client is slow.
     paused: u32,
 }
 
 impl BusyPoll {
-    /// Whether to wait after this response.
+    /// Whether to busy-poll after this response.
     pub(super) fn is_due(&mut self) -> bool {
         if self.pause > 0 {
             self.pause -= 1;

@@ -46,7 +46,7 @@ pub struct Connections {
     alarm: Rc<Alarm>,
 }
 
-/// Calls of one connection, which may have deadlines.
+/// The calls of one connection, which the clock task notifies when a deadline has passed.
 pub(super) trait Expire {
     /// The deadline of the call in slot `key` has passed.
     fn expire(&self, key: usize);

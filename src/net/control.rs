@@ -43,7 +43,7 @@ pub(super) struct Control {
     pub(super) is_busy: Cell<bool>,
     pub(super) acks: Acks,
 
-    /// Requests to the connection's task.
+    /// `close`, `drain` and `ping` are requests to the connection's task.
     pub(super) close: Cell<bool>,
     pub(super) drain: Cell<bool>,
     pub(super) ping: Cell<bool>,

@@ -39,7 +39,7 @@ impl<T> Deadlines<T> {
         (key, is_earliest)
     }
 
-    /// Returns false if the deadline has already expired.
+    /// Removes a deadline. Returns false if it has already expired.
     pub(super) fn remove(&self, key: Key) -> bool {
         self.entries.borrow_mut().try_remove(key.0).is_some()
     }

@@ -110,7 +110,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
 
 /// A streamed response with a deadline.
 struct Timed {
-    /// `None` after the end.
+    /// The rest of the response. `None` after its end.
     pieces: Option<Box<dyn Pieces>>,
     timer: Timer,
     /// The last piece was not the end of a line, so that an error cannot follow.
@@ -160,7 +160,7 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
 
 /// Counts a call as ended when it is dropped.
 struct Tally {
-    /// The request, and its copy in a batch.
+    /// The memory of the request, and of its copy in a batch.
     _held: Held,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,

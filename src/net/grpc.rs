@@ -83,7 +83,7 @@ impl Assembler {
     }
 
     fn push_piece(&mut self, mut pieces: BytesMut, chunk: &[u8]) -> Result<(), Status> {
-        // The head may arrive in pieces, too: complete it first.
+        // The frame head may be split between chunks: complete it first.
         let head_missing = HEAD_BYTES.saturating_sub(pieces.len()).min(chunk.len());
         let (head_rest, rest) = chunk.split_at_checked(head_missing).unwrap_or((chunk, &[]));
         pieces.extend_from_slice(head_rest);
@@ -186,7 +186,7 @@ impl Deframer {
                     false => Bytes::copy_from_slice(&message),
                 };
                 if self.bytes.is_empty() {
-                    // Free the memory: streams are long, and mostly silent.
+                    // Free the memory: streams are long-lived, and mostly idle.
                     self.bytes = BytesMut::new();
                 }
                 Ok(Some(message))

@@ -14,18 +14,18 @@ use std::time::{Duration, Instant};
 
 use urd_runtime as runtime;
 
-/// A poll that took longer than this has computed keys.
+/// A poll of a handshake that takes longer than this is assumed to have computed keys.
 const SHORT: Duration = Duration::from_micros(50);
-/// The least time between two computations: any timer makes the executor look at its sockets.
+/// The least time between two key computations: any timer makes the executor poll its sockets.
 const PAUSE: Duration = Duration::from_micros(10);
-/// Handshakes that are woken after a pause. Only one of them computes; others may still wait for their client.
+/// Handshakes that are woken after a pause. Only one of them computes keys; others may still wait for their client.
 const WOKEN: usize = 8;
 /// Rejected clients that are logged in one second.
 const LOGGED_PER_SECOND: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct Handshakes {
-    /// A handshake has computed, and the executor has not polled its sockets since.
+    /// A handshake has computed keys, and the executor has not polled its sockets since.
     is_paused: Cell<bool>,
     /// The task that ends pauses is running.
     has_pacer: Cell<bool>,

@@ -114,7 +114,7 @@ impl Bound {
         Self::bind_shared(address, Sharing::default())
     }
 
-    /// A second descriptor of the same socket. The file of a unix socket stays with the first one.
+    /// A second descriptor of the same socket. Only the original removes the file of a unix socket.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(Self { file: None, listener: self.listener.try_clone()?, address: self.address })
     }

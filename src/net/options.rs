@@ -68,7 +68,7 @@ impl Options {
 pub(super) const POLL_RECEIVE_BYTES: usize = 64 * 1024;
 /// Requests that one poll of a connection passes to the service.
 pub(super) const POLL_REQUESTS: usize = 256;
-/// A large request counts as one more for each multiple of this size.
+/// For `POLL_REQUESTS`, a large request counts as one more for each multiple of this size.
 pub(super) const POLL_REQUEST_BYTES: usize = 64 * 1024;
 /// Bytes of frames that are gathered for one send. With less, clients of large responses find their windows large enough, and
 /// keep them so small that most of the time goes into window updates.
@@ -124,7 +124,7 @@ impl Allowance {
         }
     }
 
-    /// Whether memory is too short for a request of this size.
+    /// Whether a request of this size is refused because of memory pressure.
     pub(super) const fn refuses_body(&self, bytes: usize) -> bool {
         self.is_reduced && bytes > self.bodies
     }
@@ -132,7 +132,7 @@ impl Allowance {
 
 /// Under memory pressure, a connection is closed if its client reads nothing of the waiting responses for this long.
 pub(super) const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Waiting responses that are smaller do not count for this.
+/// `UNREAD_TIMEOUT` applies only while at least this many bytes of responses wait.
 pub(super) const UNREAD_BYTES_MIN: usize = 16 * 1024;
 /// Receive window of a stream. The largest request that etcd accepts by default fits in it.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;

@@ -10,7 +10,7 @@ pub(super) enum Protocol {
     Http2,
 }
 
-/// `None`: more bytes are needed.
+/// The protocol that a connection's first bytes show. `None`: more bytes are needed.
 pub(super) fn sniff(bytes: &[u8]) -> Option<Protocol> {
     if bytes.starts_with(PREFACE) {
         Some(Protocol::Http2)

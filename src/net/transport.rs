@@ -138,8 +138,8 @@ impl Transport {
         received
     }
 
-    /// Looks at the socket until bytes arrive, with the whole thread, for `time` at most. `take` gets the bytes. Returns whether
-    /// there were any. Only without TLS.
+    /// Busy-polls the socket until bytes arrive, for `time` at most, and blocks the thread meanwhile. `take` gets the bytes.
+    /// Returns whether there were any. Only without TLS.
     pub(super) fn wait(&self, time: Duration, take: impl FnOnce(&[u8])) -> bool {
         let begun = Instant::now();
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {

@@ -8,7 +8,7 @@ use urd_base::limits;
 /// The body of a plain HTTP request or response.
 pub enum Body {
     Whole(Bytes),
-    /// Comes in pieces over time.
+    /// A body that arrives in pieces over time.
     Pieces(Box<dyn Pieces>),
 }
 
@@ -29,7 +29,7 @@ pub trait Pieces {
     }
 }
 
-/// Checks that a JSON text has few enough values to be parsed. A value of two bytes takes tens of bytes after that.
+/// Checks that a JSON text has few enough values to be parsed. A value of two bytes takes tens of bytes once parsed.
 ///
 /// # Errors
 /// It has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values.

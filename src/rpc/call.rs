@@ -19,7 +19,7 @@ use crate::auth::Secret;
 pub struct Client {
     /// `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
-    /// The common name of its certificate, which was verified during the TLS handshake.
+    /// The common name of the client's certificate, which was verified during the TLS handshake.
     pub common_name: Option<Arc<str>>,
     /// The number of the connection on its shard.
     pub connection: u64,

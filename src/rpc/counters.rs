@@ -99,7 +99,7 @@ pub struct OfMethod {
     /// Histogram of handling times. The last bucket has no bound.
     took: [Count; BOUNDS.len() + 1],
     took_nanoseconds: Count,
-    /// Failed calls, then successful ones.
+    /// Handling times of failed calls (index 0) and of successful ones (index 1).
     pub requests: [Requests; 2],
 }
 

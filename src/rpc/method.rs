@@ -4,9 +4,9 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Streaming {
     Unary,
-    /// The server.
+    /// Only the server sends a stream.
     Answers,
-    /// The client and the server.
+    /// The client and the server both send a stream.
     Both,
 }
 

@@ -22,7 +22,7 @@ use crate::fair::Share;
 /// A user that the credentials of a call have proven.
 pub struct Proven {
     pub caller: Caller,
-    /// Whether the proof holds only at the caller's auth revision. A token without a revision proves its user at any.
+    /// Whether the proof holds only at the caller's auth revision. A token without a revision proves its user at any revision.
     pub is_at_revision: bool,
 }
 
@@ -120,7 +120,7 @@ struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
     fn under_way(&self) -> usize {
-        // No connection waits for it.
+        // No client's connection waits for the response.
         0
     }
 

@@ -21,7 +21,7 @@ use urd_store::command::Command;
 
 use super::method::{Method, Streaming};
 
-/// Lines of each kind in a second. Later ones are counted, and the next line has their number.
+/// The most log lines of each kind in a second. Further ones are only counted, and the next line has their number.
 const LINES_PER_SECOND: u64 = 10;
 
 /// The thresholds, and the number of recent lines.
@@ -145,9 +145,9 @@ pub struct SlowCall {
 pub struct Stages {
     /// Time until the request was proposed.
     pub queue: Duration,
-    /// While this member wrote it to its log.
+    /// Time in which this member wrote the request to its log.
     pub log_write: Duration,
-    /// After that, until a majority of the members had written it.
+    /// Time from the end of this member's log write until a majority of the members had written the request.
     pub replication: Duration,
     /// Time until the request was applied and published.
     pub apply: Duration,
@@ -169,7 +169,7 @@ pub struct Details {
 }
 
 impl Details {
-    /// `count` is the number of keys, if it is known.
+    /// The details of a range. `count` is the number of keys, if it is known.
     pub fn of_range(request: &RangeRequest, count: Option<i64>) -> Self {
         Self {
             content: content::of_range(request),

@@ -191,7 +191,7 @@ impl From<Unavailable> for Status {
                 Code::ResourceExhausted,
                 "etcdserver: no space left on the member's disk: free some space there",
             ),
-            // etcd forgets to give it the code that belongs to it, and clients see this one.
+            // etcd does not map this error to its intended code, so its clients see `Unknown`.
             Unavailable::NotEnoughStarted => fixed(
                 Code::Unknown,
                 "etcdserver: re-configuration failed due to not enough started members",

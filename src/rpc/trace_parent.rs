@@ -32,7 +32,7 @@ impl TraceParent {
     }
 }
 
-/// Reads `N` bytes in lower-case hexadecimal digits. Returns the rest, too.
+/// Reads `N` bytes in lower-case hexadecimal digits. Returns them and the rest of the text.
 fn field<const N: usize>(text: &[u8]) -> Option<([u8; N], &[u8])> {
     let (digits, rest) = text.split_at_checked(2 * N)?;
     let mut bytes = [0; N];

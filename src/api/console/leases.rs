@@ -63,7 +63,7 @@ fn refuse(status: StatusCode, code: Code, message: &str) -> Response<Bytes> {
     responses::json(status, json!({"code": code as u8, "message": message}).to_string())
 }
 
-/// Ids and TTLs are strings, as in the gateway: JavaScript's numbers have 53 bits.
+/// One page of leases as JSON. Ids and TTLs are strings, as in the gateway: JavaScript's numbers have 53 bits.
 fn page(view: &View, from: LeaseId) -> Value {
     let mut leases = Vec::new();
     let next = view.for_each_lease(from, PAGE_LEASES, |id, lease| {

@@ -55,7 +55,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     responses::json(StatusCode::OK, status.to_string())
 }
 
-/// The metrics show the leader and the connected peers to everybody, too.
+/// Whether a leader is known, and how many voters are connected. Everybody may see this, since the metrics show it as well.
 fn majority<N: Upkeep>(node: &N) -> Value {
     let (published, traffic) = (node.published(), node.peer_traffic());
     let voters = || published.view.members().iter().filter(|member| !member.is_learner);
@@ -149,7 +149,7 @@ fn alarms<N: State>(node: &N) -> Value {
     alarms.iter().map(entry).collect()
 }
 
-/// Prefixes may have any bytes.
+/// The busiest prefixes and clients as JSON. Prefixes are in base64, since they may have any bytes.
 fn busiest<N: State>(node: &N) -> Value {
     let (prefixes, clients) = node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
     let prefix =

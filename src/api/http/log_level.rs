@@ -48,7 +48,7 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
     v3::is_root(node, token.map(|token| Bytes::copy_from_slice(token.as_bytes()))).await
 }
 
-/// The level in a body, as this log names it.
+/// The field `level` of a JSON body, translated to Urd's names of log levels.
 fn level(body: &[u8]) -> Option<String> {
     crate::rpc::body::check_json_values(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;

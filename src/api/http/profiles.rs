@@ -13,7 +13,7 @@ use crate::profile;
 use crate::rpc::responses::{text, with_type};
 
 const ROOT: &str = "/debug/pprof";
-/// Go's default.
+/// Duration of a CPU profile if the request names none: Go's default.
 const SECONDS_DEFAULT: u64 = 30;
 const SECONDS_MAX: u64 = 600;
 const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool pprof`\n\
@@ -59,7 +59,7 @@ async fn record(query: &str) -> Response<Bytes> {
     }
 }
 
-/// As in Go, anything but a positive number means the default.
+/// The duration of a profile that a query asks for. As in Go, anything but a positive number means the default.
 fn seconds(query: &str) -> u64 {
     let value = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
     value

@@ -44,7 +44,7 @@ pub(in crate::api) async fn identify<N: Log>(
         auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
     };
     let found = find();
-    // This shard has new tokens after a read.
+    // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
     let may_be_new = found.is_none() && credentials.token.is_some();
     Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
 }

@@ -13,7 +13,7 @@ use urd_base::limits;
 pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Form {
-    /// Any malformed field is an error, also one that is not used.
+    /// Reads the fields of the body and the query. Any malformed field is an error, even an unused one.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, String> {
         let mut form = Self::default();
         let may_have_body = [Method::PUT, Method::POST, Method::PATCH].contains(request.method());
@@ -126,7 +126,7 @@ fn checked_type(kind: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Checks parameters such as `name=value; name="value"`. None are valid, too.
+/// Checks a media type's parameters, such as `name=value; name="value"`. An empty text is valid.
 fn checked_parameters(parameters: &str) -> Result<(), &'static str> {
     const INVALID: &str = "invalid media parameter";
     let mut rest = parameters.trim();

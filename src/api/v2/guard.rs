@@ -130,7 +130,7 @@ async fn check<N: Log>(
     Err(Denied::NotRoot)
 }
 
-/// Logs at a limited rate.
+/// Logs a denied v2 request, at a limited rate.
 fn log_denial<N: Tasks>(node: &N, client: &Client, user: &str) {
     if let Some(left_out) = node.state().authenticator.may_log_refusal(node.unix_seconds()) {
         let address = client.address.map(|address| address.to_string()).unwrap_or_default();

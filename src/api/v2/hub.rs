@@ -36,7 +36,7 @@ pub struct Hub {
 
 struct Watch {
     interest: Interest,
-    /// Earlier events are not sent.
+    /// Index of the first event that the watch may get.
     since: u64,
     events: VecDeque<(u64, Bytes)>,
     events_max: usize,

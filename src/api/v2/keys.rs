@@ -105,7 +105,7 @@ async fn read<N: Log>(
     Ok(response)
 }
 
-/// Reads a node in slices, and returns it with its size. The shard does other work between them.
+/// Reads a node in slices, and returns it with its size. The shard does other work between the slices.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -200,7 +200,7 @@ fn change<N: Tasks>(node: &Rc<N>, method: &Method, path: &Path, parameters: &Par
     }
 }
 
-/// `None`, which means never, if the time is out of range.
+/// The time `ttl` seconds after `now`, in nanoseconds. `None`, which means never, if it is out of range.
 fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }
@@ -237,7 +237,7 @@ fn denial(denied: Denied) -> Error {
     }
 }
 
-/// etcd has no such limit.
+/// The error for a response above `RESPONSE_BYTES_MAX`. etcd has no such limit.
 fn too_large() -> Error {
     let max = limits::RESPONSE_BYTES_MAX;
     error_of(ErrorCode::RaftInternal, format!("etcdserver: the answer is larger than {max} bytes"))

@@ -41,7 +41,7 @@ pub(super) async fn serve<N: Log>(
     let mut response = match *method {
         Method::GET => get(&**node, rest),
         Method::POST => add(node, request, admission).await.unwrap_or_else(Refusal::into_response),
-        // As etcd's router.
+        // Without a member id, etcd's router rejects these methods.
         Method::DELETE | Method::PUT if ["", "/"].contains(&rest) => {
             responses::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
         }

@@ -11,11 +11,11 @@ use super::form::Form;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parameters {
     pub value: Bytes,
-    /// Empty: any.
+    /// The value that the key must have. Empty: any.
     pub prev_value: Bytes,
-    /// 0: any.
+    /// The index that the key must have. 0: any.
     pub prev_index: u64,
-    /// 0: from now on.
+    /// The index at which a watch begins. 0: from now on.
     pub wait_index: u64,
     pub recursive: bool,
     pub sorted: bool,
@@ -31,7 +31,7 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    /// An error has index 0, since the store is not involved.
+    /// Reads and checks the fields of a request. An error has index 0, since the store is not involved.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, Error> {
         let form = Form::read(request).map_err(|text| error_of(ErrorCode::InvalidForm, text))?;
         let mut read = Self {
@@ -113,7 +113,7 @@ fn flag(form: &Form, name: &str) -> Result<bool, Error> {
     boolean(text).ok_or_else(error)
 }
 
-/// `None` if the field is missing. etcd names these fields without quotes.
+/// Reads a boolean field; `None` if it is missing. As in etcd, the error names the field without quotes.
 fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Error> {
     let Some(text) = form.get(name) else { return Ok(None) };
     let error = || error_of(ErrorCode::InvalidField, invalid_value(name));

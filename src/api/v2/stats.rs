@@ -89,7 +89,7 @@ pub(super) fn leader<N: Upkeep>(node: &N) -> Response<Bytes> {
     responses::json(StatusCode::OK, text)
 }
 
-/// Times are in milliseconds.
+/// The statistics of one follower as JSON. Times are in milliseconds.
 fn follower(trips: &RoundTrips, failures: u64) -> String {
     let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
     let average = milliseconds(trips.total) / trips.count.max(1) as f64;

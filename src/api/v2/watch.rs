@@ -34,7 +34,7 @@ pub(super) struct Watch<N: Tasks + Watching> {
     is_stream: bool,
     /// Index of the next event.
     next: u64,
-    /// The key in the hub, while it waits there.
+    /// The watch's key in the hub, while the watch waits there.
     place: Option<usize>,
     has_ended: bool,
     admission: Admission,
@@ -163,7 +163,7 @@ impl<N: Tasks + Watching> Watch<N> {
 impl<N: Tasks + Watching> Pieces for Watch<N> {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let event = self.poll_event(context);
-        // Checked afterwards, so that the view is at least as new as the event.
+        // Access is checked after the poll, so that the view is at least as new as the event.
         match self.admission.holds(&self.node.state().limits, &self.node.published().view) {
             true => event,
             false => self.end(),

@@ -34,7 +34,7 @@ const LOGGED_NAME_BYTES: usize = 64;
 /// The user that a method needs while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
-    /// None. The credentials are not read.
+    /// No user. The credentials are not read.
     Nobody,
     /// Any user or none. The requests that the service makes for its caller are checked, with the same credentials.
     CheckedLater,
@@ -48,7 +48,7 @@ enum Need {
     Root,
 }
 
-/// etcd's rules.
+/// The user that a request needs, by etcd's rules.
 fn need(method: Method, message: &Bytes) -> Need {
     match method {
         Method::Authenticate
@@ -128,7 +128,7 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     }
     let waiting = Rc::clone(node);
     node.spawn(async move {
-        // The log shard sends new tokens before the response to a read, so this shard has them after it.
+        // The log shard sends new tokens before the response to a read, so after a linearizable read this shard has them.
         if let Err(unavailable) = linearizable(&waiting).await {
             return call.reply.fail(unavailable.into());
         }
@@ -216,7 +216,7 @@ pub(in crate::api) async fn is_root<N: Log>(node: &Rc<N>, token: Option<Bytes>) 
         let caller = identify(&**node, auth, &credentials);
         caller.is_ok_and(|caller| caller.is_some() && auth.check_root(caller.as_ref()).is_ok())
     };
-    // This shard has new tokens after a read.
+    // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
     is_root() || (linearizable(node).await.is_ok() && is_root())
 }
 
@@ -225,9 +225,9 @@ pub(in crate::api) async fn is_root<N: Log>(node: &Rc<N>, token: Option<Bytes>) 
 pub(in crate::api) enum Rank {
     /// The caller may do only what needs no user.
     Nobody,
-    /// The members and alarms.
+    /// The caller may see the members and alarms.
     User,
-    /// Everything. Everybody has this rank while authentication is disabled.
+    /// The caller may see everything. Everybody has this rank while authentication is disabled.
     Root,
 }
 
@@ -251,7 +251,7 @@ pub(in crate::api) async fn rank<N: Log>(node: &Rc<N>, token: Option<Bytes>) -> 
         }
     };
     let known = rank();
-    // This shard has new tokens after a read. Without a leader, the read would only time out.
+    // A linearizable read brings new tokens to this shard. Without a leader, the read would only time out.
     let may_be_new = known == Rank::Nobody && !node.is_leaderless();
     if may_be_new && linearizable(node).await.is_ok() { rank() } else { known }
 }
@@ -305,7 +305,7 @@ pub(super) fn log_refusal<N: Tasks>(
     tracing::warn!(user, service, method, address, reason, left_out, "refused a request");
 }
 
-/// The error of a rejected request in a stream. Logs it.
+/// Logs a rejected request of a stream, and returns its status.
 pub(super) fn refused<N: Tasks>(
     node: &N,
     method: Method,

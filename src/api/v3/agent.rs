@@ -35,9 +35,9 @@ const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The ways by which an agent's calls reach the other services.
 pub(super) struct Routes<N> {
-    /// With all checks of a client's call.
+    /// Starts a call with all checks of a client's call.
     pub(super) dispatch: fn(&Rc<N>, Call),
-    /// Without a check of the credentials.
+    /// Starts a call without a check of the credentials.
     pub(super) serve: fn(&Rc<N>, Call),
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Agent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
     routes: Routes<N>,
-    /// The user of the credentials, for [`Agent::remove`]: a token may expire before that.
+    /// The user of the credentials, kept for [`Agent::remove`]: the token may have expired by then.
     user: RefCell<Option<Caller>>,
 }
 
@@ -124,12 +124,12 @@ impl<N: Node> Agent<N> {
     }
 }
 
-/// As in etcd, the caller gets the text of the failed call, but not its code.
+/// The error of an inner call for the agent's caller. As in etcd, it keeps its text, but not its code.
 fn without_code(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
 
-/// The responses of a watch. Dropping them ends it.
+/// The responses of a watch. Dropping this value ends the watch.
 pub(super) struct Watching(Answers);
 
 impl Watching {
@@ -157,7 +157,7 @@ struct Pipe {
     begun: BytesMut,
     missing: usize,
     end: Option<Status>,
-    /// The agent has dropped its end.
+    /// The agent has dropped its end of the pipe.
     is_abandoned: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -190,7 +190,7 @@ fn pipe(
     (Answering { pipe: Rc::clone(&pipe), user, connection }, Answers(pipe))
 }
 
-/// The agent's end.
+/// The agent's end of a `Pipe`.
 struct Answers(Rc<RefCell<Pipe>>);
 
 impl Answers {
@@ -220,7 +220,7 @@ impl Drop for Answers {
     }
 }
 
-/// The service's end.
+/// The called service's end of a `Pipe`.
 struct Answering {
     pipe: Rc<RefCell<Pipe>>,
     /// The user, if it is already known.

@@ -177,7 +177,7 @@ async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status
     Ok(BASE64.encode(hash))
 }
 
-/// As in etcd, the hash of `password` replaces a hash from the client.
+/// Hashes the password of a new user. As in etcd, that hash replaces a hash from the client.
 async fn hashed_user<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserAddRequest,
@@ -189,7 +189,7 @@ async fn hashed_user<N: Tasks>(
     Ok(request)
 }
 
-/// As in etcd, a hash from the client is used if there is no `password`.
+/// Hashes a changed password. As in etcd, a hash from the client is used if there is no `password`.
 async fn hashed_change<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserChangePasswordRequest,
@@ -243,7 +243,7 @@ async fn login<N: Log>(
     }
     let revision = auth.revision();
     match &*node.state().authenticator.tokens {
-        // As in etcd.
+        // As in etcd, logins fail if no tokens are configured.
         Tokens::None => Err(Rejected::AuthFailed.into()),
         Tokens::Jwt(jwt) => {
             let (jwt, user, now) = (Arc::clone(jwt), name.to_owned(), node.unix_seconds());

@@ -29,7 +29,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{Code, Status};
 
-/// A request to promote a member automatically that is added as a voter.
+/// The error for a request that asks for automatic promotion, but adds the member as a voter.
 const NO_LEARNER: Status = Status {
     code: Code::InvalidArgument,
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),

@@ -26,7 +26,7 @@ use crate::rpc::status::{Code, Status};
 /// Bytes that a transaction reserves for each item: its decoded form, that of its response, and the
 /// unused capacity of their lists.
 const REQUEST_ITEM_BYTES: usize = 512;
-/// A transaction with no more items reserves no memory.
+/// A transaction with at most this many items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 
 // A transaction that is too deep is heavy.
@@ -39,7 +39,7 @@ pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
             match Census::of_request(&call.message).map(|census| census.items) {
                 Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
-                // Validation finds its errors, in etcd's order.
+                // The errors of a light transaction are left to validation, which finds them in etcd's order.
                 Some(items @ ..=LIGHT_REQUEST_ITEMS_MAX) => Ok(items),
                 None if call.message.len() <= LIGHT_BYTES_MAX => return Some(call),
                 _ => count_txn(&call.message, state.limits.txn_ops),
@@ -93,7 +93,7 @@ fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
     Status::new(Code::ResourceExhausted, text)
 }
 
-/// The memory is given back when the call ends.
+/// Frees a transaction's reserved memory when its call ends.
 impl Observer for Decoded {
     fn ended(self, _: End<'_>) {}
 }

@@ -111,7 +111,7 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
     }
 }
 
-/// The bytes of the same request with compressed values. `None` if it stays as it came.
+/// A request encoded again with compressed values. `None` if the original bytes are to be used.
 fn compressed<N: State, M: Message>(
     node: &N,
     message: &Bytes,
@@ -200,7 +200,7 @@ fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), 
     Ok((begun, encoded))
 }
 
-/// Sends a range that was read at once, or waits for a turn to read on.
+/// Sends a range that is complete after its first slice, or else waits for a turn to read more.
 #[inline]
 fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
@@ -227,7 +227,7 @@ fn go_on_with_range<N: Upkeep>(
     }
 }
 
-/// Measures a range of several slices. These are read as fast as the client takes them.
+/// Measures the duration of a range of several slices, which are read as fast as the client takes them.
 struct LargeRange<N> {
     node: Rc<N>,
     start: Instant,
@@ -280,7 +280,7 @@ fn read_on_in_turn<N: Tasks>(
     });
 }
 
-/// Measures a range and sends it in parts. Without `begun` it starts over, so that it waits for its turns without key-values.
+/// Measures a range and sends it in parts. Without `begun` the scan restarts, so that no key-values are held while it waits.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,

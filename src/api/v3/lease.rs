@@ -33,7 +33,6 @@ const LEASES_PER_SLICE: usize = 16 * 1024;
 /// Leases whose keys are checked in one slice.
 const LEASES_PER_CHECK: usize = 1024;
 
-/// `LeaseGrant`.
 pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let mut request = match decode_valid(message, validate::lease_grant) {
         Ok(request) => request,
@@ -64,7 +63,6 @@ fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<
     node.propose(Kind::LeaseGrant, &message, granted);
 }
 
-/// `LeaseRevoke`.
 pub fn revoke<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<LeaseRevokeRequest>(message) {
         Ok(LeaseRevokeRequest { id }) if node.published().view.is_held(LeaseId(id)) => {
@@ -75,7 +73,6 @@ pub fn revoke<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
-/// `LeaseTimeToLive`.
 pub fn time_to_live<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<LeaseTimeToLiveRequest>(message) {
         Ok(request) => request,
@@ -196,13 +193,13 @@ pub(super) async fn permit_list<N: Tasks>(
             permitted.map(|()| next)
         };
         place = node.aside(slice).await?;
-        // A caller without a turn in time is refused when it lists.
+        // A timeout is ignored here: the call fails later if listing the leases gets no turn in time either.
         next_turn(node, &reply.share()).await.ok();
     }
     Ok(())
 }
 
-/// Sends a message that `slice` extends from position to position. The shard does other work between the slices.
+/// Builds and sends a message in slices, with other work between them. `slice` appends one, and returns the next position.
 async fn in_slices<
     N: Tasks,
     P: Send + 'static,

@@ -235,7 +235,7 @@ pub(super) fn deletion(key: &Bytes, revision: i64) -> TxnRequest {
     }
 }
 
-/// Holds if a key was created at `revision`. 0: if it does not exist.
+/// A compare that holds if a key was created at `revision`, or with revision 0 if the key does not exist.
 pub(super) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),

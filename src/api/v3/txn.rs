@@ -1,7 +1,7 @@
 //! Reads the key-values of responses to transactions, puts and deletions.
 //!
 //! The store has done the compares and writes, and left a [`Draft`]. A transaction without writes makes its draft here. Few
-//! key-values are read at once. Others take the way of [`large`] ranges, with their turns and their budget of memory.
+//! key-values are read at once. More are sent like [`large`] ranges, with their turns and their budget of memory.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::rpc::reply::{Event, Reply};
 use crate::rpc::slow::Details;
 use crate::rpc::status::{CANCELLED, Status};
 
-/// Sends the outcome of a put, a deletion or a transaction. `view` is the one that has published it.
+/// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
 pub fn answer_write<N: Tasks>(
     node: &Rc<N>,
     (published, view): (&Published, &View),
@@ -121,7 +121,7 @@ fn answer_draft<N: Tasks>(
     mut reply: Box<dyn Reply>,
     details: impl Fn() -> Details + 'static,
 ) {
-    // The way of large responses waits for the client without key-values in memory.
+    // On a congested connection, read nothing yet: a large response waits for the client without key-values in memory.
     let work = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
     let complete = move || (draft.complete(&view, work), view);
     read_then(node, complete, move |node, (response, view)| {
@@ -131,7 +131,7 @@ fn answer_draft<N: Tasks>(
                 let answer = || answers::answer(&**node, &published, reply, Ok(response));
                 match origin {
                     Origin::Read => node.state().slow_calls.answer(answer, details),
-                    // The caller has the details of the entry.
+                    // The caller logs a slow write, with the details of its entry.
                     Origin::Write => answer(),
                 }
             }

@@ -216,7 +216,7 @@ async fn whole(
     Ok(Request::from_parts(parts, counted(memory, body.freeze())))
 }
 
-/// The connection is busy until this is dropped.
+/// Marks the connection as busy with a request until this value is dropped.
 struct Busy {
     connections: Rc<Connections>,
     control: Rc<Control>,

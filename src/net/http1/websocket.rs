@@ -38,7 +38,7 @@ use crate::rpc::{Body, Pieces, Service};
 const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Requests that may wait for the service before the server reads no more of them.
 const WAITING_REQUESTS_MAX: usize = 16;
-/// Bytes of these requests.
+/// Bytes of requests that may wait for the service before the server reads no more.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 /// The head of a client's ping or pong, with its mask.
 const CONTROL_HEAD_BYTES: usize = 6;

@@ -40,7 +40,7 @@ pub(in crate::net) struct Calls {
     memory: RefCell<Held>,
     /// The memory of the requests that the service is working on.
     handed_memory: RefCell<Held>,
-    /// Requests that the service is working on, and their bytes.
+    /// The number of requests that the service is working on. `held` has their bytes.
     handed: Cell<usize>,
     held: Cell<usize>,
     response_bytes: Cell<usize>,
@@ -122,7 +122,7 @@ impl Calls {
         }
     }
 
-    /// Sets or removes the deadline of a call. `is_ours`: the server has set it, and removes it when the body is complete.
+    /// Sets or removes the deadline of a call. `is_ours`: the server has set it for the body, and removes it afterwards.
     pub(super) fn set_deadline(self: &Rc<Self>, key: usize, at: Option<Instant>, is_ours: bool) {
         let deadline = at.map(|at| {
             let calls: Weak<Self> = Rc::downgrade(self);

@@ -14,7 +14,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Early pings that the client may send. The next one ends the connection.
+/// Pings that a client may send too soon after the previous one. One more ends the connection.
 const PING_STRIKES_MAX: u32 = 2;
 /// Shortest interval between pings while no call is in progress.
 const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
@@ -92,7 +92,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Checks a ping. `measures`: the client may measure the bandwidth with it.
+    /// Checks a ping. `measures`: the ping may be one that measures the bandwidth, so it is no strike.
     pub(super) fn ping(
         &mut self,
         now: Instant,

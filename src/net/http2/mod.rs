@@ -194,7 +194,7 @@ impl<S: Service> Connection<S> {
         Poll::Pending
     }
 
-    /// Waits for the next request, if the client has none open and is quick.
+    /// Busy-polls for the next request, if the client has none open and has been quick so far.
     fn busy_poll(&mut self, context: &Context<'_>) {
         let is_idle = self.unread.is_empty() && self.calls.session().open.is_empty();
         if is_idle && !self.transport.is_encrypted() && self.busy_poll.is_due() {

@@ -193,7 +193,7 @@ impl Session {
         self.close_if_done(key);
     }
 
-    /// The service has dropped the call. The slot is free when the stream is closed, too.
+    /// Records that the service has dropped the call. The slot is freed once the stream is closed as well.
     pub(super) fn release(&mut self, key: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.call.released = true;
@@ -315,7 +315,7 @@ impl Session {
             }
             response.pending.pop_front();
         }
-        // Streams are long, and mostly silent.
+        // Free the memory: streams are long-lived, and mostly idle.
         response.pending = VecDeque::new();
         let id = *id;
         match response.end.take() {

@@ -21,18 +21,18 @@ use crate::net::options::SEND_BUFFER_BYTES;
 use crate::rpc::{Code, Status};
 
 const CONTENT_TYPE: &str = "content-type";
-/// The index of that name in the static table.
+/// The index of the name `content-type` in HPACK's static table.
 const CONTENT_TYPE_INDEX: usize = 31;
 const GRPC: &[u8] = b"application/grpc";
 const GRPC_STATUS: &str = "grpc-status";
 /// `:status: 200`, in the static table.
 const STATUS_200: u8 = 0x88;
-/// `:status`, as the name of a literal.
+/// The index of the name `:status` in HPACK's static table, for literals.
 const STATUS_INDEX: usize = 8;
-/// Size of both entries in the client's table.
+/// Size of the entries `content-type: application/grpc` and `grpc-status: 0` in the client's dynamic table.
 const ENTRIES_BYTES: usize =
     2 * ENTRY_OVERHEAD_BYTES + CONTENT_TYPE.len() + GRPC.len() + GRPC_STATUS.len() + 1;
-/// Bits of a field that enters the table, of a literal that does not, of an index, and of a table's new size.
+/// HPACK's bit patterns and prefix lengths: literal with indexing, literal without indexing, indexed field, table size update.
 const ENTERING: (u8, u32) = (0x40, 6);
 const LITERAL: (u8, u32) = (0x00, 4);
 const INDEXED: (u8, u32) = (0x80, 7);
@@ -65,7 +65,7 @@ struct LastData {
 #[derive(Debug)]
 struct Table {
     bytes_max: usize,
-    /// The next block must begin with the new size.
+    /// The next header block must begin with a dynamic table size update.
     resized: bool,
     has_content_type: bool,
     has_status: bool,
@@ -103,7 +103,7 @@ impl Sender {
         self.sent == 0 && !self.out.is_empty() && self.out.chunks(HEAD_BYTES + 8).all(is_ack)
     }
 
-    /// Sets a new buffer.
+    /// Replaces the send buffer by `out`.
     pub(super) fn renew(&mut self, out: Vec<u8>) {
         self.out = out;
         self.last_data = None;
@@ -242,7 +242,7 @@ impl Sender {
         let (bits, prefix) = LITERAL;
         put_literal(&mut self.out, bits, prefix, CONTENT_TYPE_INDEX, b"", GRPC);
         self.put_status(status);
-        // Required if the encoding was refused.
+        // gRPC requires `grpc-accept-encoding` if the request's encoding was refused.
         if status.code == Code::Unimplemented {
             put_literal(&mut self.out, bits, prefix, 0, b"grpc-accept-encoding", grpc::ENCODINGS);
         }

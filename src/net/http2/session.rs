@@ -70,7 +70,7 @@ pub(super) enum Shutdown {
 pub(super) struct Bounds {
     streams_max: usize,
     pub(super) message_bytes_max: usize,
-    /// Set before each poll of the connection.
+    /// The connection's memory limits. Set before each poll of the connection.
     pub(super) allowance: Allowance,
 }
 
@@ -102,7 +102,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Begins after the client's preface, and writes the server's settings.
+    /// A session that begins after the client's preface. Writes the server's settings.
     pub(super) fn new(streams_max: u32, message_bytes_max: usize, guard: Guard) -> Self {
         let mut sender = Sender::new();
         let mut settings = Vec::new();
@@ -452,7 +452,7 @@ impl Session {
                 _ => {}
             }
         }
-        // Only once a frame, because it updates all streams.
+        // Apply only the frame's last initial window size, because that updates all streams.
         if let Some(value) = window_initial {
             self.set_window_initial(value)?;
         }

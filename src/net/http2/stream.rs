@@ -59,7 +59,7 @@ pub(super) struct Stream {
 
 #[derive(Debug)]
 pub(super) struct IncomingRequest {
-    /// Taken when the request is passed on.
+    /// The request's gRPC method or HTTP head. Taken when the request is passed on.
     pub(super) target: Option<Target>,
     pub(super) body: Assembler,
     pub(super) window: Window,
@@ -88,11 +88,11 @@ pub(super) struct Response {
     pub(super) pending: VecDeque<Bytes>,
     /// Bytes of a message in parts that the service has not passed yet.
     pub(super) missing: usize,
-    /// Follows the pending data.
+    /// The end of the response, which is written after the pending data.
     pub(super) end: Option<End>,
     /// The stream is in [`Session::ready`](super::session::Session::ready).
     pub(super) listed: bool,
-    /// All is written.
+    /// The whole response is written to the send buffer.
     pub(super) ended: bool,
 }
 
@@ -151,12 +151,12 @@ impl Stream {
         self.response.window <= WINDOW_MAX
     }
 
-    /// Has the task woken when the stream changes.
+    /// Registers the task to be woken when the stream changes.
     pub(super) fn wait(&mut self, context: &Context<'_>) {
         remember(&mut self.call.waker, context);
     }
 
-    /// Has the task woken when more of the request arrives.
+    /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
         let is_plain = self.request.messages.as_ref().is_some_and(Deframer::is_plain);
         let waker = if is_plain { &mut self.call.reader } else { &mut self.call.waker };

@@ -41,7 +41,7 @@ pub fn refuse(status: &Status) -> Response<Body> {
     refusal(status).map(Body::Whole)
 }
 
-/// Like [`refuse`], with the bytes of the body.
+/// The response of a call that failed, with its body as plain bytes.
 #[must_use]
 pub fn refusal(status: &Status) -> Response<Bytes> {
     let error =

@@ -35,7 +35,7 @@ const WAITING_BYTES_MAX: usize = 64 * 1024;
 const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// The largest message of a stream that is converted as a whole. Some clients take each chunk of the body for a line.
 const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
-/// A message that is converted as a whole may take one in so many bytes of the memory budget.
+/// A message that is converted as a whole may take at most the memory budget divided by this number.
 const WHOLE_PART_OF_BUDGET: usize = 32;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
@@ -49,9 +49,9 @@ pub(super) struct Exchange {
 enum Waiting {
     /// A whole message.
     Json(Bytes),
-    /// A large message of so many bytes begins.
+    /// A large message of this many bytes begins.
     Begin(usize),
-    /// Protobuf bytes of that message.
+    /// Protobuf bytes of the large message that has begun.
     Part(Bytes),
 }
 
@@ -145,7 +145,7 @@ impl Exchange {
     }
 }
 
-/// The service's end. Dropping it ends the call with an internal error, unless it has ended.
+/// The service's end of an exchange. Dropping it ends the call with an internal error, unless the call has ended.
 struct Sender {
     exchange: Rc<Exchange>,
 }
@@ -340,7 +340,7 @@ impl ReplyStream for GatewayStream {
     }
 }
 
-/// The client's end.
+/// The HTTP client's end of an exchange.
 pub(super) struct ClientEnd {
     exchange: Rc<Exchange>,
 }
@@ -424,7 +424,7 @@ impl Drop for ClientEnd {
 /// The body of a stream, or of a large message.
 struct Rest {
     first: Option<Bytes>,
-    /// `None` once it has ended.
+    /// `None` once the response has ended.
     client: Option<ClientEnd>,
     is_cut_off: bool,
 }

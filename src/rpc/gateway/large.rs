@@ -20,16 +20,16 @@ pub(super) struct Writer {
     open: Vec<Object>,
     /// Bytes of the message that are converted.
     at: usize,
-    /// The bytes after those: an incomplete field, or less than base64 encodes at once.
+    /// Received bytes that are not converted yet: an incomplete field, or fewer than base64 encodes at once.
     rest: Vec<u8>,
-    /// Where the field of bytes ends that is being converted.
+    /// The offset at which the `bytes` field ends that is being converted.
     bytes_end: Option<usize>,
     has_begun: bool,
 }
 
 struct Object {
     message: MessageDescriptor,
-    /// Where it ends in the whole message.
+    /// The offset at which this object ends in the whole message.
     end: usize,
     /// The number of the last field that was written, and whether that is a list.
     last: Option<(u32, bool)>,
@@ -68,7 +68,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Converts what comes next, and returns its bytes. `None` if that needs more input, and at the end.
+    /// Converts the next item of `input`, and returns the number of bytes used. `None` if more input is needed, and at the end.
     fn step(&mut self, input: &[u8], json: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
         if let Some(end) = self.bytes_end {
             return Ok(self.write_bytes(input, end - self.at, json));

@@ -30,7 +30,7 @@ pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
     });
 }
 
-/// Returns false if the value is to be left out.
+/// Rewrites one value of type `kind`. Returns false if the value is to be left out.
 fn normalize_one(kind: &Kind, value: &mut Value) -> bool {
     let number = match (kind, &mut *value) {
         (Kind::Message(message), value) => {

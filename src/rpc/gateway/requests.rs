@@ -21,10 +21,10 @@ const SCARCE_BYTES_MAX: usize = 256 * 1024;
 /// Splits an HTTP body into the JSON objects of a request stream.
 pub(super) struct Requests {
     route: &'static Route,
-    /// `None` once it has ended.
+    /// `None` once the body has ended.
     body: Option<Body>,
     unread: BytesMut,
-    /// Counts `unread`.
+    /// Counts the bytes of `unread` in the memory budget.
     held: Held,
     memory: Arc<Memory>,
     scanner: Scanner,
@@ -52,7 +52,7 @@ impl Requests {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
                 if object.len() > self.unread.len() {
-                    // Frees the object's memory: streams are long, and mostly silent.
+                    // Frees the object's memory: streams are long-lived, and mostly idle.
                     self.unread = self.unread[..].into();
                 }
                 self.held.set(self.unread.len());

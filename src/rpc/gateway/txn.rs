@@ -28,7 +28,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn txn(&mut self, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
-            // The service refuses the transaction for this level, whatever it has.
+            // The service refuses a transaction that nests this deeply, so the content of this level does not matter.
             return self.skip();
         }
         let mut seen = Vec::new();
@@ -173,18 +173,18 @@ fn in_value(error: &serde_json::Error, begin: usize) -> String {
 #[derive(Default)]
 struct Output {
     bytes: Vec<u8>,
-    /// The place and the value of each longer length.
+    /// The offset and the value of each length that needs more than one byte.
     lengths: Vec<(usize, usize)>,
-    /// Bytes that these lengths add.
+    /// Bytes that inserting `lengths` will add.
     added: usize,
 }
 
-/// A field without its length.
+/// A field whose length is not written yet.
 #[derive(Clone, Copy)]
 struct Open {
-    /// The place of its length.
+    /// The offset of the field's length.
     at: usize,
-    /// [`Output::added`] before its content.
+    /// [`Output::added`] before the field's content was written.
     added: usize,
 }
 

@@ -115,12 +115,12 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 return Err(conflict("No root user available, please create one"));
             }
             if find_role(node, GUEST).await?.is_none() {
-                // etcd's role has all permissions, which would open a guarded API.
+                // etcd's guest role has all permissions, which would open a guarded API.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
                     true => Role::guest_without_permissions(),
                     false => Role::guest(),
                 };
-                // Another request may have created it.
+                // Another request may have created the guest role meanwhile, which is no error.
                 create(node, records::ROLES, GUEST, guest.write()).await?;
             }
             AUTH_IS_ENABLED
@@ -199,7 +199,7 @@ async fn users<N: Log>(node: &Rc<N>) -> Outcome {
     let list = |view: &View| {
         let names = records::names(view, records::USERS);
         let users = names.iter().filter_map(|name| records::user(view, name));
-        // Without roles that do not exist.
+        // A user's roles that do not exist are left out.
         users.map(|(user, _)| with_roles(view, &user).0).collect::<Vec<_>>()
     };
     let users = read(node, list).await?;

@@ -27,7 +27,7 @@ pub(super) struct User {
     pub revoke: Vec<String>,
 }
 
-/// Patterns of keys.
+/// The patterns of the keys that a role may read and write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Access {
     pub read: Names,
@@ -59,7 +59,7 @@ impl User {
         })
     }
 
-    /// Clients get the user without the password.
+    /// The user as JSON. Responses to clients leave out the password.
     pub(super) fn write(&self, with_password: bool) -> String {
         let mut text = r#"{"user":"#.to_owned();
         json::string(&mut text, self.name.as_bytes());
@@ -139,12 +139,12 @@ impl Role {
         text
     }
 
-    /// Whether `asked` grants or revokes anything.
+    /// Whether this role, as the body of a request, grants or revokes anything.
     pub(super) fn is_change(&self) -> bool {
         [&self.grant, &self.revoke].into_iter().flatten().any(|access| !access.is_empty())
     }
 
-    /// The role after the grants and revocations of `asked`. As in etcd, it need not have the revoked permissions.
+    /// The role after the grants and revocations of `asked`. As in etcd, revoking a permission that the role lacks is no error.
     pub(super) fn changed(&self, asked: &Self) -> Result<Self, Refusal> {
         let mut access = self.access.clone();
         if let Some(grant) = &asked.grant {

@@ -51,7 +51,6 @@ pub(super) fn names(view: &View, directory: &str) -> Vec<String> {
     nodes.iter().map(|node| name(&node.key)).collect()
 }
 
-/// Changes a record.
 pub(super) async fn change<N: Log>(
     node: &Rc<N>,
     action: Action,

@@ -58,7 +58,7 @@ pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl S
         match check_root(&*working, call.credentials.token.clone()).await {
             Ok(Ok(())) => serve(&working, call),
             Ok(Err(refusal)) => call.reply.fail(refusal),
-            // Everybody may learn why nobody is admitted.
+            // The status needs no user, so that any caller can learn why all calls are refused.
             Err(problem) if call.method == Method::MigrationStatus => {
                 call.reply.unary(Encoded::new(&status::without_etcd(&*working, problem)));
             }
@@ -104,7 +104,7 @@ async fn ask<N: Tasks>(
     within(node, asking).await.map_err(|status| status.message.into_owned())
 }
 
-/// The error of a call about which etcd cannot be asked.
+/// The error of a call whose credentials etcd could not be asked to check.
 fn undecided(method: Method, problem: &str) -> Status {
     let advice = match method {
         Method::MigrationAbort => "; to give up without etcd, stop the members of this cluster",

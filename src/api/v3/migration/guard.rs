@@ -1,4 +1,4 @@
-//! Keeps etcd's alarms right: undoes a switch if its member has stopped, and keeps etcd from writing after a finished one.
+//! Maintains etcd's alarms: undoes a switch if its member has stopped, and keeps etcd from writing after a finished switch.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::rpc::status::Status;
 
 /// Interval at which the leader reads the alarms of etcd.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// Time after which the leader undoes a switch. Its member gives up before.
+/// Time after which the leader undoes a switch. The member that runs the switch times out earlier.
 const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
 /// Runs on each member until the migration and the hold on etcd's leases have ended. Only the leader acts.
@@ -40,7 +40,7 @@ pub async fn guard<N: Log>(node: Rc<N>) {
                 }
             }
             Some(Phase::Copying) => {}
-            // Later alarms are those of another cluster that takes etcd's place.
+            // The alarms are disarmed. Later ones would belong to another cluster that migrates from this etcd.
             Some(Phase::Aborted) if alarms::own(&client).await.is_ok_and(|it| it.is_empty()) => {
                 return;
             }
@@ -53,7 +53,7 @@ async fn undo_abandoned<N: Log>(node: &Rc<N>, client: &Client, phase: Phase) {
     let Ok(mut raised) = alarms::own_ids(client).await else { return };
     let count = raised.len();
     raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);
-    // A switch without a recent alarm has no member any more.
+    // Without a recent alarm, no member is running the switch any more.
     let is_stuck = phase == Phase::Switching && raised.len() == count;
     if is_stuck || !raised.is_empty() {
         tracing::warn!("undoing a switch that was not finished");

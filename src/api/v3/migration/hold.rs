@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Leases that [`examine`] compares at the same time.
 const LEASES_AT_ONCE: usize = 256;
 
-/// Revokes a held lease, unless its holder renews it at etcd: that holder would never learn of it.
+/// Revokes a held lease, unless its holder renews it at etcd: that holder would never learn of the revocation.
 pub(in crate::api::v3) fn revoke<N: Leader>(
     node: &Rc<N>,
     id: LeaseId,
@@ -69,7 +69,7 @@ pub(in crate::api::v3) async fn remaining<N: Tasks>(
     Some(here.max(or(asking, late).await.unwrap_or(1)))
 }
 
-/// Sends the request at once.
+/// Asks this cluster's leader how long a lease has left. The request is sent at once, not when the future is polled.
 fn remaining_here<N: Leader>(node: &N, id: LeaseId) -> impl Future<Output = LeaseResponse> {
     let response = node.request_lease(LeaseRequest::Remaining(id));
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }

@@ -45,7 +45,7 @@ pub(super) async fn finish<N: Log>(
     Ok(FinishResponse { raised_revision: raised, ..response })
 }
 
-/// The last revision of the source that this cluster has. Fails unless it can go on from there.
+/// The last revision of the source that this cluster has. Fails if the cluster cannot take writes from that revision on.
 async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
@@ -61,7 +61,7 @@ async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     Ok(revision)
 }
 
-/// Why the source does not serve reads. Fails if it does, or if it refuses them.
+/// Why the source cannot be reached. Fails if the source serves a read, or refuses it.
 async fn ask_source<N: Log>(node: &Rc<N>) -> Result<String, Status> {
     let Some(client) = node.state().migration.client() else { return Ok(NO_CLIENT.to_owned()) };
     match within(&**node, newest(client, ASK_TIMEOUT)).await {

@@ -98,7 +98,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     let reason = reason.trim_start_matches("urd: ");
     match go_back(node, &client, &[alarm]).await {
         Ok(true) => {
-            // The migration had ended before the error. etcd's newest revision is its last one.
+            // The migration had ended before the error, so etcd's newest revision is the last one that was copied.
             let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
             Ok(FinishResponse {
                 checks,

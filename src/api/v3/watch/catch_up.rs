@@ -1,4 +1,4 @@
-//! How watchers that are behind get their events: each reads on from the history.
+//! How watchers that are behind get their events: each reads them from the history.
 
 use std::ops::ControlFlow;
 
@@ -16,10 +16,10 @@ use super::sizes::STEP_BYTES;
 use super::sizes::Sizes;
 use super::stream::Progress;
 
-/// Work of one step for a stream with many watchers that are behind, in watchers with few events. The shard does other
-/// work between two steps.
+/// Work of one step of catching up a stream. A watcher that catches up in one read counts as 1. The shard does other work
+/// between two steps.
 const STEP_WORK: usize = 256;
-/// Work for a watcher that has more to read than one step may.
+/// Work that is counted for a watcher that is still behind after its read.
 const LONG_READ_WORK: usize = 32;
 
 /// Reads the events of whole revisions for one watcher. Returns them and the next revision, which is the first of `revisions` if

@@ -20,7 +20,7 @@ use super::hub::Hub;
 use super::sizes::STEP_BYTES;
 use super::stream::Progress;
 
-/// Bytes of events that a group gets whatever the others have. Many watchers of single keys would each read a large revision.
+/// Bytes that a group may encode even with the shared budget used up. Else each single-key watcher would read a large revision.
 const GROUP_BYTES_MIN: usize = 1024;
 /// Watchers for which one step queues events.
 const STEP_WATCHERS: usize = 1024;
@@ -30,11 +30,11 @@ const STEP_WATCHERS: usize = 1024;
 pub(super) struct Delivery {
     /// The first revision that was read.
     begin: Revision,
-    /// The last revision is not read to its end yet: where to go on, and in which view.
+    /// Set while the last revision is only partly read: the events so far, the position to continue at, and the view to read.
     unread: Option<(Reading, Position, View)>,
     /// Groups with events, and the events unless they are too large.
     groups: VecDeque<(u32, Option<EncodedEvents>)>,
-    /// The last watcher of the first group that has them.
+    /// The last watcher in the first of `groups` for which the events are queued.
     last: Option<Member>,
 }
 
@@ -45,7 +45,7 @@ struct Reading {
     changed: Vec<u32>,
     /// Bytes that may still be encoded.
     room: usize,
-    /// The groups of a change (reused).
+    /// Buffer for the groups of one change, reused between changes.
     found: Vec<u32>,
 }
 
@@ -142,7 +142,7 @@ impl Hub {
         self.end_waits();
     }
 
-    /// Reads on within the last revision of a delivery.
+    /// Continues reading the last revision of a delivery, if it is only partly read.
     fn read_rest(&mut self, delivery: &mut Delivery) {
         let Some((mut reading, position, resting)) = delivery.unread.take() else { return };
         let (view, mut work) = (resting.clone(), 0);
@@ -167,7 +167,7 @@ impl Hub {
         reading.changed.into_iter().filter_map(events).collect()
     }
 
-    /// Has the watchers begin whose revision is reached.
+    /// Starts the waiting watchers whose first revision the hub has reached.
     fn end_waits(&mut self) {
         while let Some(&(next, member)) = self.waiting.first()
             && next <= self.next
@@ -210,7 +210,7 @@ impl Hub {
         true
     }
 
-    /// Queues events for synced watchers of one stream. Without events, or if its outbox is full, they go on at `begin` later.
+    /// Queues events for synced watchers of one stream. With no events, or a full outbox, the watchers fall behind to `begin`.
     fn queue(&mut self, members: &[Member], events: Option<&EncodedEvents>, begin: Revision) {
         let Some(first) = members.first() else { return };
         let events = events.filter(|_| !self.is_full(first.stream));

@@ -52,7 +52,7 @@ impl Events {
         }
     }
 
-    /// The events count in `memory` until their last response is sent.
+    /// Freezes the events for sharing. They count in `memory` until their last response is sent.
     pub(super) fn encoded(self, memory: &Arc<Memory>) -> EncodedEvents {
         EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.ends }
     }

@@ -42,7 +42,7 @@ struct OfKey {
 }
 
 impl OfKey {
-    /// The hash for the table, which uses both ends of it.
+    /// The 32-bit hash repeated to 64 bits, since the table uses both the high and the low bits.
     fn spread(&self) -> u64 {
         u64::from(self.hash) << 32 | u64::from(self.hash)
     }
@@ -80,7 +80,7 @@ impl Groups {
         group
     }
 
-    /// Counts one watcher less. The last one takes the group with it.
+    /// Removes one watcher from a group's count, and removes the group with its last watcher.
     pub(super) fn leave(&mut self, group: u32) {
         let left = &mut self.slab[group as usize];
         left.watchers -= 1;
@@ -105,7 +105,7 @@ impl Groups {
             End::Before(_) | End::None => drop(self.others.remove(&(range, options))),
         }
         if self.slab.is_empty() {
-            // Free the memory: there may have been a million.
+            // Free the memory: there may have been a million groups.
             (self.slab, self.keys) = (Slab::new(), HashTable::new());
         }
     }
@@ -183,7 +183,7 @@ impl Groups {
         while let Some((prefix, groups)) =
             self.prefixes.range::<[u8], _>((Unbounded, Included(longest))).next_back()
         {
-            // No watched prefix of `key` is longer than this, or it would have been found.
+            // No watched prefix of `key` is longer than `common`, or the lookup would have found it.
             let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             longest = &key[..common];
             if common == prefix.len() {

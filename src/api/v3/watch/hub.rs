@@ -34,7 +34,7 @@ use crate::fair::{Level, Memory};
 
 pub use super::stream::Owner;
 
-/// Watchers whose progress intervals end at once. The shard does other work before the next ones.
+/// Watchers that one step of `interval` checks for progress notifications. The shard does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;
 
 /// Metrics of a hub.
@@ -105,7 +105,7 @@ impl Hub {
         self.outbox_bytes_max = bytes_max;
     }
 
-    /// Counts encoded events in `memory`, and encodes fewer at once while that is short.
+    /// Counts encoded events in `memory`. Under memory pressure the hub encodes fewer at once.
     pub fn count_in(&mut self, memory: Arc<Memory>) {
         self.memory = memory;
     }
@@ -320,7 +320,7 @@ impl Hub {
             }
             let Some(stream) = self.streams.get_mut(key) else { continue };
             work += 1 + stream.watchers.len();
-            // A stream with a full outbox gets it in a later interval.
+            // A stream with a full outbox gets its progress notifications in a later interval.
             if stream.outbox.bytes() > self.outbox_bytes_max {
                 continue;
             }
@@ -385,7 +385,7 @@ impl Hub {
         WatchResponse { header: Some(header), ..WatchResponse::default() }
     }
 
-    /// Puts a watcher that is in no set of watchers where its next revision belongs.
+    /// Adds a watcher to the behind, synced or waiting set, according to its next revision. It must be in no set yet.
     pub(super) fn place(&mut self, member: Member) {
         let stream = &mut self.streams[member.stream];
         let Some(watcher) = stream.watchers.get_mut(&member.id) else { return };
@@ -406,7 +406,7 @@ impl Hub {
         }
     }
 
-    /// Has a watcher go on at revision `next`.
+    /// Sets a watcher's next revision, and moves the watcher to the set for that revision.
     pub(super) fn go_on_at(&mut self, member: Member, next: Revision) {
         self.displace(member);
         if let Some(watcher) = self.streams[member.stream].watchers.get_mut(&member.id) {

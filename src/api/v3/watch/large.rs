@@ -41,7 +41,7 @@ pub struct Large {
     left: usize,
     /// Events that are measured.
     events: usize,
-    /// The first change that is not encoded to its end, and the bytes of its event that are.
+    /// The first change whose event is not completely encoded, and the number of that event's bytes that are encoded.
     next: (Position, usize),
     /// Encoded bytes that the last part had no space for.
     kept: Bytes,
@@ -108,7 +108,7 @@ impl Large {
         is_full || self.unmeasured.is_none()
     }
 
-    /// The measured response up to its events.
+    /// The encoded beginning of the measured response: everything before its events.
     fn head(&self) -> Bytes {
         let fragment = self.unmeasured.is_some();
         WatchResponse { fragment, ..self.head.clone() }.encode_to_vec().into()

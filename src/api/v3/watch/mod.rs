@@ -48,7 +48,7 @@ pub use self::hub::{Hub, Owner, Watched, watched_keys};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
-/// A large request counts as one more for each multiple of this size.
+/// For `REQUESTS_PER_PASS`, a large request counts as one more for each multiple of this size.
 const REQUEST_BYTES: usize = 16 * 1024;
 
 pub fn watch<N: Leader + Watching>(
@@ -187,7 +187,7 @@ fn pass<N: Tasks + Watching>(
         let published = node.published();
         let mut hub = node.state().watchers.borrow_mut();
         hub.register(key, context.waker());
-        // Events are read for a client that can take them.
+        // Events are read only if the client can take them.
         (!hub.is_behind(key) || stream.poll_ready(context).is_ready())
             && poll_done(&mut turn.waits, context)
             && prefetch.is_done(node, &hub, key, &published.view, context)
@@ -274,7 +274,7 @@ fn take<N: Tasks + Watching>(
         // From now on, no event is compacted before the hub has read it.
         node.set_watching(true);
     }
-    // A watcher that is created while the hub is at work begins after the newest state all the same.
+    // A new watcher begins after the newest revision even if this delivery leaves events for later steps.
     deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();

@@ -23,7 +23,7 @@ const FRAMES_BYTES: usize = 32 * 1024;
 const WATCH_ID_FIELD: u32 = 2;
 /// About the bytes of a response without its events.
 const HEAD_BYTES: usize = 48;
-/// A large revision fills any outbox.
+/// The cost of a queued large revision: so high that it fills any outbox.
 const LARGE_COST_BYTES: usize = 1 << 30;
 
 /// The next messages of a stream.
@@ -73,7 +73,7 @@ struct Batch {
 }
 
 impl Queued {
-    /// Memory that it uses.
+    /// Bytes that this item counts as in the outbox.
     fn cost(&self) -> usize {
         match self {
             Self::Response { message, .. } => size_of::<Self>() + message.payload_len(),
@@ -146,7 +146,7 @@ impl Outbox {
         self.queue.push_back(queued);
     }
 
-    /// Drops the queued events of a watcher, and the reports of their revisions.
+    /// Drops the queued events of a watcher, and the progress notifications that would cover them.
     pub(super) fn drop_events(&mut self, id: i64) {
         self.queue.retain_mut(|queued| match queued {
             Queued::Response { is_progress, watch_id, .. } => {
@@ -163,7 +163,7 @@ impl Outbox {
         self.bytes = self.queue.iter().map(Queued::cost).sum();
     }
 
-    /// Takes the next responses, which get this header with their own revisions. Returns the number of their events, too.
+    /// Takes the next responses, with the number of their events. They get `header` with their own revisions.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(Output, usize)> {
         let (mut frames, mut events) = (Frames::default(), 0);
         while let Some(next) = self.queue.front_mut() {
@@ -199,7 +199,7 @@ impl Outbox {
         (!frames.is_empty()).then_some((Output::Short(frames), events))
     }
 
-    /// Removes the first response, unless it is for further watchers.
+    /// Removes the first queued item, unless it has events that further watchers have to get.
     fn drop_taken(&mut self) {
         if let Some(Queued::Events(batch)) = self.queue.front()
             && batch.left() > 0
@@ -208,7 +208,7 @@ impl Outbox {
         }
         self.bytes -= self.queue.pop_front().as_ref().map_or(0, Queued::cost);
         if self.queue.is_empty() {
-            // Free the memory: streams are long, and mostly silent.
+            // Free the memory: streams are long-lived, and mostly idle.
             self.queue = VecDeque::new();
         }
     }

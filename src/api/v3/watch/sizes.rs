@@ -6,11 +6,11 @@ pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 /// Bytes of events that a hub handles at once. A change counts a fixed amount besides its events.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// No further revision is read after so many. This limits a response, unless a single revision is larger.
+    /// No further revision is read after this many bytes. This limits a response, unless a single revision is larger.
     pub(super) read: usize,
-    /// The most that are encoded for all synced watchers.
+    /// The most bytes of events that are encoded for all synced watchers together.
     pub(super) shared: usize,
-    /// The most that are encoded for one watcher that is behind.
+    /// The most bytes of events that are encoded for one watcher that is behind.
     pub(super) own: usize,
     pub(super) outbox: usize,
 }
@@ -22,5 +22,5 @@ impl Sizes {
         Self { read: 32 << 10, shared: 64 << 10, own: 64 << 10, outbox: 64 << 10 };
 }
 
-/// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides.
+/// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides its events.
 pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;

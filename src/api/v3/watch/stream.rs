@@ -12,7 +12,7 @@ use urd_store::auth::Auth;
 use super::outbox::Outbox;
 use crate::rpc::status::Status;
 
-/// Ids of ended watchers that a stream keeps as taken.
+/// The most ids of watchers ended by compaction that a stream keeps reserved.
 const RETIRED_MAX: usize = 4096;
 
 /// The user that a watch was created for.
@@ -37,13 +37,13 @@ impl Owner {
 pub(super) enum State {
     /// The watcher has been sent all events that the hub has read, or will be in the current delivery.
     Synced,
-    /// The watcher reads on from the history.
+    /// The watcher catches up from the history.
     Behind,
     /// The watcher begins at a revision that the hub has not reached.
     Waiting,
 }
 
-/// Progress notifications.
+/// A watcher's state for periodic progress notifications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Unwanted,
@@ -53,12 +53,12 @@ pub(super) enum Progress {
     Quiet,
 }
 
-/// A server may have a million watchers, so what they have in common is in their group.
+/// One watcher. A server may have a million, so what they have in common is in their group.
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// The next revision to send. For a synced watcher, the one at which it became synced.
     pub(super) next: Revision,
-    /// The watchers of a stream mostly share it.
+    /// The watcher's user. Most watchers of a stream share one allocation.
     pub(super) owner: Option<Arc<Owner>>,
     pub(super) group: u32,
     pub(super) state: State,
@@ -89,11 +89,11 @@ pub(super) struct Stream {
     pub(super) id_next: i64,
     /// The watchers that are [behind](State::Behind).
     pub(super) behind: BTreeSet<i64>,
-    /// The one of them that reads next.
+    /// The id from which the search for the next watcher in `behind` begins, so that they take turns.
     pub(super) read_next: i64,
     /// The client waits for the progress of the stream.
     pub(super) wants_progress: bool,
-    /// The owner of the last watcher.
+    /// The owner of the most recently created watcher.
     owner: Option<Arc<Owner>>,
 }
 
@@ -109,7 +109,7 @@ impl Stream {
         }
     }
 
-    /// The owner, shared with the last watcher if that has the same.
+    /// Wraps a new watcher's owner in an `Arc`, which is shared with the previous watcher if both have the same owner.
     pub(super) fn share(&mut self, owner: Option<Owner>) -> Option<Arc<Owner>> {
         if self.owner.as_deref() != owner.as_ref() {
             self.owner = owner.map(Arc::new);
