@@ -12,7 +12,7 @@ use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::response_op::Response;
 use crate::etcdserverpb::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 
-/// Levels of transactions inside a transaction. Code that works on a decoded one is recursive, so this bounds its stack.
+/// The most levels of transactions inside a transaction. Code for decoded transactions is recursive, so this bounds its stack.
 pub const DEPTH_MAX: usize = 512;
 /// The least depth for which [`decode`] accepts messages that [`Message::decode`] rejects.
 pub const DEEP: usize = 50;
@@ -25,7 +25,7 @@ pub trait Nesting: Message + Default {
     type Op: Message + Default;
     /// The numbers of the fields that are lists of operations.
     const OPS_FIELDS: &[u32];
-    /// The list with one of these numbers.
+    /// The list of operations with this field number, which is one of `OPS_FIELDS`.
     fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;
     /// Takes the transaction out of an operation. An empty one if the operation has none.
     fn take(op: &mut Self::Op) -> Self;
@@ -105,9 +105,9 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
 pub struct Census {
     /// Compares and operations on all levels.
     pub items: usize,
-    /// Levels of transactions inside it. Those after level [`DEPTH_MAX`] + 1 are not read.
+    /// Levels of nested transactions. Those after level [`DEPTH_MAX`] + 1 are not read.
     pub depth: usize,
-    /// The least `--max-txn-ops` that allows it: the longest lists of a transaction and of those around it, added up.
+    /// The least `--max-txn-ops` that allows the transaction: each level's longest list, added up along the worst nesting.
     pub ops: usize,
 }
 

@@ -23,7 +23,7 @@ pub(crate) type Checked<T> = Result<T, Box<Damage>>;
 static RECHECKS: AtomicI64 = AtomicI64::new(0);
 
 /// Lets the next reads verify this many pages again: a page can change, for example when the kernel reads it from the disk again.
-/// Under full load that would double the cost of a look-up, so the owner gives an allowance at intervals.
+/// Verifying at every read would double the cost of a look-up under full load, so the owner sets an allowance at intervals.
 pub fn allow_rechecks(pages: u32) {
     RECHECKS.store(pages.into(), Relaxed);
 }
@@ -69,7 +69,7 @@ struct Origin {
     name: String,
     /// A bit for each page of the body that has been verified.
     verified: Box<[AtomicU64]>,
-    /// [`Blob::get`] verifies nothing.
+    /// If set, [`Blob::get`] verifies no checksums.
     is_trusted: bool,
 }
 
@@ -188,13 +188,13 @@ impl Blob {
         Err(self.damage(begin, "the checksum of the page is wrong"))
     }
 
-    /// Whether `bytes` begin with the page at the offset `begin`.
+    /// Whether `bytes`, a copy of the page at offset `begin`, match that page's checksum.
     pub(crate) fn is_intact(&self, begin: usize, bytes: &[u8]) -> bool {
         let found = crc32fast::hash(&bytes[..PAGE_BYTES.min(self.body_bytes - begin)]);
         self.all()[self.body_bytes + 4 * (begin / PAGE_BYTES)..].starts_with(&found.to_le_bytes())
     }
 
-    /// The direct read of the pages of `range`, unless the last one is in memory.
+    /// File and page-aligned range for an `O_DIRECT` read of `range`. `None` if its last page is cached, or without direct I/O.
     pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<Read<'_>> {
         let Storage::Mapped(map) = &self.storage else { return None };
         let Range { start, end } = pages(&(range.start..range.end.min(self.body_bytes)));
@@ -213,7 +213,7 @@ impl Blob {
         }
     }
 
-    /// Requests what follows, for a sequential reader that moves from `from` to `to`.
+    /// Requests the next windows from the disk, for a sequential reader that moves from offset `from` to `to`.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
         let (before, window) = (from / READ_AHEAD_BYTES, to / READ_AHEAD_BYTES);
@@ -262,7 +262,7 @@ pub(crate) struct Sealer {
 }
 
 impl Sealer {
-    /// Takes the whole units of `body`. A unit is a multiple of the page.
+    /// Removes and returns the longest prefix of `body` that is a multiple of `unit`, itself a multiple of the page size.
     pub(crate) fn take(&mut self, body: &mut Vec<u8>, unit: usize) -> Vec<u8> {
         if body.len() < unit {
             return Vec::new();

@@ -15,7 +15,7 @@ use crate::run::Entry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
 
-/// `previous` is the version that the change replaces, if no sweep has read the change yet.
+/// Hashes a change, to compare index and history. `previous` is the version that it replaces, unless it has been swept.
 fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
     std::hash::Hash::hash(
@@ -97,8 +97,8 @@ impl Reader {
     }
 }
 
-/// Checks that each entry begins where the one before it ends. `accepts` gets each entry, whether it is its key's newest, and
-/// the next older one.
+/// Checks that each entry's `was_live` equals `is_live` of its key's next older entry. `accepts` gets each entry, whether it is
+/// its key's newest, and the next older one.
 fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,

@@ -17,9 +17,9 @@ pub struct Damage {
 
 /// The process's reaction to damage in its files.
 pub struct Observer {
-    /// An export has failed.
+    /// Called when an export has failed because of damage.
     pub found: fn(&Damage),
-    /// A read cannot go on.
+    /// Called when a read finds damage and cannot return an error.
     pub stuck: fn(&Damage) -> !,
 }
 
@@ -30,7 +30,7 @@ pub fn observe(observer: Observer) {
     OBSERVER.get_or_init(|| observer);
 }
 
-/// The value of a read that has no way to report damage.
+/// Unwraps the result of a read that cannot return an error. Damage goes to the observer's `stuck`, or panics.
 #[track_caller]
 pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
     read.unwrap_or_else(|damage| damage.abort())

@@ -12,7 +12,7 @@ use memmap2::MmapMut;
 use crate::blob::PAGE_BYTES;
 use crate::map::Read;
 
-/// Reads of one call, and the bytes of each, at most.
+/// The most direct reads in one call. `READ_BYTES_MAX` limits the size of each.
 const READS_MAX: usize = 128;
 const READ_BYTES_MAX: usize = 2 * PAGE_BYTES;
 

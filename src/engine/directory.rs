@@ -104,7 +104,7 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let Some(own) = load(name)? else { return Ok(None) };
     let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
     let own = Blob::of_file(disk.path(name), 0, own);
-    // Damage may have changed the number. A later format that has this trailer has these checksums, too.
+    // Damage may have changed the format number. A later format with this trailer also has the same page checksums.
     if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
     {
         return Err(Failure::Newer { file: disk.path(name), found });

@@ -11,7 +11,7 @@ use crate::plan::Plan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
 
-/// The tables keep no versions: all their entries are folded.
+/// The revision up to which merges fold the tables' entries: tables keep only the newest entry of each key.
 pub(crate) const ALL_FOLDED: u64 = u64::MAX;
 /// About the bytes that an entry takes in a run besides its key and payload.
 const ENTRY_BYTES: usize = 14;
@@ -32,7 +32,7 @@ pub struct Place {
     position: usize,
     /// The key's newest change, if it is live.
     previous: Option<ChangeId>,
-    /// The engine's last change.
+    /// The engine's last change when this place was found.
     after: Option<ChangeId>,
 }
 
@@ -56,7 +56,7 @@ impl Engine {
         Self::default()
     }
 
-    /// `next_file` is the number of the first file that it writes.
+    /// An engine with `data`. `next_file` is the number of the first file that it writes.
     pub(crate) fn of(data: Reader, next_file: u64) -> Self {
         let mut engine = Self { data, plan: Plan::new(next_file), ..Self::default() };
         engine.count_files();
@@ -138,7 +138,7 @@ impl Engine {
         }
     }
 
-    /// Inserts a record without a value that the tables do not have, or removes one that they have. It needs no look-up.
+    /// Inserts (`is_live`) or removes a record with an empty value, without a look-up. It must be absent, or present, before.
     pub fn flip(&mut self, key: &[u8], is_live: bool) {
         debug_assert_eq!(
             self.get(key),
@@ -149,7 +149,7 @@ impl Engine {
         self.replace(position, key, (!is_live).then_some(0), is_live.then_some(&[]));
     }
 
-    /// Returns whether there was a record.
+    /// Inserts, replaces or (`None`) removes a record of the tables. Returns whether there was one.
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let (entry, position) = self.data.tables.find(key, ChangeId::MAX);
         let before = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
@@ -160,7 +160,7 @@ impl Engine {
         length.is_some()
     }
 
-    /// `before` is the length of the record's value until now.
+    /// Adds an entry to the tables' index. `before` is the length of the record's previous value, if there was one.
     fn replace(
         &mut self,
         position: usize,

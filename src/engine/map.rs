@@ -90,7 +90,7 @@ impl Drop for Map {
     }
 }
 
-/// Lets the CPU load the first `lines` cache lines of `bytes` while it does other work. A page that is not in memory is skipped.
+/// Prefetches the first `lines` cache lines of `bytes` into the CPU's cache. A page that is not in memory is skipped.
 #[inline(always)]
 #[allow(unsafe_code)]
 pub(crate) fn load_ahead(bytes: &[u8], lines: usize) {

@@ -15,11 +15,11 @@ use crate::engine::Engine;
 pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
     let io = Failure::of(disk, "open", CHECKPOINT_FILE);
     create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io)?;
-    // A killed process may have left a manifest whose name is not durable. The one before needs other files.
+    // A killed process may have left a manifest whose rename is not durable. Sync before deleting the older manifest's files.
     disk.sync_directory().await.map_err(&io)?;
     let mut engine = read(disk).await?;
     if engine.plan.checkpoint == 0 {
-        // The files may be of a manifest that is lost. They stay until the owner has had the chance to notice that.
+        // The files may belong to a lost manifest. They stay until the next checkpoint, so that the owner can notice the loss.
         for file in disk.list().await.map_err(&io)? {
             if let Some((role, number)) = parse(&file.name) {
                 engine

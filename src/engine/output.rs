@@ -37,7 +37,7 @@ pub(crate) enum Source {
     Copy(Shared, usize),
 }
 
-/// Keeps the bytes of a file.
+/// A reference to a run or a segment that keeps its bytes alive.
 #[derive(Clone)]
 pub(crate) enum Shared {
     Run(Arc<Run>),
@@ -81,7 +81,7 @@ impl Output {
         if self.is_complete {
             return Ok(None);
         }
-        // Little more than is missing, since the bytes beyond the unit are moved to the next one.
+        // Produce only a little more than the unit lacks, since the excess must be copied to the next piece.
         let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
         self.body.reserve(missing + 2 * PAGE_BYTES);
         let bytes = missing.min(STEP_BYTES);

@@ -20,7 +20,7 @@ pub(crate) struct Running {
     pub(crate) runs: Vec<Arc<Run>>,
     pub(crate) role: Role,
     pub(crate) is_canceled: Arc<AtomicBool>,
-    /// The keys were cleared after it began, so its history and its keys are not used.
+    /// The keys were cleared after the job began, so its results for the history and the keys are discarded.
     pub(crate) is_stale: bool,
 }
 
@@ -29,9 +29,9 @@ pub(crate) struct Running {
 pub(crate) enum Defragmentation {
     /// The checkpoint that begins after job `after` writes what is in memory.
     Flush { after: u64 },
-    /// Files with lower numbers are merged and rewritten.
+    /// Files with numbers below `before` are merged and rewritten.
     Copy { before: u64 },
-    /// A checkpoint deletes them.
+    /// The checkpoint that begins after job `after` deletes the replaced files.
     Commit { after: u64 },
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Plan {
     pub(crate) defragmentation: Option<Defragmentation>,
     /// No merge or rewrite was found, and no job has finished since.
     pub(crate) is_settled: bool,
-    /// Checkpoints and sweeps take turns.
+    /// Whether a sweep goes before a due checkpoint. The two alternate, so that neither starves.
     pub(crate) is_sweep_next: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) leaving_bytes: u64,
@@ -77,7 +77,7 @@ impl Plan {
         self.obsolete.extend(blob.file().map(|file| (role, file)));
     }
 
-    /// Gives up the history and the keys of `data`, and the jobs for them.
+    /// Makes the files of the history and the keys of `data` obsolete, and marks the running jobs as stale.
     pub(crate) fn abandon(&mut self, data: &Reader) {
         data.keys.runs.iter().for_each(|run| self.retire(Role::Keys, &run.blob));
         data.history.parts().for_each(|part| self.retire(Role::History, &part.segment.blob));

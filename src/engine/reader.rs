@@ -23,9 +23,9 @@ pub struct Statistics {
     pub bytes: u64,
     /// Bytes of the changes that no swept compaction has made dead, and of the records in the tables.
     pub bytes_in_use: u64,
-    /// The number of these changes and records.
+    /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// Bytes in memory that no checkpoint has taken, and those that the checkpoint under way has taken.
+    /// Bytes in memory that no checkpoint has taken. `leaving_bytes` are those that the running checkpoint is writing.
     pub unwritten_bytes: u64,
     pub leaving_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
@@ -33,7 +33,7 @@ pub struct Statistics {
     /// The number of the newest durable checkpoint. 0 if there is none.
     pub checkpoint: u64,
     pub files: u64,
-    /// The runs in files that a look-up may have to ask.
+    /// The number of runs in files that a look-up may have to search.
     pub runs: u64,
 }
 

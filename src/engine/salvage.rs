@@ -83,7 +83,7 @@ impl Salvage {
         Ok(missing)
     }
 
-    /// Writes the data beside the damaged ones. `replacements` has the [missing](Salvage::missing) records.
+    /// Stages a rebuilt copy beside the damaged files. `replacements` has the [missing](Salvage::missing) records.
     pub async fn rebuild<D: Disk>(
         &self,
         disk: &D,
@@ -140,12 +140,12 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
     Ok(())
 }
 
-/// Whether `other` is the damaged record. It was asked for by an id that may be damaged, too.
+/// Whether `other` is an intact copy of the damaged record. It was requested by an id that may itself be damaged.
 fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
     let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
     let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
-    // A record begins with the checksum of its id and its rest.
+    // A record is a checksum of its id and contents, then the contents. One matching part identifies it.
     let halves = own.split_at_checked(4).zip(other.split_at_checked(4));
     is_id_sound || halves.is_some_and(|(own, other)| own.0 == other.0 || own.1 == other.1)
 }

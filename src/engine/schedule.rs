@@ -70,7 +70,7 @@ impl Reader {
         let (index, folded) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
         let (bytes, entries) = sizes(&inputs);
-        // At least the entries that are kept, without those that the other runs may have.
+        // A lower bound of the entries that the merge keeps: it assumes that all garbage of the index is in the inputs.
         let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
         Output::new(
@@ -94,7 +94,7 @@ impl Reader {
         let is_worth = if role == Role::Keys {
             3 * sizes(&index.runs).1.saturating_sub(self.history.kept) >= sizes(old).1
         } else {
-            // The sizes of records differ too much to count them.
+            // Table records differ too much in size for a count of entries, so compare bytes.
             2 * old.iter().map(|run| run.blob.len() as u64).sum::<u64>()
                 >= 3 * self.table_bytes + 4096
         };
@@ -102,13 +102,13 @@ impl Reader {
     }
 }
 
-/// Bytes and entries.
+/// The total bytes and the total entries of `runs`.
 fn sizes(runs: &[Arc<Run>]) -> (u64, u64) {
     let sum = |size: fn(&Run) -> u64| runs.iter().map(|run| size(run)).sum();
     (sum(|run| run.blob.len() as u64), sum(|run| run.footer.entries))
 }
 
-/// Whether a merge of these runs may give another result than they are.
+/// Whether merging these runs may drop or combine anything.
 fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
     match runs {
         [run] => run.footer.folded < folded && run.footer.folded <= run.footer.newest,
@@ -327,7 +327,7 @@ impl Engine {
         };
     }
 
-    /// Lets the next jobs free all space that dead changes and removed records take. With `false`, gives that up.
+    /// Lets the next jobs free all space that dead changes and removed records take. `false` cancels the defragmentation.
     pub fn set_defragmenting(&mut self, is_so: bool) {
         self.plan.defragmentation =
             is_so.then_some(Defragmentation::Flush { after: self.plan.jobs });
@@ -346,7 +346,7 @@ impl Engine {
         !self.plan.running.is_empty()
     }
 
-    /// Lets the jobs under way that `is_canceled` names end soon, with [`Failure::Canceled`] unless they are nearly done.
+    /// Cancels the running jobs for which `is_canceled` holds. They end with [`Failure::Canceled`] unless nearly done.
     pub fn cancel(&self, is_canceled: impl Fn(Kind) -> bool) {
         let jobs = self.plan.running.iter().filter(|job| is_canceled(job.kind));
         jobs.for_each(|job| job.is_canceled.store(true, Relaxed));

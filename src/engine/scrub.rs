@@ -16,7 +16,7 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
-    /// Whether the file follows from others.
+    /// Whether the file is a run of the key index, which can be rebuilt from the history.
     pub fn is_index(&self) -> bool {
         self.name.ends_with(".keys")
     }

@@ -13,7 +13,7 @@ use crate::reader::Reader;
 use crate::schedule::Wanted;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
-/// The generation is in the bits of a file's number above these.
+/// A file's generation is its number shifted right by this many bits.
 const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {

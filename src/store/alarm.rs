@@ -52,7 +52,7 @@ impl Raised {
     }
 }
 
-/// Whether a request may make the data grow. A transaction that deletes and puts counts.
+/// Whether a request may make the data grow. True for any transaction with a put, even if it also deletes.
 fn grows(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::CompressedPut(_) | Command::LeaseGrant(_) => true,

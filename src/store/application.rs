@@ -9,7 +9,7 @@ use super::outcome::Outcome;
 use super::prefetch::LookUp;
 use super::{mirror, txn, v2};
 
-/// The state of applying, between two calls.
+/// The state that applying keeps between two slices of an entry.
 #[derive(Debug, Default)]
 pub(super) struct Application {
     pub(super) paused: Option<Box<Paused>>,
@@ -17,7 +17,7 @@ pub(super) struct Application {
     pub(super) is_from_etcd: bool,
     /// Look-ups that other threads have made for the current entry, in the order of its commands.
     pub(super) look_ups: VecDeque<LookUp>,
-    /// The keys of the commands before this one are looked up.
+    /// Number of the entry's commands, from the first on, whose keys have been looked up.
     pub(super) looked_up: usize,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Application {
 #[derive(Debug)]
 pub(super) struct Paused {
     pub(super) index: Index,
-    /// One for each request that has ended.
+    /// The outcomes of the requests that are finished.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) progress: Progress,
 }
@@ -33,13 +33,13 @@ pub(super) struct Paused {
 /// Progress of one request.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Whether alarms and permissions have let it begin.
+    /// Whether the request has passed the checks of alarms and permissions.
     pub(super) is_admitted: bool,
-    /// Changes of keys in the revision that it is making.
+    /// Number of key changes so far in the request's new revision.
     pub(super) changes: u32,
     pub(super) drafting: Drafting,
     pub(super) txn: txn::Progress,
-    /// Leases of an expiry that have ended.
+    /// Number of leases that a `LeaseExpiry` request has processed.
     pub(super) leases: usize,
     pub(super) copied: mirror::Unwritten,
     pub(super) v2: v2::Progress,

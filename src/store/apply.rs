@@ -280,7 +280,7 @@ impl Store {
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
     }
 
-    /// Each lease's keys are deleted in a revision of their own.
+    /// Applies a slice of a lease expiry. Each lease's keys are deleted in a separate revision.
     fn expire(
         &mut self,
         index: Index,

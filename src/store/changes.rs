@@ -109,7 +109,7 @@ impl Measure {
 }
 
 impl View {
-    /// Whether the last compaction keeps a change, even if this member has not removed the others yet.
+    /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
     pub(super) fn keeps(&self, change: &Change<'_>) -> bool {
         let (main, compacted) = (ChangeId::from(change.id).main, self.compacted());
         match change.is_live {

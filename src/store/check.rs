@@ -145,7 +145,7 @@ impl Check<'_> {
     /// Compares each version with the next newer one of its key.
     fn versions(&mut self) {
         let reader = self.view.snapshot();
-        // The key of the version before, with its create revision and version unless it is a deletion.
+        // The previously visited version: its key, and its create revision and version unless it is a deletion.
         let mut newer = None;
         for entry in reader.versions(&[]) {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
@@ -176,7 +176,7 @@ impl Check<'_> {
         }
     }
 
-    /// Table `attached`: it has the right records, given their number and [`Check::attached`].
+    /// Checks the number of records in table `attached`. [`Check::attached`] has already found each expected record.
     fn attachments(&mut self) {
         let records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN);
         let attached = records.map_while(|(key, _)| keys::attached_key(key)).count() as u64;

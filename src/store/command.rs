@@ -50,7 +50,7 @@ use super::v2::request::{Action as V2Action, Expiry as V2Expiry, Request as V2Re
 use super::value::Value;
 use super::{compressed, mirror};
 
-/// The version of the layout above. Other versions are rejected with an error of their own.
+/// The version of the entry format, which is an entry's first byte. Other versions are rejected with a distinct error.
 pub const FORMAT_VERSION: u8 = 1;
 
 const HEADER: [u8; 1] = [FORMAT_VERSION];
@@ -191,7 +191,7 @@ pub struct MemberAdd {
     pub peer_urls: Vec<String>,
     #[prost(bool, tag = "3")]
     pub is_learner: bool,
-    /// The most learners that the cluster may have then: the proposer's flag, because members may have different ones.
+    /// Limit on the number of learners. It is the proposer's flag, because members may have different flags.
     #[prost(uint64, tag = "4")]
     pub learners_max: u64,
     /// The learner becomes a voter once it has caught up. Needs `Feature::AutoPromotion`.
@@ -248,7 +248,7 @@ impl Command {
         }
     }
 
-    /// Whether it changes raft's voters or learners, and so must be in raft's own kind of entry.
+    /// Whether the request changes raft's voters or learners, and so must be in a configuration change entry.
     pub fn is_conf_change(&self) -> bool {
         matches!(self, Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_))
     }

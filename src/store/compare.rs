@@ -21,9 +21,9 @@ use super::work::{self, spend};
 /// Progress in the compares of one transaction and those nested in it.
 #[derive(Debug, Default)]
 pub(super) struct Compares {
-    /// Compares of the current list that hold.
+    /// Number of compares in the current list that have held so far.
     held: usize,
-    /// The keys that the current compare has not seen, if it has seen some.
+    /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
     rest: Option<Bounds>,
     /// Work for keys and values so far. It depends on the live keys only, so it is equal on all members.
     compared: u64,
@@ -84,13 +84,13 @@ impl Compares {
     }
 }
 
-/// Whether a compare has to read values of any length. Equality is refuted by the length alone.
+/// Whether a compare tests values for greater or less, and so reads values of any length. Equality checks the length first.
 pub(super) fn orders_values(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
         && [CompareResult::Greater as i32, CompareResult::Less as i32].contains(&compare.result)
 }
 
-/// The value that a compare of values names. One of another type counts as empty.
+/// The value that a compare tests against. Empty if its `target_union` is not a value.
 pub(super) fn given_value(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,

@@ -12,15 +12,15 @@ use super::compression;
 use super::keys::COMPRESSED_KEY;
 use super::value::{Form, Value};
 
-/// Bytes of a request's values that are compressed, which takes up to three milliseconds. Other values stay as they are.
+/// At most this many bytes of a request's values are compressed, which takes up to 3 ms. Further values stay plain.
 const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
 /// Shorter values are not compressed. They would gain little for the time that each read takes.
 pub const VALUE_BYTES_MIN: usize = 1536;
-/// A compressed value has at most two thirds of the length. Letters and digits without a pattern, such as passwords and data in
-/// base64, shrink to three quarters and take twice as long to read.
+/// A value is stored compressed only if it shrinks to this fraction or less. Random letters and digits, such as passwords and
+/// base64 data, shrink to three quarters and take twice as long to read.
 const KEPT_PARTS: (usize, usize) = (2, 3);
-/// Values that shrink to less than one part in so many stay plain. Otherwise responses could take any multiple of the memory
-/// that the data take on disk.
+/// Values with a higher compression ratio stay plain. Otherwise responses could take any multiple of the memory that the data
+/// take on disk.
 const SHRINKAGE_MAX: usize = 32;
 
 /// A copy of the put with a compressed value. `None` if that saves too little.
@@ -47,7 +47,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     saves.then_some(request)
 }
 
-/// `None` if that saves too little, or if the value is longer than the rest of the budget.
+/// Compresses a value, with its form byte in front. `None` if that saves too little, or if the value exceeds `budget`.
 fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
     if value.len() > *budget {
         return None;
@@ -72,12 +72,12 @@ pub(super) fn for_record<'a>(value: Value<'a>, buffer: &'a mut Vec<u8>) -> Value
     if is_compressed { Value::stored(Form::Zstd, buffer) } else { value }
 }
 
-/// A plain value in a request with compressed ones.
+/// Puts the form byte before a plain value, for a request that also has compressed values. An empty value stays empty.
 fn marked(value: &[u8]) -> Bytes {
     if value.is_empty() { Bytes::new() } else { [&[Form::Plain as u8], value].concat().into() }
 }
 
-/// How the values of a request's puts are written.
+/// Whether the values of a request's puts begin with a form byte (`Marked`) or not (`Plain`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Values {
     #[default]
@@ -101,8 +101,8 @@ pub(super) fn open(reader: &Reader) -> bool {
     reader.get(COMPRESSED_KEY).is_some()
 }
 
-/// Reads the value of a put in such a request. `None` if it is invalid, but damage within a compressed value is only found by
-/// [`Value::is_readable`].
+/// Parses a put's value that begins with a form byte. `None` if it is invalid, but damage within a compressed value is only found
+/// by [`Value::is_readable`].
 pub(super) fn value(marked: &[u8]) -> Option<Value<'_>> {
     let Some((&form, stored)) = marked.split_first() else { return Some(Value::EMPTY) };
     Some(Value::stored(Form::from_number(form)?, stored)).filter(|value| value.is_sound())

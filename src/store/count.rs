@@ -27,8 +27,8 @@ struct RangeCount {
     keys: u64,
 }
 
-/// The latest counts at older revisions, the oldest first. All views of a store share them, since the pages of a list may arrive
-/// at any shard. They save work, and change no result.
+/// A cache of the latest counts at older revisions, the oldest first. All views of a store share it, since the pages of a list
+/// may arrive at any shard. It saves work, and changes no result.
 #[derive(Debug, Default)]
 pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
 
@@ -37,7 +37,7 @@ impl RecentCounts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The smallest range that has the end of `bounds`, and contains them.
+    /// The cached count at `until` with the fewest keys whose range contains `bounds` and has the same end.
     fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |counted: &&Arc<RangeCount>| {
             let Bounds { from, to, .. } = &counted.bounds;
@@ -72,7 +72,7 @@ struct OldCount {
     recent: Arc<RecentCounts>,
     bounds: Bounds,
     until: ChangeId,
-    /// The count of a range that begins earlier. Then only the keys before `bounds` are counted.
+    /// A cached count of a range that begins earlier. If set, only its keys before `bounds` are counted, and subtracted.
     larger: Option<Arc<RangeCount>>,
     count: Count,
 }
@@ -99,7 +99,7 @@ impl Counter {
         self.is_walked
     }
 
-    /// The scan has come to a live key.
+    /// Counts a live key that the scan has visited, if this counter counts by walking.
     pub(super) fn add_walked(&mut self) {
         self.keys += u64::from(self.is_walked);
     }

@@ -65,7 +65,7 @@ pub(super) struct Drafting {
 }
 
 impl Drafting {
-    /// A range that was checked. `newest` is the last change so far.
+    /// Records the read of a range that was checked, and returns its response without key-values. `newest` is the last change.
     pub(super) fn range(
         &mut self,
         request: &RangeRequest,
@@ -82,7 +82,7 @@ impl Drafting {
         })
     }
 
-    /// A put that was checked.
+    /// Applies a put that was checked, and records the read for `prev_kv`.
     pub(super) fn put(
         &mut self,
         writer: &mut Writer<'_>,
@@ -96,7 +96,7 @@ impl Drafting {
         PutResponse { header: header(writer.revision()), prev_kv: None }
     }
 
-    /// A slice of a deletion.
+    /// Applies a slice of a deletion. The last slice records the read for `prev_kv`.
     pub(super) fn delete(
         &mut self,
         writer: &mut Writer<'_>,

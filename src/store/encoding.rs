@@ -157,7 +157,7 @@ impl<'a> KeyValueFields<'a> {
         self.encode_tail(out);
     }
 
-    /// In the order of the fields; the last one follows the value.
+    /// Tags and values of the integer fields, in field order. The last one, the lease, is encoded after the value.
     fn numbers(&self) -> [(u8, i64); 4] {
         let record = &self.live.record;
         [
@@ -169,7 +169,7 @@ impl<'a> KeyValueFields<'a> {
     }
 }
 
-/// proto3 omits zeros.
+/// Encodes a varint field, unless it is zero: proto3 omits zeros.
 fn encode_number(tag: u8, number: i64, out: &mut impl BufMut) {
     if number != 0 {
         out.put_u8(tag);

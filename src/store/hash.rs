@@ -51,11 +51,11 @@ pub struct HashScan {
     view: View,
     /// The last revision to cover. Clients may request any number.
     revision: Revision,
-    /// Up to this revision, changes count by the rule above.
+    /// Up to this revision, only the changes selected by the rule in the module's documentation are hashed.
     compacted: Revision,
     /// The changes up to `compacted` that do not count. `None` until the search for a live key has ended.
     replaced: Option<Replaced>,
-    /// The search for a live key.
+    /// Searches for any key that is live at `revision`. Without one, etcd hashes all changes that the compaction keeps.
     search: Walk,
     hash: u32,
     next: ChangeId,
@@ -125,7 +125,7 @@ impl HashScan {
         })
     }
 
-    /// The revision whose newest changes count; `None` while the search continues.
+    /// The revision at which a compacted change must be its key's newest to be hashed. `None` if `budget` ran out first.
     fn find_kept(&mut self, view: &View, budget: &mut usize) -> Option<Revision> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
@@ -140,7 +140,7 @@ impl HashScan {
         (progress == Progress::Done).then_some(kept)
     }
 
-    /// True at the end.
+    /// Hashes changes until `budget` is spent. True if the hash is complete.
     fn hash_slice(&mut self, view: &View, mut budget: usize) -> bool {
         let Self { revision, compacted, replaced, hash, next, buffer, .. } = self;
         let reader = view.snapshot();

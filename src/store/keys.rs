@@ -57,7 +57,7 @@ pub(super) const META_KEY: &[u8] = &[META];
 pub(super) const LEASES_BEGIN: &[u8] = &[LEASE];
 pub(super) const ATTACHED_BEGIN: &[u8] = &[ATTACHED];
 pub(super) const ATTACHED_END: &[u8] = &[ATTACHED + 1];
-/// Around the tables `member` and `removed`.
+/// `MEMBERS_BEGIN..MEMBERS_END` spans the tables `member` and `removed`.
 pub(super) const MEMBERS_BEGIN: &[u8] = &[MEMBER];
 pub(super) const MEMBERS_END: &[u8] = &[REMOVED + 1];
 pub(super) const VERSION_KEY: &[u8] = &[VERSION];
@@ -109,7 +109,7 @@ pub(super) fn numbered(table: u8, number: u64) -> [u8; 9] {
     key
 }
 
-/// The number in such a key; `None` if the key is of another table.
+/// The record number in a key made by `numbered`; `None` if the key is of another table.
 pub(super) fn number(table: u8, key: &[u8]) -> Option<u64> {
     let number = key.strip_prefix(&[table])?;
     Some(u64::from_be_bytes(number.try_into().ok()?))

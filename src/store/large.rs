@@ -142,7 +142,7 @@ struct Layout {
 }
 
 impl Layout {
-    /// The key-values of a range come before its other fields, those of a put or a deletion after them.
+    /// Adds a response. The key-values of a range come before its other fields, those of a put or a deletion after them.
     fn add(&mut self, response: Operation) {
         match response {
             Operation::ResponseRange(response) => {
@@ -178,7 +178,7 @@ impl Layout {
         Some(end)
     }
 
-    /// Adds an element of `TxnResponse.responses`. Its tags and lengths come first, and are known last.
+    /// Adds an element of `TxnResponse.responses`. Its tags and lengths go into a placeholder, once the lengths are known.
     fn add_to_txn(&mut self, response: Option<Operation>) {
         let (place, before) = (self.message.pieces.len(), self.message.left);
         self.message.push_bytes(Bytes::new());

@@ -26,7 +26,7 @@ pub struct Lease {
     pub ttl: i64,
     /// Seconds left at the last checkpoint. 0: no checkpoint since it was granted or renewed.
     pub remaining: i64,
-    /// The entry that granted it.
+    /// Index of the entry that granted the lease.
     pub granted: Index,
 }
 

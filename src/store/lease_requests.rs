@@ -80,7 +80,7 @@ impl Leases<'_, '_> {
         insert(self.writer.engine_mut(), id, lease);
     }
 
-    /// The lease itself goes last, so that the next slice finds it.
+    /// Deletes a slice of a lease's keys. The lease itself is removed last, so that the next slice still finds it.
     fn remove(&mut self, id: LeaseId, expired: bool, work: &mut usize) -> Poll<()> {
         ready!(self.writer.delete_attached(id, work));
         spend(work, work::OPERATION);

@@ -90,7 +90,6 @@ impl Contents {
         self.auth_record(keys::user(&user.name), user.encode_to_vec())
     }
 
-    /// Adds a role.
     pub fn role(&mut self, mut role: authpb::Role) -> Result<(), &'static str> {
         role.key_permission.sort_by(|a, b| a.key.cmp(&b.key));
         self.auth_record(keys::role(&role.name), role.encode_to_vec())

@@ -94,7 +94,6 @@ impl Members {
         self.list.iter().find(|member| member.id == id.0)
     }
 
-    /// Whether there is a learner with this id.
     pub fn is_learner(&self, id: MemberId) -> bool {
         self.get(id).is_some_and(|member| member.is_learner)
     }

@@ -41,7 +41,7 @@ pub(super) struct Writer<'a> {
     /// The newest revision before this request.
     begin: Revision,
     changes: u32,
-    /// How the puts of the request have their values.
+    /// Whether the values of the request's puts begin with a form byte.
     values: Values,
 }
 
@@ -96,7 +96,7 @@ impl<'a> Writer<'a> {
         let lease = if request.ignore_lease { lease_before } else { request.lease };
         let (create_revision, version) =
             previous.map_or((at.main, 1), |it| (it.create_revision, it.version + 1));
-        // The engine cannot append bytes that it lends.
+        // With `ignore_value` the old value is copied, because it borrows from the engine that is about to be written.
         let kept = previous
             .filter(|_| request.ignore_value)
             .map(|it| (it.value.form(), it.value.stored_bytes().to_vec()));
@@ -125,7 +125,7 @@ impl<'a> Writer<'a> {
         (place, entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record))
     }
 
-    /// Appends a change, and moves the key from its lease before to the new one.
+    /// Appends a change, and moves the key from its previous lease to the new one.
     #[inline]
     fn write(
         &mut self,
@@ -171,7 +171,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Deletes the keys that `collect` finds for the work that it is given, again and again.
+    /// Deletes keys in rounds, until none or no `work` is left. In each round `collect` finds keys for up to `ROUND_WORK`.
     fn delete_rounds(
         &mut self,
         work: &mut usize,
@@ -189,7 +189,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The key's head says to which lease it is attached, so the record needs no look-up.
+    /// Adds or removes a key's `attached` record. That needs no look-up: the key's head names its current lease.
     fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
@@ -246,7 +246,7 @@ struct Victims {
 }
 
 impl Victims {
-    /// Returns the work of deleting the key.
+    /// Adds a key, and returns the work of deleting it.
     fn push(&mut self, live: &Live<'_>) -> usize {
         self.bytes.extend_from_slice(live.key);
         self.ends.push(self.bytes.len());

@@ -28,24 +28,24 @@ pub enum Response {
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),
     LeaseRevoke(LeaseRevokeResponse),
-    /// Only the member that proposed it waits for it.
+    /// Only the proposing member waits for this response.
     LeaseCheckpoints,
-    /// Only the member that proposed it waits for it.
+    /// Only the proposing member waits for this response.
     LeaseExpiry,
     Alarm(AlarmResponse),
     MemberAdd(MemberAddResponse),
     MemberRemove(MemberRemoveResponse),
     MemberPromote(MemberPromoteResponse),
     MemberUpdate(MemberUpdateResponse),
-    /// Only the member itself waits for it.
+    /// Only the publishing member waits for this response.
     MemberPublish,
-    /// No request waits for it.
+    /// No request waits for this response.
     ClusterVersion,
     Auth(auth::Response),
     V2(Box<v2::Outcome>),
-    /// The number of events. Only the member that proposed it waits for it.
+    /// The number of events. Only the proposing member waits for this response.
     V2Expiry(u64),
-    /// Only the follower of another cluster waits for it.
+    /// Only the migration, which follows another cluster, waits for this response.
     Mirror,
     Downgrade(DowngradeResponse),
 }

@@ -24,7 +24,7 @@ use super::walk::{Bounds, newest, walk_newest};
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Commands whose keys are looked up together, and the most keys. From the disk, it is one command for each of these.
+/// Commands whose keys are looked up in one batch, if the index is in memory. From the disk, the limit is `KEYS_TOGETHER`.
 const COMMANDS_TOGETHER: usize = 32;
 const KEYS_TOGETHER: usize = 128;
 
@@ -36,7 +36,7 @@ pub struct LookUp {
 }
 
 impl LookUp {
-    /// Looks up the keys of the first of `commands`.
+    /// Looks up the keys that the first batch of `commands` puts. The result's `commands` is the range that it covers.
     pub(super) fn of(reader: &Reader, batch: &Batch, commands: Range<usize>, from: Medium) -> Self {
         let count = if from == Medium::Memory { COMMANDS_TOGETHER } else { KEYS_TOGETHER };
         let commands = commands.start..commands.end.min(commands.start + count);
@@ -128,7 +128,7 @@ impl Prefetch<'_> {
             | Command::ClusterVersion(_)
             | Command::Downgrade(_)
             | Command::Auth(_)
-            // A leader waits for the outcomes of a migration's steps, so it is slowed down by itself.
+            // The leader waits for the outcomes of a migration's steps, so slow applying throttles the migration.
             | Command::Mirror(_) => {}
             Command::V2(request) => v2::prefetch(self.view, request, self.budget), Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
         }
@@ -152,7 +152,7 @@ impl Prefetch<'_> {
             let whole = compare.target == CompareTarget::Value as i32;
             self.walk(&compare.key, &compare.range_end, whole);
         }
-        // The branch depends on entries that are not applied yet.
+        // Prefetch both branches: the choice depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
                 Some(Request::RequestPut(put)) => self.put(put),
@@ -179,7 +179,7 @@ impl Prefetch<'_> {
         });
     }
 
-    /// Reads the record of a lease, or its place.
+    /// Reads the record of a lease, or the pages where it would be.
     fn lease(&mut self, id: LeaseId) {
         if id != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
             black_box(self.view.lease(id));
@@ -196,7 +196,7 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Returns false if the budget was already spent.
+    /// Subtracts `bytes` from the budget. False if the budget was already spent.
     fn spend(&mut self, bytes: usize) -> bool {
         let had = self.budget > 0;
         self.budget = self.budget.saturating_sub(bytes);

@@ -29,7 +29,7 @@ use super::walk::{Bounds, Direction, Progress, Walk};
 
 /// Accepts the key-values of a range.
 pub(super) trait Sink {
-    /// Returns the bytes it took.
+    /// Accepts a key-value, and returns its cost in bytes for the scan's budget.
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize;
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Scan {
     /// The most key-values to yield; `None` for all. Never 0, which means "all" in a request.
     limit: Option<u64>,
     /// The most keys to take from the walk: 0 if only the count is wanted, `limit + 1` if the limit is applied before the sort
-    /// (the quirk above).
+    /// (as etcd does for a sort target without a sort order).
     take: Option<u64>,
     taken: u64,
     counter: Counter,

@@ -17,7 +17,7 @@ use super::work::spend;
 
 /// Memory of a key while it is sorted, besides its own bytes and those of its value.
 const SORTING_BYTES: usize = 168;
-/// Memory of a key afterwards, besides its own bytes.
+/// Memory of a key once it is sorted, besides its own bytes.
 const SORTED_BYTES: usize = 64;
 /// Work of moving a key into the order or out of it, or of finding its record again.
 const KEY_WORK: usize = 128;
@@ -43,7 +43,7 @@ impl SortKey {
 struct SortedKey {
     key: Box<[u8]>,
     id: ChangeId,
-    /// Size of its key-value.
+    /// Size of the key-value in the response.
     bytes: u64,
 }
 

@@ -130,8 +130,8 @@ impl Store {
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }
 
-    /// The revision of the last compaction, unless its superseded changes are removed. A migration may still bring older
-    /// changes, and then none are removed.
+    /// The revision of the last compaction, if its superseded changes are still to be removed. `None` while a migration may still
+    /// bring older changes.
     pub fn pending_compaction(&self) -> Option<Revision> {
         let Meta { compacted, finished_compaction, .. } = self.state.meta;
         let is_complete =
@@ -206,7 +206,7 @@ impl Store {
         &self.engine
     }
 
-    /// Begins a defragmentation, or gives it up.
+    /// Begins a defragmentation, or cancels it.
     pub fn set_defragmenting(&mut self, is_so: bool) {
         self.engine.set_defragmenting(is_so);
     }
@@ -220,7 +220,7 @@ impl Store {
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.is_copying() {
-            // A copy changes older revisions.
+            // Copying a snapshot adds changes at older revisions, which invalidates the cached counts.
             self.state.recent_counts = Arc::default();
         }
         self.engine.insert(META_KEY, &self.state.meta.encode());

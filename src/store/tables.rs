@@ -19,7 +19,7 @@ pub enum Table {
 }
 
 impl Table {
-    /// The place in the engine's tables at which to look for an entry.
+    /// Converts a key of etcd's bucket to the key in the engine's tables.
     fn place(self, key: &[u8]) -> Vec<u8> {
         match self {
             Self::Leases => keys::lease(lease_of(key)).to_vec(),
@@ -30,7 +30,7 @@ impl Table {
         }
     }
 
-    /// Writes the entry's key for a key in the engine's tables; `None` if that belongs to another table.
+    /// Converts a key in the engine's tables to the key of etcd's bucket, in `buffer`. `None` if it is of another table.
     fn key(self, key: &[u8], buffer: &mut Vec<u8>) -> Option<()> {
         buffer.clear();
         match self {
@@ -43,7 +43,7 @@ impl Table {
     }
 }
 
-/// Ids are sorted as unsigned numbers, so the least one is 0.
+/// The lease id in a key of etcd's bucket. An empty key gives 0, the lowest id, since etcd sorts ids as unsigned numbers.
 fn lease_of(key: &[u8]) -> LeaseId {
     LeaseId(key.try_into().map_or(0, i64::from_be_bytes))
 }

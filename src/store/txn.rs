@@ -76,17 +76,17 @@ fn chosen(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     compares: Compares,
-    /// Steps 1 and 2: the transactions that have chosen a branch and are not through it, the outermost first. Each has its
-    /// choice, and the number of checked operations.
+    /// While compares and checks run: the transactions whose chosen branch is not fully checked, the outermost first. Each has
+    /// its choice, and the number of checked operations.
     choosing: Vec<(bool, usize)>,
-    /// Keys from here on are deleted by a checked operation. Only such open deletions may occur together with a put in one
-    /// transaction (see `validate`), and a put that keeps the value needs one.
+    /// A checked operation deletes all keys from this one on. Only such open-ended deletions may overlap a put in one transaction
+    /// (see `validate`). A later put with `ignore_value` or `ignore_lease` then finds no key.
     deleted_from: Option<Bytes>,
-    /// The branch that each transaction takes: first the outer one's, then those of the transactions nested in its branch, in
-    /// order, each followed by its own. Step 3 takes them from the front.
+    /// The branch that each transaction takes: first the outer one's, then those of the transactions nested in its branch, depth
+    /// first. `run` takes them from the front.
     path: VecDeque<bool>,
     has_chosen: bool,
-    /// Step 3: the responses of the transactions that have begun and not ended, the outermost first.
+    /// While operations run: the responses of the transactions that have begun and not ended, the outermost first.
     running: Vec<TxnResponse>,
 }
 
@@ -123,7 +123,7 @@ impl Progress {
         Poll::Ready(Ok(TxnResponse { header: header(writer.revision()), ..response }))
     }
 
-    /// Steps 1 and 2, for the transaction that is nested `depth` deep.
+    /// Evaluates the compares and checks the chosen branch, for the transaction that is nested `depth` deep.
     fn choose(
         &mut self,
         before: &Before<'_>,
@@ -182,7 +182,7 @@ impl Progress {
         Ok(())
     }
 
-    /// Step 3, for the transaction that is nested `depth` deep. `operation` runs a range, a put or a deletion.
+    /// Runs the chosen branch of the transaction that is nested `depth` deep. `operation` runs a range, a put or a deletion.
     fn run(
         &mut self,
         request: &TxnRequest,

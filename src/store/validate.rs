@@ -151,7 +151,7 @@ impl<'a> Changes<'a> {
 #[derive(Default)]
 struct Intervals<'a> {
     points: BTreeSet<&'a [u8]>,
-    /// First key to end. Invariant: no two overlap, none is empty.
+    /// Maps the first key of each range to its end. Invariant: no two overlap, none is empty.
     ranges: BTreeMap<&'a [u8], &'a [u8]>,
 }
 

@@ -33,7 +33,7 @@ impl Form {
     }
 }
 
-/// A value that is at hand, or that is read from the history when its bytes are needed.
+/// A value that is borrowed from memory, or that is read from the history when its bytes are needed.
 #[derive(Clone, Copy, Debug)]
 pub struct Value<'a> {
     form: Form,

@@ -111,7 +111,7 @@ impl View {
         self.0.state.meta.revision
     }
 
-    /// Earlier revisions cannot be read. -1 before the first compaction, as in etcd.
+    /// The compacted revision: earlier ones cannot be read. -1 before the first compaction, as in etcd.
     pub fn compacted(&self) -> Revision {
         self.0.state.meta.compacted
     }

@@ -23,7 +23,7 @@ const BATCH_MAX: usize = 32;
 #[derive(Clone, Debug)]
 pub(super) struct Bounds {
     pub(super) from: Vec<u8>,
-    /// `None`: all keys from `from` on, or only that one. Invariant: not before `from`.
+    /// The exclusive end, never before `from`. `None`: all keys from `from` on, or only `from` if `is_one_key`.
     pub(super) to: Option<Vec<u8>>,
     /// Whether the range was given as one key.
     pub(super) is_one_key: bool,
@@ -92,7 +92,7 @@ impl Walk {
         if self.done { Progress::Done } else { Progress::More }
     }
 
-    /// True at the end of the walk.
+    /// Visits the keys of a range until `budget` is spent. True at the end of the walk.
     fn run_range(
         &mut self,
         reader: &Reader,
@@ -186,7 +186,7 @@ pub(super) fn newest<'a>(reader: &'a Reader, key: &[u8]) -> Option<Live<'a>> {
     Live::of_entry(reader, reader.find(key, urd_engine::ChangeId::MAX)?)
 }
 
-/// Whether `change` is the newest of its key at `revision`, which must not be before the changes that are removed.
+/// Whether `change` is the newest of its key at `revision`, which must not be before the last finished compaction.
 pub(super) fn is_newest(
     reader: &Reader,
     change: &urd_engine::Change<'_>,

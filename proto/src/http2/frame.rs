@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The first bytes of a client.
+/// The connection preface: the first bytes that a client sends.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Size of a frame's head.
 pub const HEAD_BYTES: usize = 9;
@@ -11,7 +11,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 16_384;
 /// Largest stream id. A connection that has used it must be replaced.
 pub const STREAM_ID_MAX: u32 = (1 << 31) - 1;
 pub const WINDOW_MAX: i64 = (1 << 31) - 1;
-/// Default size of both windows.
+/// Default size of the flow-control windows of a connection and of a stream.
 pub const WINDOW_DEFAULT: i64 = 65_535;
 
 /// Frame types. There is no enum, because unknown types must be skipped.

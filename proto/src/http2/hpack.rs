@@ -159,7 +159,7 @@ impl Fields {
         self.end_field(name_end);
     }
 
-    /// Adds a field with the bytes after the last one.
+    /// Ends the field whose name and value were just appended to `bytes`. Drops it if the list is over its limit.
     fn end_field(&mut self, name_end: usize) {
         let begin = self.begin();
         self.list_bytes += self.bytes.len() - begin + ENTRY_OVERHEAD_BYTES;
@@ -190,12 +190,12 @@ impl Entry {
 /// Reads the header blocks of one peer.
 #[derive(Clone, Debug)]
 pub struct Decoder {
-    /// Newest first.
+    /// The dynamic table, the newest entry first.
     entries: VecDeque<Entry>,
     table_bytes: usize,
-    /// The limit that the peer has chosen.
+    /// The size limit of the dynamic table that the peer has chosen.
     table_bytes_max: usize,
-    /// The limit that was advertised.
+    /// The size limit of the dynamic table that this side has advertised.
     table_bytes_allowed: usize,
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Marks {
     /// A bit for each record.
     pub(crate) bits: Vec<u64>,
     pub(crate) count: u64,
-    /// The length of these records and their slots.
+    /// The length of the dead records and their slots.
     pub(crate) bytes: u64,
 }
 
@@ -73,7 +73,7 @@ impl Part {
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// Snapshots share this list, which changes rarely.
+    /// The segments that are not joined in memory any more. Snapshots share this list, which changes rarely.
     pub(crate) sealed: Arc<Vec<Part>>,
     /// The newest segments. They are small, and are joined as more come.
     young: Vec<Part>,
@@ -121,7 +121,7 @@ impl History {
         pending.or_else(|| self.parts().next_back().map(|part| part.segment.last))
     }
 
-    /// Returns the bytes that the record takes in memory.
+    /// Appends a change, and returns the bytes that its record takes in memory.
     #[inline]
     pub(crate) fn push(&mut self, change: &Change<'_>) -> u64 {
         let id = change.id;
@@ -210,7 +210,7 @@ impl History {
         (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
     }
 
-    /// Lets the CPU load the slot of a record.
+    /// Prefetches the slot of a record into the CPU's cache.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId) {
         self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));

@@ -4,20 +4,20 @@ use super::{Changes, History};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
-/// The CPU loads the slots of so many versions at the same time.
+/// Number of versions whose slots are prefetched together.
 const BATCH: usize = 32;
 /// The cost of a change in a budget, besides its value.
 const CHANGE_BYTES: usize = 128;
 
-/// The versions up to one revision that the changes up to another have replaced or deleted. It takes a bit for each record, and
-/// belongs to one snapshot.
+/// The set of versions up to `versions_until` that changes up to `changes_until` have replaced or deleted. It takes a bit for
+/// each record, and belongs to one snapshot.
 #[derive(Debug)]
 pub struct Replaced {
     versions_until: u64,
     changes_until: u64,
     /// The next change to read. `None` after the last one.
     next: Option<ChangeId>,
-    /// The bits of each segment. They are empty until one is set.
+    /// A bitmap for each segment, with a bit for each record. It is empty until a bit is set.
     segments: Vec<Vec<u64>>,
 }
 
@@ -64,7 +64,7 @@ impl Replaced {
         bits[index / 64] |= 1 << (index % 64);
     }
 
-    /// Skips the next change if it is one of these versions. Call [`Changes::peek`] first.
+    /// Skips the next change if it is a replaced version. Call [`Changes::peek`] first.
     #[inline]
     pub fn skip(&self, changes: &mut Changes<'_>) -> bool {
         assert!(self.next.is_none(), "invariant: all versions are collected");

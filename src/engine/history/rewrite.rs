@@ -13,7 +13,7 @@ pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<Part>,
     /// The input and the index of the next record.
     next: (usize, usize),
-    /// The end of the last record that was read from that input.
+    /// The end offset of the last record that was read from the current input.
     read: usize,
     slots: Slots,
 }
@@ -58,8 +58,8 @@ impl Rewrite {
     }
 }
 
-/// The first segments that are worth a rewrite: those that `is_sparse` names with their small neighbours, or four small ones of
-/// a similar size. So a byte is copied once for a byte that is freed, or for a doubling of its segment.
+/// The first segments that are worth a rewrite: those for which `is_sparse` holds, with their small neighbours, or four small
+/// ones of a similar size. So a byte is copied once for a byte that is freed, or for a doubling of its segment.
 pub(crate) fn worth_rewriting(
     parts: &[Part],
     is_sparse: impl Fn(&Part) -> bool,

@@ -143,13 +143,13 @@ impl<'a> Records<'a> {
         self.read(index)
     }
 
-    /// Lets the CPU load the beginning of a record.
+    /// Prefetches the beginning of a record into the CPU's cache.
     #[inline]
     pub(crate) fn load_record(&self, range: Range<usize>) {
         load_ahead(self.data.get(range).unwrap_or_default(), 8);
     }
 
-    /// Lets the CPU load the slot at which a search for `id` begins.
+    /// Prefetches the slot at which a search for `id` begins.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId, last: ChangeId) {
         let guess = id.revision.saturating_sub(self.base) as f64 * self.density(last);
@@ -157,7 +157,7 @@ impl<'a> Records<'a> {
         load_ahead(slots.as_flattened(), 2);
     }
 
-    /// Records for each revision.
+    /// The average number of records per revision.
     #[inline]
     fn density(&self, last: ChangeId) -> f64 {
         self.len() as f64 / (last.revision - self.base + 1) as f64
@@ -219,7 +219,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// The bytes from which the id of a record follows: its slot, and the footer.
+    /// The byte ranges that determine a record's id: its slot, and the footer.
     pub(crate) fn places_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
         let footer = self.blob.len() - FOOTER_BYTES;
         let slot = footer - (self.count - index) * SLOT_BYTES;
@@ -262,7 +262,7 @@ impl Slots {
         self.slots.push(slot);
     }
 
-    /// Appends the rest of the segment to its records, and begins the next one.
+    /// Appends the directory and the footer to the records in `out`, and resets the slots for the next segment.
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
         out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
         out.extend_from_slice(self.slots.as_flattened());
@@ -279,7 +279,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Returns the length of the record.
+    /// Appends a change, and returns the length of its record.
     #[inline]
     pub(crate) fn push(&mut self, change: &Change<'_>) -> usize {
         let begin = self.data.len();

@@ -12,15 +12,15 @@ use crate::blob::Checked;
 use crate::change::ChangeId;
 use crate::cpu::give_way;
 
-/// A sweep ends with the revision of this many changes, so that a checkpoint does not wait long for it.
+/// A sweep covers about this many changes at most, in whole revisions, so that a checkpoint does not wait long for it.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
-/// The CPU loads the slots of so many versions while one is marked.
+/// Prefetch distance: while a version is marked, the slot of the one this far ahead is prefetched.
 const SLOTS_AHEAD: usize = 8;
 /// Changes between two calls of [`give_way`].
 const STEP: usize = 4096;
 
 pub(crate) struct Sweep {
-    /// All its segments are sealed.
+    /// The history to sweep. All its segments are sealed.
     history: History,
     target: u64,
 }
@@ -93,8 +93,8 @@ impl Sweep {
 }
 
 impl Swept {
-    /// Marks these versions, which come with the lengths of their keys, and empties the list. In their order they are found
-    /// with few misses in the caches, and few seeks of a disk.
+    /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They are sorted by revision first,
+    /// which saves cache misses and disk seeks.
     fn mark_all(
         &mut self,
         history: &History,

@@ -7,7 +7,7 @@ use crate::run::{Run, Sum};
 /// A count that can pause. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Count {
-    /// The runs that are in the sum.
+    /// Number of runs that are completely in `sum`.
     runs: usize,
     /// The offset up to which the next run is in the sum.
     done: u64,
@@ -48,7 +48,7 @@ impl Index {
         count.expect("invariant: the budget is unbounded")
     }
 
-    /// The last key of `run` up to which no key is live from `from` on, that key itself excepted.
+    /// The last key `k` of `run` for which the range `from..k` has no live key in the whole index.
     pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Option<&'a [u8]> {
         let last = run.last_where(|node| {
             let (mut low, mut high) = (0, node.len());

@@ -10,10 +10,10 @@ use crate::change::ChangeId;
 use crate::run::filter::Hash;
 use crate::run::{Entry, Medium, Run, descend, newest_entries};
 
-/// The newest entries that some keys had at one time. It never changes the result of a look-up.
+/// The results of look-ups made ahead: the newest entries that some keys had then. A cache that changes no result.
 pub struct Found {
     pub(super) lineage: Arc<()>,
-    /// The runs had all changes before this revision.
+    /// At the time of the look-ups, the runs had all changes before this revision.
     pub(super) since: u64,
     hashes: Vec<Hash>,
     keys: Vec<Key>,

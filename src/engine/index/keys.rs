@@ -6,7 +6,7 @@ use super::Index;
 use crate::change::ChangeId;
 use crate::run::{Entry, Run, RunCursor};
 
-/// Deleted keys in a row after which counts find the next live one faster than steps do.
+/// After this many deleted keys in a row, a binary search with counts finds the next live key faster than iterating.
 const DEAD_BEFORE_COUNT: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,17 +15,17 @@ pub enum Direction {
     Descending,
 }
 
-/// Yields each key that has an entry in any run, with the newest entry up to a change. That may be a deletion, or missing.
-/// So the work of a step is bounded.
+/// Yields each key that has an entry in any run, with its newest entry up to a change. Keys whose entry is a deletion or missing
+/// are yielded too, so that the work of one step is bounded.
 pub struct Keys<'a> {
     index: &'a Index,
     until: ChangeId,
     direction: Direction,
-    /// The oldest run first. Each is at the newest entry of a key.
+    /// A cursor for each run, the oldest run first. Each is at the newest entry of a key.
     cursors: Vec<RunCursor<'a>>,
-    /// The cursors that are not at their end, with their keys. The next one is the last.
+    /// Key and index of each cursor that is not at its end, in reverse order: the next cursor to read is the last.
     order: Vec<(&'a [u8], usize)>,
-    /// The run of the last key.
+    /// The run that the last yielded key came from.
     last_run: Option<&'a Run>,
 }
 

@@ -43,7 +43,7 @@ impl Index {
         self.found = is_valid.then_some(found);
     }
 
-    /// `None` if the weights add up to no number of keys.
+    /// An index of `runs`. `None` if their weights add up to a negative number of live keys.
     pub(crate) fn of(runs: Vec<Arc<Run>>) -> Option<Self> {
         let live = runs.iter().map(|run| run.footer.weight).sum::<i64>().try_into().ok()?;
         Some(Self { runs, live, ..Self::default() })
@@ -98,7 +98,7 @@ impl Index {
         (entry, position)
     }
 
-    /// Lets the CPU load the filter blocks of `key` in all runs at the same time.
+    /// Prefetches the filter blocks of `key` in all runs into the CPU's cache.
     #[inline]
     pub(crate) fn load_filters(&self, key: &[u8]) {
         if self.found.is_none() {

@@ -11,19 +11,19 @@ use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::run::{Entry, Merge, Run};
 
-/// Pending entries become a run at one of these bounds. Each new one is inserted among the others.
+/// Pending entries become a run at this count, or at `PENDING_BYTES_MAX`. They are kept sorted by insertion.
 const PENDING_MAX: usize = if cfg!(test) { 16 } else { 256 };
 const PENDING_BYTES_MAX: usize = 1 << 20;
 /// Runs of up to this size in all are merged at once.
 const AT_ONCE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 128 << 10 };
-/// Bytes that each unfinished merge reads for a byte of new entries, and at least.
+/// Bytes that each unfinished merge reads per byte of new entries. A step reads at least `STEP_BYTES_MIN`.
 const PACE: usize = 4;
 const STEP_BYTES_MIN: usize = if cfg!(test) { 64 } else { 1024 };
 /// The fewest runs in a merge.
 const FAN_IN: usize = 4;
 
-/// How many of the last runs to merge, given their sizes: the most whose oldest is small beside the sum of the others. So an
-/// entry's run grows about fourfold in each merge.
+/// How many of the newest runs to merge, given their sizes: the longest suffix whose oldest run has at most 3/8 of the size of
+/// the others together. So an entry's run grows about fourfold in each merge.
 pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
     let (mut newer, mut most) = (0, 0);
     for (before, size) in sizes.rev().enumerate() {

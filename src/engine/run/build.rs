@@ -8,7 +8,7 @@ use crate::change::ChangeId;
 use crate::map::load_ahead;
 use crate::numbers::{Input, put_numbers};
 
-/// A leaf ends early if at most this is left of its page.
+/// A leaf is ended early and padded if at most this many bytes of its page are left.
 const PADDING_MAX: usize = 256;
 
 /// Where a leaf that begins at `offset` should end. Most leaves are one page, so a look-up reads one page from the disk.
@@ -20,7 +20,7 @@ pub(super) fn leaf_end(offset: usize) -> usize {
 /// The last node of a level.
 struct Level {
     node: NodeBuilder,
-    /// The sums of its cells so far.
+    /// The totals of the node's cells so far, for its cell in the parent.
     sums: Child,
 }
 
@@ -31,12 +31,12 @@ impl Default for Level {
 }
 
 pub(super) struct Builder {
-    /// The leaf first.
+    /// The unfinished node of each level, the leaf first.
     levels: Vec<Level>,
     /// The last key of the leaf before. `None` in the first leaf.
     last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
-    /// The keys of the last leaf. They enter the filter at its end, when the CPU has loaded their blocks.
+    /// Hashes of the current leaf's keys. They are added to the filter when the leaf ends, after their blocks are prefetched.
     hashes: Vec<Hash>,
     footer: Footer,
 }

@@ -7,7 +7,7 @@ use crate::change::ChangeId;
 const STEPS_BEFORE_SEEK: usize = 8;
 
 pub(crate) struct RunCursor<'a> {
-    /// `None` for a lone leaf.
+    /// `None` if the cursor reads a single leaf outside any run, such as the pending entries.
     pub(crate) run: Option<&'a Run>,
     leaf: Node<'a>,
     index: usize,

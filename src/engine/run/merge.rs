@@ -11,7 +11,7 @@ use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 
 pub(crate) struct Merge {
-    /// The oldest first.
+    /// The runs to merge, the oldest first.
     pub(crate) inputs: Vec<Arc<Run>>,
     /// For each input: the offset of a node, and the index of the next entry in it.
     places: Vec<(usize, usize)>,
@@ -21,7 +21,7 @@ pub(crate) struct Merge {
 
 /// Reads a run in the order of its bytes, and verifies them.
 struct Scan<'a> {
-    /// `None` for a lone leaf.
+    /// `None` if the scan reads a single leaf outside any run, such as the pending entries.
     run: Option<&'a Run>,
     node: Node<'a>,
     offset: usize,
@@ -110,7 +110,7 @@ impl Merge {
     }
 }
 
-/// The scans that are not at their end, sorted by their keys. The last one has the first key, and its newest entry.
+/// The unfinished scans, in descending order of their keys. The last scan is at the newest entry of the smallest key.
 struct Order<'a>(Vec<(&'a [u8], usize)>);
 
 impl<'a> Order<'a> {

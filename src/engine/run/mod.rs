@@ -76,7 +76,7 @@ struct Child {
     offset: u64,
     /// The sum of the weights below this cell and those before it.
     through: i64,
-    /// The lowest and the highest revision of the entries below it whose weight is not zero.
+    /// The lowest and the highest revision among the child's entries whose weight is not zero.
     oldest: u64,
     newest: u64,
 }
@@ -173,7 +173,7 @@ impl Run {
         self.last_where(|node| key.map_or(node.len(), |key| node.before(key, ChangeId::MAX)))
     }
 
-    /// The last entry that `count` accepts. It returns how many first cells of a node it accepts.
+    /// The last entry that `count` accepts. `count` returns how many leading cells of a node it accepts.
     pub(crate) fn last_where(
         &self,
         mut count: impl FnMut(&Node<'_>) -> usize,

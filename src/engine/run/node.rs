@@ -14,7 +14,7 @@ pub(super) const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
 
 const IS_BRANCH: u8 = 1;
-/// Slots are whole offsets, without the head of a key.
+/// Node flag: each slot is a 32-bit offset, without the head of a key.
 const IS_WIDE: u8 = 2;
 
 const IS_LIVE: u64 = 1;
@@ -72,9 +72,9 @@ pub(crate) struct Node<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
     cells: &'a [u8],
     flags: u8,
-    /// Bytes that all keys have in common.
+    /// Length of the prefix that all keys have in common.
     prefix: u8,
-    /// `None` for a lone leaf, and for a verified copy.
+    /// The blob for reports of damage. `None` for a leaf outside any run, and for a verified copy.
     blob: Option<&'a Blob>,
 }
 
@@ -128,7 +128,7 @@ impl<'a> Node<'a> {
         self.try_cell(index).unwrap_or_else(|| self.damaged()).0
     }
 
-    /// The kernel may read a page from the disk again after its checksum was verified, so any cell may be invalid.
+    /// Reports an invalid cell. Any cell may be invalid: the kernel may read a page again after its checksum was verified.
     #[cold]
     pub(super) fn damaged(&self) -> ! {
         let blob = self.blob.expect("invariant: a node in the heap is valid");
@@ -155,14 +155,14 @@ impl<'a> Node<'a> {
         self.search(key, id, Ordering::is_le).saturating_sub(1)
     }
 
-    /// Lets the CPU load the cells at which a search for `key` probably ends. It compares heads only, so it waits for no cell.
+    /// Prefetches the cells at which a search for `key` probably ends. It compares heads only, so it waits for no cell.
     #[inline]
     pub(super) fn load_near(&self, key: &[u8]) {
         let offset = self.offset(self.with_head_of(key).start.saturating_sub(1));
         load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
-    /// The cells that the slots cannot tell from `key`, if it has the node's prefix.
+    /// The cells whose head equals that of `key`, which is assumed to have the node's prefix. All cells in a wide node.
     #[inline(always)]
     fn with_head_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & IS_WIDE != 0 {

@@ -15,11 +15,11 @@ use crate::change::ChangeId;
 use crate::direct;
 use crate::map::{Read, load_ahead};
 
-/// The filters of smaller runs are in the cache anyway.
+/// Filters of smaller runs are not prefetched: they are in the CPU's cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
 /// Cache lines with the header and the slots of a usual node.
 const SLOT_LINES: usize = 6;
-/// One of this many missing leaves is read through the page cache. So leaves that are used often get there.
+/// One in this many uncached leaves is read through the page cache, so that frequently used leaves become cached.
 const ADMITTED_ONE_OF: u32 = 32;
 
 thread_local! {
@@ -36,11 +36,11 @@ pub enum Medium {
     DiskUncached,
 }
 
-/// The way of one key from a root to a leaf.
+/// One key's descent from the root of a run to a leaf.
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) hash: Hash,
-    /// The runs up to the newest one that may have the key. The way is in that one.
+    /// The runs up to the newest one that may have the key. The descent is in the last of them.
     runs: &'r [Arc<Run>],
     offset: usize,
     height: u64,
@@ -69,7 +69,7 @@ impl<'r> Descent<'r, '_> {
         }
     }
 
-    /// The direct read of the leaf, unless it is in the page cache or is requested for that.
+    /// The direct read for the leaf. `None` if the leaf is cached, or is read through the page cache this time.
     fn read_if_missing(&self) -> Option<Read<'r>> {
         let (blob, leaf) = (&self.runs.last()?.blob, self.offset..leaf_end(self.offset));
         let read = blob.read_if_missing(&leaf)?;

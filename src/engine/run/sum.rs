@@ -20,7 +20,7 @@ pub(crate) struct Sum<'a> {
 type Bounds<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
 impl Sum<'_> {
-    /// Adds a run. False if the budget has ended before.
+    /// Adds the weights of a run within `bounds`. False if the budget ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: Bounds<'_>) -> bool {
         let footer = &run.footer;
         if footer.weighted == 0 || footer.oldest > self.until.revision {

@@ -340,7 +340,7 @@ impl Editor<'_> {
     }
 }
 
-/// Decodes the hash of a request, which is in base64.
+/// Decodes the password hash of a request from base64.
 fn hash(hashed_password: &str) -> Result<Bytes, Rejected> {
     BASE64.decode(hashed_password).map(Bytes::from).map_err(|_| Rejected::NoPasswordUser)
 }

@@ -43,7 +43,7 @@ pub(crate) fn permit(
         Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), Operation::Write),
         Command::Auth(Request::Authenticate(_)) => Ok(()),
         Command::Auth(_) => auth.check_root(caller),
-        // Without a caller these come from a member, or from the v2 API, which has its own users.
+        // Without a caller, these requests come from a member, or from the v2 API, which has its own users.
         Command::MemberAdd(_)
         | Command::MemberRemove(_)
         | Command::MemberPromote(_)
@@ -124,7 +124,7 @@ impl<'a> Permit<'a> {
 
     /// Checks all keys that are attached to a lease.
     fn lease(&self, id: LeaseId, operation: Operation) -> Result<(), Rejected> {
-        // The revision of `root` does not count here.
+        // A caller with the role `root` passes, even with an outdated auth revision.
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
         }

@@ -34,7 +34,7 @@ impl End {
         self.0.is_empty() || key < &self.0[..]
     }
 
-    /// The first key that is not before this end; `None` after the last key.
+    /// The first key after the range; `None` if the range is open-ended.
     pub(super) fn first_after(&self) -> Option<&[u8]> {
         (!self.0.is_empty()).then_some(&self.0[..])
     }

@@ -64,7 +64,7 @@ pub struct Response {
     pub header: Option<ResponseHeader>,
 }
 
-/// A login, or a change that ends tokens. Every member that keeps tokens follows it.
+/// A login, or a change that invalidates tokens. Each member that keeps tokens updates them accordingly.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Change {
     /// A token was made for a user.

@@ -45,7 +45,7 @@ pub struct Auth {
 #[derive(Clone)]
 struct Combination {
     roles: Arc<[String]>,
-    /// How many users have exactly these roles. 0: the place is free.
+    /// Number of users with exactly these roles. 0: this slot can be reused.
     users: usize,
     /// The roles' merged ranges, made at the first check. Shared with earlier states in which the roles were the same.
     grants: Arc<OnceLock<Arc<Grants>>>,
@@ -63,7 +63,7 @@ impl Default for Auth {
     }
 }
 
-/// Combinations follow from users and roles.
+/// Ignores `combinations`, which is derived from the users and roles.
 impl PartialEq for Auth {
     fn eq(&self, other: &Self) -> bool {
         (self.is_enabled, self.revision, &self.users, &self.roles)
@@ -79,7 +79,7 @@ pub struct User {
     /// Sorted.
     roles: Arc<[String]>,
     is_root: bool,
-    /// Index of its roles in [`Auth::combinations`].
+    /// Index of the user's set of roles in [`Auth::combinations`].
     combination: usize,
 }
 
@@ -302,7 +302,7 @@ impl Auth {
         self.roles.remove(name);
     }
 
-    /// Forgets merged ranges that contain a role, because it changes. Earlier states keep theirs.
+    /// Drops the cached ranges of each set of roles that contains `role`. Earlier states keep their caches.
     fn forget_grants(&mut self, role: &str) {
         let combinations = self.combinations.iter_mut();
         let concerned = combinations.filter(|it| it.roles.iter().any(|name| name == role));
@@ -433,7 +433,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// The `auth` record with these values; `None` if a store without users and roles has no such record.
+/// The `auth` record with these values; `None` for the defaults of a new cluster, which need no record.
 pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<[u8; NUMBERS_BYTES]> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
     (auth != Auth::default()).then(|| auth.numbers())

@@ -82,7 +82,7 @@ impl Store {
         Poll::Ready(Ok(Response::Mirror))
     }
 
-    /// Does all of a step but write its changes of keys.
+    /// Applies a step, except for its changes of keys, which it leaves in `unwritten`.
     fn take_step(
         &mut self,
         index: Index,
@@ -308,7 +308,7 @@ impl Store {
         self.compact_source(mirror.snapshot_compacted)
     }
 
-    /// Compacts up to the revision before which the snapshot lacks changes.
+    /// Compacts to the source's compacted revision: the source's snapshot lacks the superseded changes before it.
     fn compact_source(&mut self, revision: i64) -> Result<(), Rejected> {
         self.started_compaction = self.started_compaction.max(Revision(revision));
         self.compact_to(revision)
@@ -350,7 +350,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes copied data. Nobody reads them until the last step, so the first one removes all changes.
+    /// Removes copied data. The first `Clear` step removes all changes, since nobody reads them until the last step.
     fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), Rejected> {
         if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MirrorMismatch);

@@ -38,7 +38,7 @@ impl Hold {
         Self { cluster_id, index: ended.0 }
     }
 
-    /// Whether a lease is held that the entry `granted` has granted.
+    /// Whether the hold applies to a lease that was granted by the entry with index `granted`.
     pub fn covers(self, granted: Index) -> bool {
         granted.0 <= self.index
     }

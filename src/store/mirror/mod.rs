@@ -53,7 +53,7 @@ pub struct Mirror {
     /// The compacted revision of that snapshot, negative if there was no compaction.
     #[prost(int64, tag = "6")]
     pub snapshot_compacted: i64,
-    /// In [`Phase::Switching`]: compactions, leases and users are as etcd has them, too.
+    /// In [`Phase::Switching`]: whether compactions, leases and users match etcd's.
     #[prost(bool, tag = "8")]
     pub is_settled: bool,
     /// Counts how often the phase became [`Phase::Switching`].
@@ -185,7 +185,7 @@ impl Mirror {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Changes {
-    /// [`Mirror::revision`] before them.
+    /// The value that [`Mirror::revision`] must have before these changes.
     #[prost(int64, tag = "1")]
     pub after: i64,
     /// The changes, in the order of revisions and sub-revisions.

@@ -54,7 +54,7 @@ fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
     let file = std::fs::File::options().write(true).open(path)?;
     for_each_piece(view, |offset, piece| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
-        // A write to the log would wait for all that is not flushed.
+        // Flush each piece: a write to the log would otherwise wait for all unflushed data.
         file.sync_data()
     })
 }

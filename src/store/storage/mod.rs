@@ -20,7 +20,7 @@ pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure>
     if !urd_engine::is_tree(disk).await? {
         return urd_engine::open(disk).await;
     }
-    // An earlier attempt may have left some.
+    // An interrupted conversion may have left runs and segments.
     urd_engine::remove_files(disk).await?;
     let mut warnings = Vec::new();
     let tree = tree::open(disk, CHECKPOINT_FILE, &mut warnings).await?;

@@ -43,7 +43,7 @@ pub struct StreamError {
     pub what: String,
 }
 
-/// A damaged page, or damage around the pages.
+/// Damage in a page, or in the stream's framing: header, chunk numbers and end.
 #[derive(Debug, thiserror::Error)]
 enum Wrong {
     #[error(transparent)]
@@ -404,7 +404,7 @@ impl Builder {
         Ok(id)
     }
 
-    /// Passes cells that need no further page, and completes pages that have no further cell.
+    /// Determines the next page or run that the stream must have, and completes the pages whose cells are all done.
     fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
         while let Some(frame) = self.stack.last_mut() {
             if frame.cell == frame.node.count() {

@@ -60,7 +60,7 @@ impl Child {
 #[derive(Default)]
 struct Branch {
     children: Vec<Child>,
-    /// Bytes that they take in a page.
+    /// Bytes that the children take in a page.
     bytes: usize,
 }
 

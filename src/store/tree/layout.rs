@@ -7,9 +7,8 @@ use urd_base::ids::PageId;
 use super::damage::Mismatch;
 
 pub(super) const PAGE_BYTES: usize = 4096;
-/// The end of a page's space, which exists in a file only: its checksum, which no page in memory can hold, because a
-/// published page is shared and never written again. Sixteen bytes are also the two counters that `Arc` puts in front
-/// of the body, so that a page fills an allocator's 4 KiB block and not a fraction of the next size.
+/// Size of the trailer, with page id and checksum, that ends a page in a file. Pages in memory have none: earlier releases shared
+/// them immutably in an `Arc`, whose two counters take these 16 bytes of an allocator's 4 KiB block.
 pub(super) const TRAILER_BYTES: usize = 16;
 /// The most pages that a tree may have, live and free: one tebibyte.
 pub(super) const PAGES_MAX: u64 = 1 << 28;

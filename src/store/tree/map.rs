@@ -29,7 +29,7 @@ pub(super) struct Map {
     bytes: Bytes,
     /// The file's name for messages.
     name: String,
-    /// A newer page was written by a later checkpoint that is lost.
+    /// The highest valid page version. A newer page was written by a later checkpoint that is lost.
     version_max: u64,
 }
 

@@ -76,7 +76,7 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
         }
     }
     match (&whole, &broken[..]) {
-        // A single broken one was never whole: the first checkpoint was interrupted, and the log has everything.
+        // If only one meta page is broken and none is whole, the first checkpoint was interrupted: the log has everything.
         (None, [_, _]) => return Err(damaged(map, 0, broken.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(

@@ -17,19 +17,19 @@ use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, Request};
 use crate::work::{self, spend};
 
-/// Earlier expirations, before the year 2000, never expire, as in etcd.
+/// A node whose expiration is before this time (the year 2000, in Unix nanoseconds) never expires, as in etcd.
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
 /// Nodes whose names are in memory at once while a directory is removed.
 const REMOVED_PER_ROUND: usize = 256;
 
-/// The node of auth that has the value [`AUTH_IS_ENABLED`] if it is enabled.
+/// Path of the auth node that has the value [`AUTH_IS_ENABLED`] while v2's authentication is enabled.
 pub const AUTH_ENABLED: &str = "/enabled";
 pub const AUTH_IS_ENABLED: &str = "true";
 
 /// Progress of a request between two slices. Only the contents of a directory that it removes take more than one.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// The beginning of the keys in a removed directory, until they are removed too.
+    /// The key prefix of a removed directory whose contents are still to be removed.
     content: Option<Vec<u8>>,
     outcome: Option<Box<Outcome>>,
     /// Events and removed nodes of an expiry.
@@ -142,7 +142,7 @@ struct Change<'a> {
     numbers: &'a mut Numbers,
     now: i64,
     bound: u64,
-    /// The beginning of the keys in a removed directory, until they are removed too.
+    /// The key prefix of a removed directory whose contents are still to be removed.
     content: &'a mut Option<Vec<u8>>,
 }
 

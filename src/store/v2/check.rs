@@ -47,7 +47,7 @@ pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) {
     events(view, &mut fault);
 }
 
-/// Checks table `v2 node`. Returns how many of them expire.
+/// Checks table `v2 node`. Returns the number of nodes with an expiration.
 fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     let snapshot = view.snapshot();
     let mut expiring = 0;
@@ -75,7 +75,7 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     expiring
 }
 
-/// Checks table `v2 expiring`: it has the right records, given their number and the checks of [`nodes`].
+/// Checks the number of records in table `v2 expiring`. [`nodes`] has already found each expected record.
 fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
     let records = view.snapshot().cursor_at(keys::EXPIRING);
     let found = records.map_while(|(key, _)| keys::expiring_key(key)).count() as u64;

@@ -45,7 +45,7 @@ pub struct Listing {
     view: View,
     recursive: bool,
     now: i64,
-    /// The next key and the end. Equal: nothing is left.
+    /// `next..end` are the keys that are left to read.
     next: Vec<u8>,
     end: Vec<u8>,
     /// Directories whose contents are incomplete, from the node itself down, each with its key.

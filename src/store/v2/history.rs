@@ -195,7 +195,7 @@ impl FoundEvent<'_> {
         self.head.refresh
     }
 
-    /// Whether the event removed a directory. Then it also concerns watchers of its contents.
+    /// Whether the event removed a directory, and so also concerns watchers of the directory's contents.
     pub fn has_removed_dir(&self) -> bool {
         let removes = matches!(self.head.action(), Action::Delete | Action::Expire);
         removes && self.head.was_dir

@@ -10,7 +10,7 @@ const AUTH: u8 = b'2';
 
 /// The byte before each part of a path.
 const SEPARATOR: u8 = 0x00;
-/// Before the encoding of [`SEPARATOR`] or of itself.
+/// The escape byte: it precedes the code for a [`SEPARATOR`] or an escape byte within a name.
 const ESCAPE: u8 = 0x01;
 const ESCAPED_SEPARATOR: u8 = 0x01;
 const ESCAPED_ESCAPE: u8 = 0x02;
@@ -39,9 +39,9 @@ pub(super) fn content(directory: &[u8]) -> Vec<u8> {
     [directory, &[SEPARATOR]].concat()
 }
 
-/// The first place after a node and its contents, given its key.
+/// The exclusive upper bound of the keys of a node and its contents, given the node's key.
 pub(super) fn after(node: &[u8]) -> Vec<u8> {
-    // No encoded name has this byte after the node's: an escape byte is always followed by a code.
+    // No key ends in this byte: it is the escape byte, which is always followed by a code.
     [node, &[SEPARATOR + 1]].concat()
 }
 

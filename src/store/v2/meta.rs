@@ -25,11 +25,11 @@ const FIRST_INDEX: u64 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbers {
     pub index: u64,
-    /// Earlier events were dropped. Invariant: at most one more than `index`.
+    /// Index of the oldest kept event. Invariant: at most one more than `index`.
     pub first: u64,
     pub(super) bytes: u64,
     pub(super) counts: Counts,
-    /// The value of auth's own node, cached for every request.
+    /// Whether v2's authentication is enabled. Cached from the node `AUTH_ENABLED`, since every request needs it.
     pub(crate) auth_enabled: bool,
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use urd_base::limits;
 
-/// Before the first slash of auth's paths. Clients' paths begin with the slash, so they cannot name auth's nodes.
+/// The prefix of auth's paths, before the first slash. Clients' paths begin with the slash, so they cannot name auth's nodes.
 pub(super) const AUTH: &str = "2";
 
 /// A node's path: `/`, or parts that each begin with a slash. Paths of auth have the prefix [`AUTH`].
@@ -55,7 +55,7 @@ impl Path {
         self.0.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Whether it exceeds the limits of length or depth.
+    /// Whether the path exceeds the limits of length or depth.
     pub fn is_too_long(&self) -> bool {
         self.0.len() > limits::V2_PATH_BYTES_MAX || self.parts().count() > limits::V2_PATH_PARTS_MAX
     }
@@ -64,12 +64,12 @@ impl Path {
         self.0.split('/').filter(|part| !part.is_empty())
     }
 
-    /// The directories above it, from the root's child down.
+    /// The directories above this path, from the root's child down.
     pub(super) fn ancestors(&self) -> impl Iterator<Item = &str> {
         self.0.match_indices('/').skip(1).filter_map(|(end, _)| self.0.get(..end))
     }
 
-    /// Whether it is `above`, or in that directory at any depth.
+    /// Whether this path is `above`, or in that directory at any depth.
     pub(crate) fn is_within(&self, above: &str) -> bool {
         Self::is_text_within(&self.0, above)
     }

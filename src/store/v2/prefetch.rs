@@ -61,7 +61,7 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Reads the node at a key, or its place, and with `content` the directory's contents. Returns the created index.
+    /// Looks up the node at `key`, and with `content` the directory's contents. Returns the node's created index.
     fn nodes(&mut self, key: &[u8], content: bool) -> Option<u64> {
         let mut created = None;
         for (found, value) in self.view.snapshot().cursor_at(key) {
@@ -82,7 +82,7 @@ impl Prefetch<'_> {
         created
     }
 
-    /// Reads the place of a node in the table of expirations, from which it will be removed.
+    /// Looks up a node's record in the table of expirations, from which it will be removed.
     fn expiration(&mut self, record: &Record, node: &[u8]) {
         if let Some(expiration) = record.expiration {
             let key = keys::expiring(expiration, record.created, node);
@@ -90,13 +90,13 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Reads the places of the next event, and of the oldest one, which will be removed.
+    /// Looks up the keys of the next event, and of the oldest one, which will be removed.
     fn history(&mut self) {
         self.look_up(&keys::history(self.view.v2().first));
         self.look_up(&keys::history(self.view.v2_index() + 1));
     }
 
-    /// Reads the record at `key`, or its place.
+    /// Reads the record at `key`, or the pages where it would be.
     fn look_up(&mut self, key: &[u8]) {
         self.spent += LOOKUP_COST_BYTES;
         black_box(self.view.snapshot().get(key));

@@ -34,7 +34,7 @@ impl Record {
     pub(super) const ROOT: Self =
         Self { dir: true, modified: 0, created: 0, expiration: None, value: Bytes::new() };
 
-    /// A directory that is created because a node below it is.
+    /// A parent directory that is created implicitly, for a new node below it.
     pub(super) fn on_the_way(index: u64) -> Self {
         Self { modified: index, created: index, ..Self::ROOT }
     }

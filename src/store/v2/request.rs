@@ -64,7 +64,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// The node that it changes, if the next index is `next`.
+    /// The path of the node that the request changes, if the next index is `next`.
     pub(super) fn target(&self, next: u64) -> Path {
         let path = if self.auth { Path::auth } else { Path::new };
         match self.action() {
@@ -73,7 +73,7 @@ impl Request {
         }
     }
 
-    /// Whether it may make the data grow. Deletions and refreshes add only an event.
+    /// Whether the request may make the data grow. Deletions and refreshes add only an event.
     pub fn may_grow(&self) -> bool {
         let deletes = matches!(self.action(), Action::Delete | Action::CompareAndDelete);
         !deletes && !self.refresh
