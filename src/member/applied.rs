@@ -10,7 +10,7 @@ use crate::waiters::{Proposal, Reader};
 /// Collects the outputs of the driver during a pass, for the responses at its end.
 #[derive(Default)]
 pub struct Applied {
-    /// Proposals of this member.
+    /// Applied proposals of this member, with an outcome for each request.
     pub(super) outcomes: Vec<(Proposal, Vec<Outcome>)>,
     /// Outcomes of other members' proposals.
     pub(super) other_outcomes: Vec<Vec<Outcome>>,
@@ -21,7 +21,7 @@ pub struct Applied {
     pub(super) not_applied: Vec<Proposal>,
     /// Proposals whose outcome this member will never know.
     pub(super) lost: Vec<UnknownOutcome<Proposal>>,
-    /// Reads whose index is applied.
+    /// Reads whose read index is applied.
     pub(super) readable: Vec<Reader>,
 }
 
@@ -38,7 +38,7 @@ impl Applied {
         &self.leases
     }
 
-    /// The first entry that this member has proposed.
+    /// The batch of the first applied entry that this member has proposed. Membership changes do not count.
     #[must_use]
     pub fn first_entry(&self) -> Option<&Bytes> {
         self.outcomes.iter().find_map(|(proposal, _)| proposal.entry())

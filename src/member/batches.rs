@@ -13,11 +13,11 @@ use urd_store::command::BatchBuilder;
 use crate::waiters::Key;
 use crate::world::Request;
 
-/// Batches of writes that may wait for their outcome. Beyond that, requests gather in the open one.
+/// Limit of sent batches that wait for their outcome. At the limit, further writes gather in open batches.
 const BATCHES_SENT_MAX: usize = 16;
 
 struct Open<W> {
-    /// When its first request arrived.
+    /// When the batch's first request arrived.
     since: Instant,
     batch: BatchBuilder,
     waiters: Vec<Option<W>>,
@@ -43,10 +43,10 @@ pub struct Batches<W, R> {
     /// The last batch is open. Those before it are full, and wait to be sent.
     open: VecDeque<Open<W>>,
     sent: Slab<Sent<W>>,
-    /// Writes in `open` and `sent`, and the bytes of their batches.
+    /// Number of writes in `open` and `sent`.
     writes: usize,
     bytes: usize,
-    /// Linearizable reads. Those that are sent together share a read index.
+    /// Linearizable reads that are not sent yet. Reads that are sent together share a read index.
     open_reads: Vec<R>,
     sent_reads: Slab<(Instant, Vec<R>)>,
 }
@@ -59,7 +59,7 @@ impl<W, R> Default for Batches<W, R> {
 }
 
 impl<W, R> Batches<W, R> {
-    /// Whether so many writes wait that no other is taken.
+    /// Whether the waiting writes, or their bytes, have reached the shard's limit.
     pub fn is_full(&self) -> bool {
         self.writes >= limits::PROPOSALS_PER_SHARD_MAX
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
@@ -80,7 +80,7 @@ impl<W, R> Batches<W, R> {
         self.writes == 0 && self.open_reads.is_empty() && self.sent_reads.is_empty()
     }
 
-    /// Adds a write of about `bytes` bytes to the open batch. `now` is read for the first one only.
+    /// Adds a write of about `bytes` bytes to the open batch. `now` is called only for the first write of a batch.
     pub fn add_write(
         &mut self,
         now: impl FnOnce() -> Instant,
@@ -100,7 +100,7 @@ impl<W, R> Batches<W, R> {
         self.writes += 1;
     }
 
-    /// The request for a change of the members, which is an entry by itself.
+    /// Registers a membership change, which is never batched, and returns the request to send.
     pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> Request {
         let (bytes, waiters) = (change.len(), vec![Some(waiter)]);
         (self.writes, self.bytes) = (self.writes + 1, self.bytes + bytes);

@@ -12,7 +12,7 @@ use crate::settings::Settings;
 use crate::waiters::MemberDriver;
 use crate::world::{Connection, World};
 
-/// Checks a change against what only the leader knows: which members are connected, and how far they are.
+/// Checks a membership change against what only the leader knows: which members are connected, and their progress.
 pub(super) fn check_change(
     world: &impl World,
     settings: &Settings,

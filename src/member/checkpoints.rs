@@ -13,14 +13,14 @@ use super::raft::LogSize;
 
 /// Time after which a checkpoint begins even if it is small.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Log bytes after which a checkpoint begins. A restart replays so many, and those of one checkpoint that was under way.
+/// Log bytes after which a checkpoint begins. A restart replays up to this much, plus the log of an unfinished checkpoint.
 const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
-/// Replaced files of this size are deleted after [`OBSOLETE_INTERVAL`].
+/// Once merges have replaced this many bytes of files, a checkpoint is due after [`OBSOLETE_INTERVAL`] and deletes them.
 const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
-/// Entries slow down when the changes in memory would fill this many checkpoints.
+/// Proposals are throttled when the changes in memory would fill this many checkpoints.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
-/// Entries slow down when this many runs wait to be merged.
+/// Proposals are throttled when the engine has more than this many sorted runs.
 const RUNS: f64 = 32.0;
 /// The pause between two entries at twice [`CHECKPOINTS_IN_MEMORY`] or [`RUNS`], and the longest one.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -31,7 +31,7 @@ pub(super) struct Checkpoints {
     /// Memory of unwritten changes after which a checkpoint begins.
     heap_bytes: u64,
     begun: Option<Instant>,
-    /// The last checkpoint found no space. The next one does not begin before this.
+    /// Set if the last checkpoint found the disk full: the time of the next attempt.
     not_before: Option<Instant>,
 }
 
@@ -40,7 +40,7 @@ impl Checkpoints {
         Self { entries, heap_bytes: heap_bytes.max(1), begun: None, not_before: None }
     }
 
-    /// After a checkpoint that found no space the next one comes early, so that the member notices when there is space again.
+    /// Whether a checkpoint should begin. After a full disk it is retried early, so that the member notices new free space.
     pub(super) fn is_due(&mut self, now: Instant, since: LogSize, sizes: &Statistics) -> bool {
         let elapsed = now.duration_since(*self.begun.get_or_insert(now));
         let is_due = since.bytes >= CHECKPOINT_LOG_BYTES
@@ -72,7 +72,7 @@ impl Checkpoints {
         self.not_before.is_some_and(|not_before| now < not_before)
     }
 
-    /// A checkpoint found no space.
+    /// Records that a checkpoint found the disk full, and schedules the retry.
     pub(super) fn failed(&mut self, now: Instant) {
         self.not_before = Some(now + limits::CHECKPOINT_RETRY);
     }

@@ -29,12 +29,12 @@ pub(super) struct CommitNotices {
 }
 
 impl CommitNotices {
-    /// Another member has forwarded the entries up to `index`.
+    /// Records that the log has proposals that other members forwarded, up to `index`.
     pub(super) fn record_forwarded(&mut self, index: Index) {
         self.forwarded = self.forwarded.max(index);
     }
 
-    /// Takes out of `messages` what may wait, and adds what has to leave before one of them.
+    /// Holds back the commit notices in `messages`. Returns the rest, with any held notice that must precede one of them.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
         let mut leaving = Vec::with_capacity(messages.len());
         for message in messages {
@@ -66,7 +66,7 @@ impl CommitNotices {
         since.map(|since| since + NOTICE_DELAY)
     }
 
-    /// The held messages, if their time has come.
+    /// Takes the held notices if their delay has passed.
     pub(super) fn release(&mut self, now: Instant) -> Vec<Message> {
         match self.since {
             Some(since) if now.duration_since(since) >= NOTICE_DELAY => self.release_all(),

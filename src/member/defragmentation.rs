@@ -17,7 +17,7 @@ use crate::world::{Measurement, World};
 pub struct Requests {
     asked: AtomicU64,
     done: AtomicU64,
-    /// The last request that found no space.
+    /// Number of the last request whose defragmentation found the disk full.
     failed: AtomicU64,
 }
 
@@ -48,9 +48,8 @@ impl Requests {
 
 /// The member's side of [`Requests`]: runs one defragmentation at a time.
 pub(super) struct Defragmentation {
-    /// Defragmentations that shards have requested.
     requests: Arc<Requests>,
-    /// The begin of the defragmentation under way, and the newest request that it is for.
+    /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
     /// The request of a defragmentation that has ended and is not reported yet, and whether it was completed.
     ended: Option<(u64, bool)>,
@@ -78,7 +77,7 @@ impl Defragmentation {
         true
     }
 
-    /// Ends the running defragmentation, if there is one. Without `is_done` it found no space.
+    /// Ends the running defragmentation, if there is one. `is_done` is false if it found the disk full.
     pub(super) fn end(
         &mut self,
         world: &impl World,

@@ -70,7 +70,7 @@ impl DiskSpace {
         self.set_full(full, |space| &mut space.is_checkpoint_full);
     }
 
-    /// Sets one of the flags. Logs only when the disk becomes full, and when it has space again.
+    /// Sets a disk-full `flag` if `full` has an error, else clears it. Logs only when the disk becomes full or has space again.
     fn set_full(&mut self, full: Option<&dyn Display>, flag: fn(&mut Self) -> &mut bool) {
         let was_full = self.is_full();
         *flag(self) = full.is_some();
@@ -114,7 +114,7 @@ impl DiskSpace {
         }
     }
 
-    /// Notices writes that wait for space, and lets those of the log try again.
+    /// Records whether log writes wait for free space, and repeats them at intervals.
     pub(super) fn retry_waiting_writes(&mut self, now: Instant, log: &mut Log<impl Disk>) {
         let error = log.waits_for_space();
         self.set_full(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);

@@ -3,14 +3,14 @@
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
 
-/// A request to the leader.
+/// A request about a lease, which only the leader can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRequest {
     /// Renews the lease. The response is its TTL.
     Renew(LeaseId),
-    /// The response is the time that the lease has left.
+    /// Asks for the lease's remaining TTL.
     Remaining(LeaseId),
 }
 
-/// Seconds. `None` if the lease does not exist.
+/// The TTL or the remaining TTL in seconds. `None` if the lease does not exist.
 pub type LeaseResponse = Result<Option<i64>, Unavailable>;

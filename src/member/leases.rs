@@ -30,7 +30,7 @@ pub(super) enum Client {
     },
 }
 
-/// Requests that a peer has sent together. Their responses leave together, too.
+/// Lease requests that a peer has sent in one call. They get one response.
 struct PeerCall {
     ticket: Ticket,
     responses: Vec<Option<LeaseResponse>>,
@@ -59,7 +59,7 @@ impl Leases {
         Self { lessor: Lessor::new(now), term: Term(0), calls, forwarded }
     }
 
-    /// Whether the lessor still leads in `term`. The outcome of an entry from another term is not for it.
+    /// Whether the lessor still leads in `term`. If not, it must not get the outcome of an entry from `term`.
     fn is_of_term(&self, term: Term) -> bool {
         self.lessor.leads() && self.term == term
     }
@@ -78,7 +78,7 @@ impl Leases {
         }
     }
 
-    /// Takes requests of a shard. This member was confirmed as the leader after they had arrived.
+    /// Passes a shard's lease requests to the lessor. Leadership must have been confirmed after they arrived.
     pub(super) fn request(
         &mut self,
         now: Instant,
@@ -90,7 +90,7 @@ impl Leases {
         }
     }
 
-    /// Takes requests of a peer. This member was confirmed as the leader after they had arrived.
+    /// Passes a peer's lease requests to the lessor. Leadership must have been confirmed after they arrived.
     pub(super) fn request_for_peer(
         &mut self,
         now: Instant,
@@ -103,7 +103,7 @@ impl Leases {
         }
     }
 
-    /// Records requests that are sent to the leader. Returns their number.
+    /// Records lease requests that are forwarded to the leader. Returns the id of the call.
     pub(super) fn forward(&mut self, shard: usize, keys: Vec<Key>) -> usize {
         self.forwarded.insert((shard, keys))
     }
@@ -157,7 +157,7 @@ impl Leases {
             (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
             (true, false) => {
                 let (term, view) = (driver.term(), driver.published());
-                // As long as this cluster follows an etcd, that decides about leases.
+                // While this cluster mirrors an etcd cluster, etcd expires the leases.
                 let decides = view.mirror().is_none();
                 if decides && lessor.promote(now, term, view) {
                     self.term = term;
@@ -194,7 +194,7 @@ impl Leases {
         }
     }
 
-    /// The leader has responded to forwarded requests, or has not: then `responses` are none.
+    /// Passes the leader's responses to forwarded lease requests on to their shard. Without `responses`, the requests fail.
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,

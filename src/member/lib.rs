@@ -210,7 +210,7 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Advances raft's clock by one heartbeat interval, and ends what has waited for too long.
+    /// Advances raft's clock by one heartbeat interval, and fails the requests that have timed out.
     ///
     /// # Errors
     /// The member has to end.
@@ -327,7 +327,7 @@ impl<W: World> Member<W> {
         std::mem::take(&mut self.stopping.needs_pass)
     }
 
-    /// Whether nothing is left to wait for. Without a leader no request will have a response, so only the disk counts.
+    /// Whether a stop has nothing left to wait for. Without a leader no request will get a response, so only the disk counts.
     fn is_idle(&self) -> bool {
         let has_requests = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
         let is_hopeless = self.driver.leader().is_none() || self.upkeep.space.is_write_waiting();

@@ -29,13 +29,13 @@ use crate::world::{RequestId, Response, World};
 pub(super) struct Membership {
     /// This member was removed from the cluster.
     is_removed: bool,
-    /// Another member has reported the removal.
+    /// Another member has refused this one because it was removed.
     is_refused: bool,
     /// Changes of shards that are not proposed yet.
     wanted: VecDeque<Change>,
-    /// Changes that were sent to the leader, with their names.
+    /// Changes that were forwarded to the leader, each with its entry's context.
     forwarded: Slab<(Change, Bytes)>,
-    /// Changes that other members have sent to this one, with their names.
+    /// Changes that other members have forwarded to this one: arrival, ticket and the entry's context.
     of_peers: VecDeque<(Instant, Ticket, Bytes)>,
     pub(super) transfers: Transfers,
     promotion: Promotion,
@@ -51,7 +51,7 @@ struct Change {
     key: Key,
     /// A batch of one command.
     batch: Bytes,
-    /// The leader of this term has refused it, and is not asked again before this time.
+    /// The term whose leader has refused the change, and the earliest time to send it to that leader again.
     refused: Option<(Term, Instant)>,
 }
 
@@ -70,19 +70,19 @@ impl Membership {
         self.is_removed
     }
 
-    /// Whether another member has reported the removal.
+    /// Whether another member has refused this one because it was removed.
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused
     }
 
-    /// This member has applied its own removal.
+    /// Records that this member has applied its own removal.
     pub(super) fn mark_removed(&mut self) {
         if !std::mem::replace(&mut self.is_removed, true) {
             tracing::warn!("this member was removed from the cluster: stopping when others know");
         }
     }
 
-    /// Another member refuses this one because it was removed.
+    /// Records that another member refuses this one because it was removed.
     pub(super) fn mark_refused(&mut self) {
         self.is_refused = true;
         if !std::mem::replace(&mut self.is_removed, true) {
@@ -90,12 +90,12 @@ impl Membership {
         }
     }
 
-    /// A shard requests a change.
+    /// Queues a membership change that a shard has requested.
     pub(super) fn queue(&mut self, now: Instant, (shard, key): (usize, Key), batch: Bytes) {
         self.wanted.push_back(Change { since: now, shard, key, batch, refused: None });
     }
 
-    /// Another member requests a change, and takes this one for the leader.
+    /// Queues a membership change that another member has forwarded to this one as its leader.
     pub(super) fn queue_for_peer(&mut self, now: Instant, ticket: Ticket, context: Bytes) {
         self.of_peers.push_back((now, ticket, context));
     }
@@ -164,7 +164,7 @@ impl Membership {
         }
     }
 
-    /// Names a change and sends it to the leader.
+    /// Registers a membership change as a pending proposal, and forwards it to the leader.
     fn forward(
         &mut self,
         world: &impl World,
@@ -181,7 +181,7 @@ impl Membership {
         world.request(leader, id, PeerRequest::ChangeMembers(context));
     }
 
-    /// The leader has proposed a change, or refused it. If it did not lead any more, the change is sent to the next leader.
+    /// Handles the leader's response to a forwarded change. After `NoLeader`, the change is queued to be forwarded again.
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,
@@ -207,7 +207,7 @@ impl Membership {
         self.wanted.push_front(change);
     }
 
-    /// Ends changes that no leader has proposed in time.
+    /// Fails the queued membership changes that are older than the request timeout.
     pub(super) fn end_overdue(&mut self, now: Instant, world: &impl World, settings: &Settings) {
         let is_overdue = |since: Instant| now.duration_since(since) > settings.request_timeout;
         while let Some(change) = self.wanted.pop_front_if(|it| is_overdue(it.since)) {

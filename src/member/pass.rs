@@ -20,7 +20,7 @@ use crate::world::{Measurement, PeerEvent, RequestId, Response, World};
 /// Bytes of entries up to which a follower's log shard blocks during their write.
 const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
 
-/// A pass begins no turn of applying entries after this long.
+/// Time that a pass may spend on applying entries. The clock is checked between slices of that work (turns).
 const TURNS_TIME: Duration = Duration::from_millis(5);
 
 /// When the next pass is due, if no event comes earlier.
@@ -97,7 +97,7 @@ impl<W: World> Member<W> {
         self.membership.propose(&self.world, &self.settings, &mut self.driver, &self.upkeep.space);
     }
 
-    /// Turns the queue into entries, and drives raft after each. Then other threads prepare the entries that are not applied.
+    /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
     fn replicate(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
         loop {
             let waiting = if self.is_lone_request() { Waiting::Thread } else { Waiting::Task };
@@ -117,7 +117,7 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Notifies the parts, clients and peers that wait for what this pass has published.
+    /// Notifies the lessor, clients and peers that wait for what this pass has published.
     fn respond(&mut self, mut applied: Applied, next: &mut Next) {
         // A client that has a response must find its write on every shard.
         assert!(
@@ -166,7 +166,7 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// The members have changed. A removed member has no connection afterwards, so held commit notices leave now.
+    /// Updates the connections after a membership change. Held commit notices leave first: a removed member is disconnected.
     fn update_peer_connections(&mut self) {
         self.world.send(self.notices.release_all());
         let view = self.driver.published();
@@ -177,7 +177,7 @@ impl<W: World> Member<W> {
     }
 
     fn step(&mut self, message: Message) -> Result<(), Failure> {
-        // raft-rs would forward these to the leader it knows, in the name of the sender. The sender finds the leader itself.
+        // A follower drops messages for the leader: raft-rs would forward them in the sender's name. The sender finds the leader.
         let is_for_leader = matches!(
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
@@ -279,7 +279,7 @@ impl<W: World> Member<W> {
         self.world.publish(published);
     }
 
-    /// Measures how long the applied entries have waited to be published. Returns when they were, and the duration.
+    /// Measures how long the applied entries waited to be published. Returns the time of publication, and that duration.
     fn measure_commit(&mut self, applied: &Applied) -> (Instant, Duration) {
         let may_wait = self.prefetch.holds_entries() || self.driver.is_applying();
         let now = self.world.now();
@@ -345,16 +345,16 @@ impl<W: World> Member<W> {
         has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds())
     }
 
-    /// Whether one request is all there is to do, and its write will be short. Then the thread waits for the write. A request
-    /// that arrives meanwhile loses nothing: a small write has to wait for the one before it anyway.
+    /// Whether the thread should block for the next log write: one request is the only work, and writes are fast. A request that
+    /// arrives meanwhile loses nothing: a small write has to wait for the one before it anyway.
     fn is_lone_request(&self) -> bool {
         self.proposals.has_one_request()
             && (self.driver.is_alone() || self.driver.leads())
             && self.may_wait_for_a_write()
     }
 
-    /// Whether a few entries of the leader are all there is to do, and their write will be short. Then the thread waits for the
-    /// write, so that the acknowledgement leaves without a detour through io_uring and the executor.
+    /// Whether a follower's thread should block for the next log write: a few entries are the only work, and writes are fast. The
+    /// acknowledgement then leaves without a detour through io_uring and the executor.
     fn is_lone_append(&self) -> bool {
         (1..=LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
             && self.proposals.is_empty()

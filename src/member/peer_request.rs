@@ -26,24 +26,24 @@ use urd_base::ids::{LeaseId, MemberId};
 use super::repair::Wanted;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
-/// The number of a request's kind.
+/// The kind of a request to a peer, as its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// About leases; to the leader.
+    /// Asks the leader to renew leases, or for their remaining TTLs.
     Leases = 1,
-    /// To propose a change of the members; to the leader.
+    /// Asks the leader to propose a membership change.
     ChangeMembers = 2,
-    /// For the hash of the keys' history up to a revision.
+    /// Asks for the hash of the keys' history up to a revision.
     Hash = 3,
-    /// For the members of the cluster. A process that is about to join may send it.
+    /// Asks for the members of the cluster. A process that is about to join may send it.
     Members = 4,
-    /// For a `MemberReport`.
+    /// Asks for a `MemberReport`.
     Report = 5,
-    /// For what a member under [repair](super::repair) lacks.
+    /// Asks for data that a member under [repair](super::repair) lacks.
     Repair = 6,
     /// The leader reports that the receiver's data differ from those of a majority.
     Differs = 7,
-    /// To replace a member that has lost its directory; to the leader. A process that is not a member sends it.
+    /// Asks the leader to replace a member that has lost its directory. A process that is not a member sends it.
     Rejoin = 8,
 }
 
@@ -60,19 +60,19 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     Leases(Vec<LeaseRequest>),
-    /// Propose this change, whose name and batch are in `Bytes`.
+    /// Asks the leader to propose a membership change. The bytes are the entry's context: the proposal's id and its batch.
     ChangeMembers(Bytes),
-    /// This member is under repair.
+    /// The member with this id is under repair, and asks for data.
     Repair(MemberId, Wanted),
 }
 
 /// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerResponse {
-    /// One for each request.
+    /// One response for each lease request, in order.
     Leases(Vec<LeaseResponse>),
     ChangeMembers(ChangeResponse),
-    /// `None` if the member does not have it.
+    /// The data for a repair. `None` if the responding member does not have them.
     Repair(Option<Bytes>),
 }
 
@@ -145,7 +145,7 @@ fn decode_leases(mut bytes: Bytes) -> Option<Vec<LeaseRequest>> {
     bytes.is_empty().then_some(requests)
 }
 
-/// Why the leader has no response, by number.
+/// Errors that a response can carry. The position of each is its code on the wire.
 const REASONS: [Unavailable; 9] = [
     Unavailable::NoLeader,
     Unavailable::LeaderChanged,
@@ -193,7 +193,7 @@ fn reason_of(number: u8) -> Unavailable {
 }
 
 fn reason_number(reason: Unavailable) -> u8 {
-    // Errors that leave the outcome open are all sent as `TimedOut`: members of earlier versions do not know the others.
+    // Errors with an unknown outcome are all sent as `TimedOut`: earlier releases have no other code for them.
     let reason = if reason.leaves_outcome_open() { Unavailable::TimedOut } else { reason };
     let place = REASONS.iter().position(|other| *other == reason);
     // Reasons without a number are sent as `NoLeader`, which callers retry.

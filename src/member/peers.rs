@@ -41,7 +41,7 @@ impl Peers {
         (self.appended_entries, self.appended_bytes) = (0, 0);
     }
 
-    /// Whether another pass can take more messages at once. If this one took no entries, they wait for the next segment.
+    /// Whether another pass can take more messages at once. If this pass took no entries, the next would take none either.
     pub(super) fn has_more(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }
@@ -54,7 +54,7 @@ impl Peers {
     ) -> Option<PeerEvent> {
         while let Some(event) = self.events.pop_front() {
             let PeerEvent::Message(message) = &event else { return Some(event) };
-            // The leader would send entries again if an append after them came first.
+            // Appends keep their order, even empty ones: if one overtook waiting entries, the leader would send those again.
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
             if message.entries.is_empty() && (self.waiting.is_empty() || !is_append) {
                 return Some(event);

@@ -31,12 +31,12 @@ pub use crate::world::Prefetched;
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 /// Threads that read the pages of one entry, at most.
 const PARTS_MAX: usize = 16;
-/// Puts for one thread. It requests their pages together, which costs less than to wake a thread for each page.
+/// Puts that one thread prefetches. It requests their pages together, which is cheaper than waking a thread for each page.
 const PUTS_PER_PART: usize = 128;
 /// Entries that are prepared and not applied, at most. Older look-ups save less, and all take memory.
 const ENTRIES_MAX: usize = 64;
 
-/// How far the prefetch of the leases that expire next is.
+/// State of the prefetch for the leases that expire next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Progress {
     #[default]
@@ -82,7 +82,7 @@ impl Prefetch {
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Has other threads prepare the entries that are not applied yet. Returns whether one that was held back needs nothing.
+    /// Has other threads prepare the unapplied entries. Returns true if an entry was held back but has no pages to read.
     pub(super) fn start(
         &mut self,
         world: &impl World,
@@ -167,7 +167,7 @@ struct Begun {
 }
 
 impl Entries {
-    /// Forgets the entries that are applied, or that another leader has replaced. `term_at` knows all others.
+    /// Forgets the entries that are applied, or that another leader has replaced. `term_at` gives the term of an unapplied entry.
     fn forget_gone(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
         let is_gone = |begun: &mut Begun| term_at(begun.index) != Some(begun.term);
         while self.begun.pop_back_if(is_gone).is_some() {}
@@ -178,7 +178,7 @@ impl Entries {
         Index(self.begun.back().map_or(applied, |begun| begun.index).0 + 1)
     }
 
-    /// A part of an entry is prepared.
+    /// Records that one part of an entry is prepared.
     fn done(&mut self, index: Index, term: Term) {
         let mut begun = self.begun.iter_mut();
         if let Some(begun) = begun.find(|begun| begun.index == index && begun.term == term) {
@@ -192,7 +192,7 @@ impl Entries {
 }
 
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
-    // Other commands read the leaves of their keys again.
+    // Only puts may bypass the page cache: other commands read the leaves of their keys again.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_puts = batch.commands()[part.clone()].iter().all(is_put);
     let from = if are_puts { Medium::DiskUncached } else { Medium::Disk };

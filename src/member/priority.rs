@@ -14,18 +14,18 @@ use crate::settings::Settings;
 use crate::waiters::MemberDriver;
 use crate::world::{World, priority_of};
 
-/// The first wait, in election timeouts.
+/// How long a voter must be healthy before the first transfer to it, in election timeouts.
 const WAIT: u32 = 5;
-/// How often the wait doubles at most.
+/// The wait before a transfer doubles with each transfer, at most this many times.
 const DOUBLINGS_MAX: u32 = 7;
-/// The wait is the first one again after this long without a transfer.
+/// After this long without a transfer, the wait before the next one is reset to `WAIT`.
 const CALM: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Priorities {
     /// Since when the voters with a higher priority are healthy.
     healthy: BTreeMap<MemberId, Instant>,
-    /// A commit index that healthy voters have, and the next one with its time.
+    /// The commit index that a healthy voter must have reached, and the one that replaces it, with the time it was sampled.
     marks: (Index, Option<(Index, Instant)>),
     /// The number of recent transfers, and the time of the last one.
     transfers: Option<(u32, Instant)>,

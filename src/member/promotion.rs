@@ -19,13 +19,13 @@ use crate::settings::Settings;
 use crate::waiters::{MemberDriver, Owner, Part, Proposal};
 use crate::world::World;
 
-/// Time between two attempts, so that the log of a failed one does not grow fast.
+/// Time between two attempts to promote a learner, so that failing attempts do not fill the log.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Paces the automatic promotion of learners.
 #[derive(Default)]
 pub(super) struct Promotion {
-    /// No attempt before this.
+    /// Earliest time of the next attempt to promote a learner.
     retry_at: Option<Instant>,
 }
 

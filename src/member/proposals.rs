@@ -17,7 +17,7 @@ use crate::upkeep::Upkeep;
 use crate::waiters::{MemberDriver, Origin, Owner, Part, Proposal};
 use crate::world::World;
 
-/// Batches that were joined.
+/// One batch, or several joined ones, waiting to be proposed.
 pub(super) struct Queued {
     since: Instant,
     parts: Vec<Part>,
@@ -32,7 +32,7 @@ pub(super) struct Proposals {
     requests: usize,
     /// Bytes of the batches in the queue.
     bytes: usize,
-    /// No entry before this, because checkpoints do not keep up.
+    /// Earliest time of the next proposal while checkpoints do not keep up with the writes.
     paused_until: Option<Instant>,
 }
 
@@ -69,7 +69,7 @@ impl Proposals {
         self.requests == 1
     }
 
-    /// Whether the queue should become an entry now, beside so many writes to the log.
+    /// Whether the queue should become an entry now, while `writes` log writes are in flight.
     fn is_worth_a_write(&self, writes: usize, is_disk_stuck: bool) -> bool {
         match writes {
             _ if self.queue.is_empty() => false,
@@ -105,7 +105,7 @@ impl Proposals {
         self.queue.push_front(queued);
     }
 
-    /// Takes the lessor's batch out of the queue, and what was joined with it: it may be wrong in a later term.
+    /// Removes the lessor's batch and any batch joined with it, since it may be wrong in a later term. Returns their owners.
     pub(super) fn take_lessors(&mut self) -> Vec<Part> {
         self.take(|queued| queued.parts.iter().any(|part| matches!(part.owner, Owner::Lessor(_))))
     }
@@ -183,8 +183,8 @@ impl Proposals {
         proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
     }
 
-    /// Queues entries again that were lost with their leader, before all others. Those with changes that the member itself has
-    /// proposed may be wrong in a later term: returns their parts, which fail.
+    /// Requeues, at the front, the entries that were lost with their leader. An entry with the member's own requests, such as an
+    /// expiry, may be wrong in a later term: its parts are returned, for the caller to fail.
     pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<Part> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {

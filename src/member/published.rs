@@ -5,7 +5,7 @@ use std::sync::Arc;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::{Statistics, View};
 
-/// Published after each applied batch. Readers on all shards use the newest one.
+/// A member's state for readers, published at each pass. Readers on all shards use the newest one.
 #[derive(Debug)]
 pub struct Published {
     /// The keys, and all else that requests have written.

@@ -23,14 +23,14 @@ use crate::settings::{Quota, Settings};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
-/// Percentage of the quota at which the member warns, and below which a later use of it warns again.
+/// Percentage of the quota at which the member warns. It warns again only after the use has fallen below `WARNING_OVER`.
 const WARNING: u64 = 80;
 const WARNING_OVER: u64 = 75;
 /// The alarm is disarmed when a twentieth of the quota is free.
 const MARGIN: u64 = 20;
-/// How long to wait after a request to disarm.
+/// Pause after a request to disarm the NOSPACE alarm, before the next one.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long an alarm from before the start stays if there is room.
+/// How long a NOSPACE alarm from before the start stays armed although the quota has free space.
 const FOUND_ALARM: Duration = Duration::from_secs(60);
 
 impl Quota {
@@ -49,16 +49,16 @@ impl Quota {
 #[derive(Debug, Default)]
 pub(super) struct QuotaWatch {
     is_nearly_used: bool,
-    /// The first look at the quota, a moment after the start.
+    /// Time of the first check of the quota, shortly after the start.
     begun: Option<Instant>,
-    /// Whether there was no free space at any time since the start.
+    /// Whether the quota was used up, or within the margin of that, at any check since the start.
     was_full: bool,
     is_disarming: bool,
     disarm_from: Option<Instant>,
 }
 
 impl QuotaWatch {
-    /// The request to disarm was applied, or its outcome is unknown.
+    /// Records that the request to disarm the alarm has ended, applied or not.
     pub(super) fn disarmed(&mut self, now: Instant) {
         debug_assert!(self.is_disarming, "invariant: a request to disarm has one outcome");
         self.is_disarming = false;
@@ -126,7 +126,7 @@ impl QuotaWatch {
     }
 }
 
-/// Whether this member disarms the alarm of `member`. An alarm of an id that was never a member is a client's.
+/// Whether this member disarms the alarm of `member`. If that id was never a member, a client raised the alarm, and it stays.
 fn disarms_for(
     world: &impl World,
     settings: &Settings,

@@ -84,7 +84,7 @@ impl Reads {
     }
 }
 
-/// A read index was confirmed and applied, or will not be.
+/// Continues a read or a lease request once its read index is applied, or fails it with the error in `outcome`.
 pub(super) fn end_read(
     world: &impl World,
     driver: &MemberDriver<impl Disk>,

@@ -10,7 +10,6 @@ use urd_base::version::Version;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub member: MemberId,
-    /// Number of shards.
     pub shards: usize,
     /// The highest cluster version that this binary understands.
     pub understands: Version,
@@ -36,7 +35,7 @@ pub struct Settings {
     pub bounds: Bounds,
 }
 
-/// How much is done at once. Only tests change it.
+/// Limits of the size of entries, of the work in a pass and of unwritten changes. Only tests change them.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub entry_bytes: usize,

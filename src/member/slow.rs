@@ -33,7 +33,7 @@ impl SlowEntry {
 
     /// Keeps an entry for the log if its requests may have been slow.
     pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
-        // A request may have waited for its shard, too.
+        // Half of the limit is enough: a request may also have waited in its shard.
         let took = stages.published.duration_since(origin.queued);
         let is_slow = took > slow_request / 2;
         is_slow.then_some(Self { entry: origin.entry, first: 0, stages })

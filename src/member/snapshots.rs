@@ -91,7 +91,7 @@ impl<D: Disk> Snapshots<D> {
         }
         self.is_installing = true;
         world.measure(Measurement::Installing(true));
-        // The files that it was for are replaced.
+        // The snapshot replaces the files that a running defragmentation would merge.
         defragmentation.end(world, driver, true);
         world.spawn(async move {
             let installed = incoming.install().await;

@@ -12,13 +12,13 @@ use crate::write_times::WriteTimes;
 pub struct Stages {
     /// From the arrival of the first request of a shard's batch until the entry was proposed.
     pub queue: Duration,
-    /// Until this member had written it to its log.
+    /// From the proposal until this member had written the entry to its log.
     pub log_write: Duration,
-    /// From there until a quorum had acknowledged it.
+    /// From the end of this member's log write until a quorum had acknowledged the entry.
     pub replication: Duration,
-    /// Until it was applied and published.
+    /// From the commit until the entry was applied and published.
     pub apply: Duration,
-    /// When it was published.
+    /// When the entry was published.
     pub published: Instant,
 }
 
@@ -34,7 +34,7 @@ impl Stages {
         let rest = published.duration_since(proposed).saturating_sub(apply);
         let write = writes.first_since(proposed);
         let written = write.map_or(Duration::ZERO, |ended| ended.duration_since(proposed));
-        // A lone member replicates nothing: all the rest was its own write.
+        // A sole member replicates nothing: the whole time from proposal to commit counts as its log write.
         let log_write = if is_alone { rest } else { written.min(rest) };
         let queue = proposed.duration_since(queued);
         Self { queue, log_write, replication: rest - log_write, apply, published }

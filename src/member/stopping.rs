@@ -34,17 +34,17 @@ pub enum End {
 pub(super) struct Stopping {
     /// Shards that have drained.
     pub(super) drained: usize,
-    /// The checkpoints of leases were ordered.
+    /// Whether the lessor was asked to checkpoint all leases.
     has_saved_leases: bool,
     /// Until when this member waits for another leader.
     transfer_until: Option<Instant>,
     /// Until when this member waits for a checkpoint of the data.
     checkpoint_until: Option<Instant>,
-    /// The last checkpoint was ordered.
+    /// Whether the stop has requested its checkpoint.
     has_checkpoint: bool,
     /// There was no time or no free space for the last checkpoint.
     has_no_checkpoint: bool,
-    /// The last step needs a pass.
+    /// Whether the stop has started something that needs a pass.
     pub(super) needs_pass: bool,
 }
 
@@ -119,7 +119,7 @@ impl Stopping {
         if !is_under_way && self.has_checkpoint {
             return true;
         }
-        // The checkpoint gets the whole disk.
+        // Cancel the other jobs, so that the checkpoint gets the disk's whole bandwidth.
         driver.engine().cancel(|kind| kind != Kind::Checkpoint);
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");

@@ -12,7 +12,7 @@ pub(super) struct Timings {
     pub(super) commit: Commit,
     /// The member's thread has served reads between the last two passes.
     pub(super) has_served_reads: bool,
-    /// This pass begins no turn of applying entries after it.
+    /// After this time, the current pass begins no further slice of applying entries.
     pub(super) turns_until: Instant,
 }
 
@@ -30,7 +30,7 @@ impl Timings {
 pub(super) struct Commit {
     /// Since when committed entries wait.
     since: Option<Instant>,
-    /// Time that the thread has spent in writes to the log since then.
+    /// Time that the thread has been blocked in log writes after `since`.
     writing: Duration,
     /// The last entry that was published.
     published: Index,
@@ -45,7 +45,7 @@ pub(super) struct Took {
 }
 
 impl Commit {
-    /// Committed entries wait to be applied. `now` is read for the first of them only.
+    /// Starts the measurement, unless it runs: committed entries wait to be applied. `now` is called only at the start.
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Instant) {
         if self.since.is_none() {
             self.since = Some(now());
@@ -53,12 +53,12 @@ impl Commit {
         }
     }
 
-    /// The thread has waited for a write to the log, which does not count.
+    /// Excludes `took`, during which the thread was blocked in a log write, from the measurement.
     pub(super) fn pause(&mut self, took: Duration) {
         self.writing += took;
     }
 
-    /// Everything up to `applied` is published. With `may_wait`, later entries may still wait, for pages or for their next slice.
+    /// Measures a commit that is published up to `applied`. `may_wait`: later entries may wait for pages or their next slice.
     pub(super) fn end(&mut self, now: Instant, applied: Index, may_wait: bool) -> Took {
         let Some(since) = self.since else {
             return Took { duration: Duration::ZERO, is_published: false };

@@ -23,7 +23,7 @@ struct Transfer {
 }
 
 impl Transfers {
-    /// A shard requests another leader.
+    /// Begins the transfer of leadership that a shard has requested. Responds at once if none is needed or possible.
     pub(super) fn begin(
         &mut self,
         world: &impl World,

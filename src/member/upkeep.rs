@@ -16,7 +16,7 @@ use crate::quota::QuotaWatch;
 use crate::waiters::MemberDriver;
 use crate::world::{Event, Measurement, World};
 
-/// How long a compaction waits for watchers that may still need what it removes.
+/// Interval at which a compaction checks again whether watchers still need the changes that it removes.
 const WATCHERS_PATIENCE: Duration = Duration::from_millis(1);
 
 pub(super) struct Upkeep<D> {
@@ -27,9 +27,9 @@ pub(super) struct Upkeep<D> {
     pub(super) checkpoints: Checkpoints,
     /// A stop waits for a checkpoint.
     pub(super) wants_checkpoint: bool,
-    /// The last merge found no space. The next one does not begin before this.
+    /// Earliest time of the next merge, after one found the disk full.
     merges_from: Option<Instant>,
-    /// When the removal of compacted changes began, and when its last sweep did.
+    /// When the running compaction began to remove changes, and when its latest job began.
     compaction: Option<(Instant, Instant)>,
     pub(super) defragmentation: Defragmentation,
 }

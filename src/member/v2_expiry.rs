@@ -13,7 +13,7 @@ use urd_store::View;
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::v2::Expiry;
 
-/// How long to wait after a failed entry.
+/// Pause before an expiry is proposed again after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Proposes the expiry of v2 nodes, one entry at a time.
@@ -25,7 +25,7 @@ pub(crate) struct V2Expiry {
     first: Option<i64>,
     as_of: Option<u64>,
     under_way: bool,
-    /// No entry before this, because the last one failed.
+    /// Earliest time of the next proposal, after a failed one.
     propose_from: Option<Instant>,
 }
 
@@ -37,7 +37,7 @@ impl V2Expiry {
 
     /// Looks up the first node to expire in the newest view, if it may have changed.
     pub(crate) fn update_first(&mut self, view: &View) {
-        // Each change of an expiration changes the index, too.
+        // Every change of an expiration time changes the v2 index.
         if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
             self.first = view.v2_first_expiration();
         }
@@ -62,13 +62,13 @@ impl V2Expiry {
         Some(batch)
     }
 
-    /// The entry under way was applied.
+    /// Records that the proposed expiry was applied.
     pub(crate) fn applied(&mut self) {
         debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;
     }
 
-    /// The outcome of the entry under way is unknown.
+    /// Records that the proposed expiry has failed, or that its outcome is unknown. The next one waits for `RETRY`.
     pub(crate) fn failed(&mut self, now: Instant) {
         debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;

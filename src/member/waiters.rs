@@ -11,7 +11,7 @@ use crate::raft::Driver;
 /// A shard's number for a batch or a request. The response has the same number.
 pub type Key = usize;
 
-/// The world's number for a request of a peer. The response has the same number.
+/// The `World`'s id of a peer's request. The response carries the same id.
 pub type Ticket = usize;
 
 /// The driver of a member's raft.
@@ -23,7 +23,7 @@ pub(super) struct Part {
     pub(super) requests: usize,
 }
 
-/// The owner of a batch. It gets the outcome.
+/// The submitter of a batch, which gets the outcome.
 #[derive(Clone, Copy)]
 pub(super) enum Owner {
     Shard {
@@ -35,7 +35,7 @@ pub(super) enum Owner {
     V2Expiry,
     /// The request to disarm an alarm.
     Quota,
-    /// A learner becomes a voter by itself.
+    /// The automatic promotion of a learner.
     Promotion,
 }
 

@@ -64,7 +64,7 @@ pub enum Response {
     /// A batch was applied.
     Applied {
         key: Key,
-        /// One for each request, in order.
+        /// One outcome for each request of the batch, in order.
         outcomes: Vec<Outcome>,
         /// The view that has published the entry. It has the key-values that [drafts](urd_store::Draft) lack.
         view: View,
@@ -116,18 +116,18 @@ pub struct Installed {
     pub(super) engine: Engine,
 }
 
-/// The result of another thread.
+/// The result of a prefetch on another thread.
 #[derive(Debug)]
 pub enum Prefetched {
     /// A part of an entry. Nothing is prepared for an invalid entry: it fails when it is applied.
     Entry { index: Index, term: Term, prepared: Option<crate::raft::Prepared> },
-    /// The leases that expire next.
+    /// The pages of the leases that expire next were read.
     Leases,
 }
 
 /// A message or a request of another member, or the outcome of one that was sent to it.
 pub enum PeerEvent {
-    /// A message of its raft.
+    /// A raft message from the peer.
     Message(Message),
     /// Messages to the peer were lost.
     Unreachable(MemberId),
@@ -145,13 +145,13 @@ pub enum PeerEvent {
 pub struct Written {
     pub result: Result<Completed, WriteError>,
     pub waiting: Waiting,
-    /// Bytes of the entries in it.
+    /// Bytes of data in the write's entries.
     pub bytes: usize,
     pub begun: Instant,
     pub ended: Instant,
 }
 
-/// Another member, as the world knows it.
+/// The connection to another member, and what that member has reported on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {
     /// How long there has been a connection in both directions.
@@ -168,21 +168,21 @@ pub enum Measurement<'a> {
         took: Duration,
         bytes: usize,
     },
-    /// From the time that an entry was committed until it was published.
+    /// Time from the commit of an entry until it was published.
     Commit(Duration),
     /// Entries were applied and published.
     Applied {
         applied: &'a Applied,
         took: Duration,
     },
-    /// An entry of this member with so many requests was applied and published.
+    /// An entry that this member proposed was applied and published.
     Stages {
         stages: Stages,
         requests: usize,
     },
     /// A checkpoint is durable, and has taken this long.
     Checkpoint(Duration),
-    /// A sweep of a compaction. `ended`: how long the whole compaction took, if this sweep was the last.
+    /// One job of a compaction has ended. `ended`: how long the whole compaction took, if this job was the last.
     Compaction {
         took: Duration,
         changes: u64,
@@ -219,7 +219,7 @@ pub trait World: 'static {
     /// Starts a write to the log. It returns the result if the write is done already, else an [`Event::Written`] arrives
     /// later. With `after_messages` the write begins after the messages that were sent in this pass have left.
     fn write(&self, write: Write, waiting: Waiting, after_messages: bool) -> Option<Written>;
-    /// The future must complete before a checkpoint is written whose data a tree of this format could have.
+    /// Prepares the data directory for a checkpoint with trees of `format`. The future must complete before that is written.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
 
     /// Whether pages of the newest view have to be read from disk now. Then the member prefetches them.
@@ -233,8 +233,7 @@ pub trait World: 'static {
     fn respond(&self, shard: usize, response: Response);
     /// Shows new data to all readers.
     fn publish(&self, published: Published);
-    /// Logins, and changes that end tokens, in entries that were published. It comes before the responses that depend on
-    /// them.
+    /// Applies the logins and token invalidations of published entries. Called before the responses that depend on them.
     fn update_tokens(&self, changes: Vec<auth::Change>);
     /// Whether a watcher may still need changes before `revision`.
     fn has_watchers_before(&self, revision: Revision) -> bool;
@@ -243,13 +242,13 @@ pub trait World: 'static {
     fn send(&self, messages: Vec<Message>);
     /// Sends a snapshot, which `message` announces. [`PeerEvent::SnapshotSent`] follows.
     fn send_snapshot(&self, message: Message, view: View);
-    /// Reports to the sender what became of the snapshot that arrived last.
+    /// Reports to the sender of the last received snapshot whether it was installed.
     fn end_snapshot(&self, outcome: Result<(), String>);
     /// Sends a request to a member. [`PeerEvent::Response`] follows.
     fn request(&self, to: MemberId, id: RequestId, request: PeerRequest);
     /// Responds to a request of a peer.
     fn respond_to_peer(&self, ticket: Ticket, response: PeerResponse);
-    /// `None` if there is no connection.
+    /// The connection to `member`, if there is one.
     fn connection(&self, member: MemberId) -> Option<Connection>;
     /// The members have changed: connects to new ones, and disconnects from removed ones.
     fn update_connections(&self, members: &Members, leads: bool);

@@ -14,14 +14,14 @@ use urd_wal::Waiting;
 const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The log shard blocks during the write of a lone request if writes typically take less than this.
 const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
-/// Writes that are remembered: more than can be under way while an entry waits for its own.
+/// Number of recent writes whose times are kept: more than can be in flight while an entry waits for its own write.
 const WRITES_KEPT: usize = 16;
 
 /// Typical durations of small writes: those that the thread waits for, and those in a task.
 pub(super) struct WriteTimes {
     thread: Typical,
     task: Typical,
-    /// When the thread last waited.
+    /// When the last write ended that blocked the thread.
     waited: Instant,
     /// When the last writes ended, and how long they took.
     last: VecDeque<(Instant, Duration)>,

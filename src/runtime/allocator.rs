@@ -5,7 +5,7 @@
 
 use std::ffi::{c_int, c_long};
 
-// The functions below are in this crate's library.
+// Links mimalloc's library, which has the `mi_option_*` functions.
 use mimalloc as _;
 
 /// `mi_option_purge_delay`, for which the crate has no name.
@@ -20,7 +20,7 @@ unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
 }
 
-/// The variable `MIMALLOC_PURGE_DELAY` has priority.
+/// Sets how long mimalloc keeps free memory before it returns it to the kernel. `MIMALLOC_PURGE_DELAY` overrides this.
 pub fn keep_free_memory() {
     mi_option_set_default(PURGE_DELAY, DELAY_MILLISECONDS);
 }

@@ -28,11 +28,11 @@ pub fn bounded<T: Send + 'static>(io: Io, messages: usize) -> (SendingEnd<T>, Re
     }
 }
 
-/// Becomes a [`Sender`].
+/// The sending end of a channel before it is connected on its executor, where it becomes a [`Sender`].
 pub struct SendingEnd<T: Send>(Either<SharedSender<T>, mpsc::Sender<T>>);
 
 impl<T: Send + 'static> SendingEnd<T> {
-    /// May wait until the other end connects.
+    /// Connects the sending end on the current executor. May wait until the receiving end connects.
     pub async fn connect(self) -> Sender<T> {
         Sender(match self.0 {
             Either::Uring(end) => Either::Uring(end.connect().await),
@@ -41,11 +41,11 @@ impl<T: Send + 'static> SendingEnd<T> {
     }
 }
 
-/// Becomes a [`Receiver`].
+/// The receiving end of a channel before it is connected on its executor, where it becomes a [`Receiver`].
 pub struct ReceivingEnd<T: Send>(Either<SharedReceiver<T>, mpsc::Receiver<T>>);
 
 impl<T: Send + 'static> ReceivingEnd<T> {
-    /// May wait until the other end connects.
+    /// Connects the receiving end on the current executor. May wait until the sending end connects.
     pub async fn connect(self) -> Receiver<T> {
         Receiver(match self.0 {
             Either::Uring(end) => Either::Uring(end.connect().await),
@@ -58,7 +58,7 @@ impl<T: Send + 'static> ReceivingEnd<T> {
 pub struct Sender<T: Send>(Either<ConnectedSender<T>, mpsc::Sender<T>>);
 
 impl<T: Send> Sender<T> {
-    /// Returns the message if the channel is full.
+    /// Sends without waiting. Returns the message if the channel is full.
     pub fn try_send(&self, message: T) -> Result<(), T> {
         match &self.0 {
             Either::Uring(sender) => match sender.try_send(message) {

@@ -14,9 +14,9 @@ use thiserror::Error;
 
 use super::rings::TrialRing;
 
-/// The least that glommio needs for an executor.
+/// The lowest `RLIMIT_MEMLOCK` with which glommio makes an executor.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
-/// The rings of one of glommio's executors.
+/// Number of io_uring rings in one of glommio's executors.
 const RINGS: usize = 3;
 const RING_ENTRIES: u32 = 128;
 
@@ -27,7 +27,7 @@ pub enum Io {
     Epoll,
 }
 
-/// The word of `--io`.
+/// Prints the value that `--io` takes.
 impl Display for Io {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
@@ -84,7 +84,7 @@ impl From<io::Error> for NoRing {
     }
 }
 
-/// The value of the sysctl if it forbids io_uring: 1 forbids it to most processes, 2 to all.
+/// The sysctl `kernel.io_uring_disabled`, unless it is 0: 1 forbids io_uring to most processes, 2 to all.
 fn switched_off() -> Option<u8> {
     let value = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
     value.trim().parse().ok().filter(|value| *value != 0)
@@ -125,8 +125,8 @@ impl Choice {
 
 static CHOICE: OnceLock<Choice> = OnceLock::new();
 
-/// Chooses for a process with so many executors, and logs the choice. Without `wanted` that is io_uring if possible. Call it
-/// before the first executor is made: a choice is final.
+/// Chooses io_uring or epoll for a process with `executors` executors, and logs the choice. Without `wanted`, prefers io_uring.
+/// Call it before the first executor is made: a choice is final.
 ///
 /// # Errors
 /// io_uring is wanted, and cannot be had.
@@ -142,7 +142,7 @@ pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     Ok(())
 }
 
-/// The choice of this process. If [`choose`] was not called, that is io_uring if possible.
+/// Whether this process uses io_uring or epoll. If [`choose`] was not called, io_uring is used where possible.
 pub fn choice() -> &'static Choice {
     CHOICE.get_or_init(|| Choice::best(1))
 }
@@ -165,7 +165,7 @@ fn check_rings(executors: usize) -> Result<(), NoRing> {
     Ok(others.collect::<io::Result<Vec<_>>>().map(drop)?)
 }
 
-/// Raises the limit if it is too low. A privileged process may raise the hard limit, too.
+/// Raises `RLIMIT_MEMLOCK` if it is too low for glommio. Only a privileged process can raise the hard limit.
 fn check_locked_memory() -> Result<(), NoRing> {
     let Rlimit { current, maximum } = getrlimit(Resource::Memlock);
     let Some(allowed) = current.filter(|allowed| *allowed < LOCKED_BYTES_MIN) else {

@@ -12,7 +12,7 @@ use super::executor::current;
 use super::task::spawn_blocking;
 use super::threads::Pool;
 
-/// One thread for each write in flight, one for a vote beside them, and one that prepares the next segment.
+/// A disk's threads: one for each log write in flight, one more for a vote, and one that prepares the next segment.
 const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;
 
 /// A directory on a real file system.

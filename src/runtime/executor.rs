@@ -94,7 +94,7 @@ impl Drop for Executor {
     }
 }
 
-/// glommio is not asked to bind the thread: it would read the CPUs from `/sys`, which a container may not have.
+/// Makes a glommio executor without pinning: glommio would read the CPUs from `/sys`, which a container may not have.
 fn on_uring(buffer_bytes: usize) -> Result<Kind, NoRing> {
     let give_up = Instant::now() + RING_PATIENCE;
     loop {

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 
 use tokio::io::unix::AsyncFd;
 
-/// A socket or a timerfd. It is registered when it first has to wait, where an error can be returned.
+/// A socket or a timerfd. It is registered with epoll at its first wait, where an error can be returned.
 #[derive(Debug)]
 pub(super) struct Polled<F> {
     /// Dropped before the file is closed.
@@ -23,7 +23,7 @@ impl<F: AsFd> Polled<F> {
         &self.file
     }
 
-    /// Must be called in the context of the executor.
+    /// The file's registration with epoll, made at the first call. Must be called in the context of the executor.
     #[allow(unsafe_code)]
     pub(super) fn registration(&self) -> io::Result<&AsyncFd<RawFd>> {
         if let Some(registration) = self.registration.get() {

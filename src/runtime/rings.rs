@@ -61,11 +61,11 @@ enum Next {
 
 thread_local! {
     static NEXT: Cell<Next> = const { Cell::new(Next::Main) };
-    /// Whether the thread's last main ring has the flag.
+    /// Whether the thread's last main ring has `COOP_TASKRUN`.
     static COOPERATIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a ring with `flags` gets the flag, and which ring is made after it.
+/// Whether a ring with `flags` gets `COOP_TASKRUN`, and which ring is made after it.
 fn plan(next: Next, flags: IoringSetupFlags) -> (bool, Next) {
     if flags.contains(IoringSetupFlags::IOPOLL) {
         return (false, Next::Latency);
@@ -95,12 +95,12 @@ mod linked {
     #[allow(improper_ctypes_definitions)]
     #[unsafe(export_name = "__wrap___sys_io_uring_setup")]
     unsafe extern "C" fn setup(entries: c_uint, params: *mut io_uring_params) -> c_int {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that `params` is valid and not shared.
         let flags = unsafe { (*params).flags };
         let (cooperative, next) = plan(NEXT.get(), flags);
         NEXT.set(next);
         if cooperative {
-            // SAFETY: the caller's promise. A setup that the kernel refuses leaves the parameters as they are.
+            // SAFETY: the caller guarantees that `params` is valid and not shared. A refused setup leaves it unchanged.
             let ring = unsafe {
                 (*params).flags = flags | IoringSetupFlags::COOP_TASKRUN;
                 io_uring_setup(entries, params)
@@ -110,7 +110,7 @@ mod linked {
                 return ring;
             }
         }
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that `params` is valid and not shared.
         unsafe {
             (*params).flags = flags;
             io_uring_setup(entries, params)

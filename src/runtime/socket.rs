@@ -231,7 +231,7 @@ impl TcpListener {
         }))
     }
 
-    /// For tests: it sets no options.
+    /// Listens on `address` without setting socket options. For tests.
     pub fn bind(address: impl net::ToSocketAddrs) -> io::Result<Self> {
         net::TcpListener::bind(address).map(|listener| OwnedFd::from(listener).into())
     }
@@ -255,7 +255,7 @@ enum Accepted {
 }
 
 impl AcceptedTcpStream {
-    /// Must be called, on any executor: on io_uring the descriptor stays open otherwise.
+    /// Moves the connection to the current executor. Always call it: on io_uring the descriptor leaks otherwise.
     pub fn bind_to_executor(self) -> TcpStream {
         match self.0 {
             Accepted::Uring(accepted) => TcpStream(Stream::Uring(accepted.bind_to_executor())),

@@ -22,7 +22,7 @@ pub struct Task<T>(Kind<T>);
 enum Kind<T> {
     Uring(glommio::Task<T>),
     Epoll(Handle<T>),
-    /// On epoll, it has completed at its first poll. `None` once the output is taken.
+    /// A task on epoll that completed at its first poll. `None` once the output is taken.
     Done(Option<T>),
 }
 
@@ -53,7 +53,7 @@ fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> 
 }
 
 fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
-    // With tokio's budget, its channels would be pending although they have messages.
+    // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
     let mut future = unconstrained(future);
     let relay = Arc::new(Relay::default());
     let waker = Waker::from(Arc::clone(&relay));
@@ -83,7 +83,7 @@ impl Wake for Relay {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // Both sides swap the flag, so the later one sees the earlier one: the task sees the flag, or this sees the task.
+        // Waker and task both swap the flag, so no wake-up is lost: the task sees the flag, or the waker sees the task.
         if !self.is_woken.swap(true, AcqRel)
             && let Some(task) = self.task.get()
         {
@@ -138,7 +138,7 @@ impl<T> Future for Task<T> {
     }
 }
 
-/// Passes a panic on to the task that waits.
+/// The output of a joined task. If the task panicked, the panic continues in the caller.
 fn output<T>(joined: Result<T, JoinError>) -> T {
     joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

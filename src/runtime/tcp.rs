@@ -10,9 +10,9 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
 /// Connections that the kernel completes before they are accepted: enough for thousands of clients that connect at once.
 pub const BACKLOG: i32 = 4096;
-/// Silence after which the kernel probes a connection: etcd's. It keeps quiet watches alive in NAT and load balancers.
+/// Idle time before the first keepalive probe, as in etcd. It keeps quiet watches alive in NAT and load balancers.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-/// Time between probes without a response: Go's.
+/// Time between unanswered keepalive probes, as in Go.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How a listener shares its port with other listeners.

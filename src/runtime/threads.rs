@@ -48,11 +48,11 @@ struct Queue {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No holder panics.
+        // No thread panics while it holds the lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a thread waits that earlier work will not take.
+    /// Whether more threads are idle than the queued work needs.
     fn has_idle_thread(&self) -> bool {
         let queue = self.lock();
         queue.idle > queue.work.len()
@@ -75,7 +75,7 @@ impl Shared {
 }
 
 impl Pool {
-    /// A pool of up to so many threads, on these CPUs.
+    /// A pool of up to `threads` threads, which run on `cpus`.
     pub fn new(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
         let (started, has_warned) = (Cell::new(0), Cell::new(false));
         Self {
@@ -96,7 +96,7 @@ impl Pool {
         pool
     }
 
-    /// Runs `work` on a thread. Without any thread, runs it at once.
+    /// Runs `work` on a thread of the pool. If no thread can be started, runs it at once on the caller's.
     pub fn run<T, F>(&self, work: F) -> impl Future<Output = T> + use<T, F>
     where
         T: Send + 'static,

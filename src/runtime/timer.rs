@@ -92,7 +92,7 @@ impl Future for Timer {
 struct Entry {
     timers: Rc<Timers>,
     at: Instant,
-    /// Given at the first poll.
+    /// The timer's id in `Timers`, assigned at its first poll.
     id: Option<u64>,
 }
 
@@ -122,11 +122,11 @@ pub(super) struct Timers {
     waiting: RefCell<BTreeMap<(Instant, u64), Waker>>,
     last_id: Cell<u64>,
     alarm: Polled<OwnedFd>,
-    /// When the alarm rings. It is not moved when a timer is dropped, so a timeout that is not needed costs no system call.
+    /// When the timerfd expires. It is not moved when a timer is dropped, so a timeout that is not needed costs no system call.
     rings_at: Cell<Option<Instant>>,
     /// A timer expires within [`SOON`].
     is_due: Cell<bool>,
-    /// Set only while the driver is idle: a wake-up would end its yield before the executor has looked for packets.
+    /// Waker of the task `drive`, set only while it is idle: a wake-up would end its yield before the executor polls for packets.
     driver: Cell<Option<Waker>>,
 }
 
@@ -154,7 +154,7 @@ impl Timers {
         id
     }
 
-    /// Makes the driver run at `at`, or earlier.
+    /// Makes the task `drive` run at `at`, or earlier.
     fn schedule(&self, at: Instant) {
         if self.rings_at.get().is_some_and(|earlier| earlier <= at) {
             return;
@@ -191,7 +191,7 @@ impl Timers {
         let alarm = self.alarm.registration().expect("invariant: `new` has registered it");
         if let Poll::Ready(Ok(mut ready)) = alarm.poll_read_ready(context) {
             ready.clear_ready();
-            // This fails if the alarm was set again after it rang. `expire` sets it in any case.
+            // The read fails if the timerfd was set again after it expired. `expire` sets it in any case.
             rustix::io::read(self.alarm.file(), &mut [0; 8]).ok();
             self.rings_at.set(None);
             return Poll::Ready(());

@@ -90,7 +90,7 @@ pub enum WriteError {
 }
 
 impl WriteError {
-    /// Whether the disk is full. A short write means that, too.
+    /// Whether the disk is full. A short write counts as a full disk.
     pub(crate) fn is_full(&self) -> bool {
         match self {
             WriteError::Io { source, .. } => is_full(source),
@@ -98,7 +98,7 @@ impl WriteError {
         }
     }
 
-    /// The cause, for an opening: nothing has been accepted yet, so the caller just gives up.
+    /// The underlying I/O error, for a failed `Log::open`: no append was accepted yet, so the caller can simply give up.
     pub(crate) fn into_source(self) -> io::Error {
         match self {
             WriteError::Io { source, .. } => source,
@@ -110,7 +110,7 @@ impl WriteError {
 /// Why entries cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Before the first entry. A follower that needs it must get a snapshot.
+    /// The index is before the first entry. A follower that needs the entry must get a snapshot.
     #[error("entry {index} has been trimmed, the first is {first}")]
     Trimmed { index: u64, first: u64 },
     /// The index is after the last entry.

@@ -33,9 +33,9 @@ pub const HARD_STATE_BYTES_MAX: usize = 1024;
 pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
 /// The one version this code reads and writes.
 pub(crate) const VERSION: u32 = 1;
-/// Bytes of the segment header that carry something; the rest up to the first write is zero.
+/// Bytes of the segment header's fields. The rest up to the first write is zero.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 36;
-/// The space kept for the header where blocks are no larger; see [`data_offset`].
+/// Bytes reserved for the segment header, unless a block is larger; see [`data_offset`].
 pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
 /// The smallest and the largest logical block: what O_DIRECT may demand as alignment.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
@@ -43,11 +43,11 @@ pub(crate) const BLOCK_BYTES_MAX: u32 = 65536;
 /// Upper bound of indexes and segment ids, so that adding to them cannot overflow.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Bytes in front of every frame's payload.
+/// Bytes of the header before every frame's payload.
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
-/// Payload of a write head.
+/// Bytes of payload in a write head.
 pub(crate) const WRITE_HEAD_BYTES: usize = 16;
-/// Payload of a start frame.
+/// Bytes of payload in a start frame.
 pub(crate) const START_BYTES: usize = 16;
 
 /// Offsets of the fields from the start of the segment header.
@@ -190,12 +190,12 @@ fn put(record: &mut [u8], at: usize, field: &[u8]) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,
-    /// The unit of its writes.
+    /// The block size of the segment's writes, in bytes.
     pub(crate) block: u32,
     /// The size of the file.
     pub(crate) bytes: u32,
-    /// The initial value of its frames' checksums. Clients cannot know it, so they cannot put bytes
-    /// into a value that would pass for a frame.
+    /// The initial value of the segment's frame checksums. Clients cannot know it, so they cannot put bytes into a value that
+    /// would pass for a frame.
     pub(crate) salt: u32,
 }
 
@@ -231,7 +231,7 @@ impl SegmentHeader {
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
         let version = word(segment_header::VERSION);
-        // A header whose checksum fits this version has a damaged number.
+        // If the checksum is right with this code's version in place, the version field is damaged, not newer.
         let mut repaired = *record;
         put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
         let (covered, _) = repaired.split_at(segment_header::CRC);
@@ -276,7 +276,7 @@ pub(crate) fn block_is_usable(block: u32) -> bool {
     block.is_power_of_two() && (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block)
 }
 
-/// Offset of the first write of a segment. The header has its block for itself.
+/// Offset of the first write of a segment. No write shares a block with the header.
 pub(crate) fn data_offset(block: u32) -> u32 {
     block.max(HEADER_AREA_BYTES)
 }
@@ -353,13 +353,12 @@ fn checksum(salt: u32, covered: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Whether the bytes at a frame's place name this segment, sound or not.
+/// Whether the frame header at the start of `bytes` has the id of `segment`. The checksum is not verified.
 pub(crate) fn names_segment(bytes: &[u8], segment: SegmentId) -> bool {
     u64_at(bytes, frame_header::SEGMENT) == Some(segment.0)
 }
 
-/// The cheap half of recognising a write head of `segment` at a block's start, before any checksum
-/// is computed.
+/// Whether `bytes` begin with the segment id and the kind of a write head: a cheap test before the checksum is computed.
 pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
     names_segment(bytes, segment) && bytes.get(frame_header::KIND) == Some(&(Kind::Write as u8))
 }

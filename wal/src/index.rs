@@ -30,7 +30,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// No entries, and the next one has the index `base + 1`.
+    /// An empty index whose next entry is `base + 1`.
     pub(crate) fn new(base: u64) -> Index {
         Index { base, entries: VecDeque::new() }
     }
@@ -39,7 +39,7 @@ impl Index {
         self.base + 1
     }
 
-    /// The index before [`first`](Index::first) when there are no entries.
+    /// The index of the last entry; one less than [`first`](Index::first) when there are none.
     pub(crate) fn last(&self) -> u64 {
         self.base + self.entries.len() as u64
     }

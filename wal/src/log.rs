@@ -31,8 +31,8 @@ use crate::scan::SegmentScan;
 use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
-/// Payload size up to which an entry may use the space kept for hard states: a new leader appends
-/// such an empty entry. [`Log::has_room`] refuses others before.
+/// Payload size up to which an entry may use the space reserved for hard states, so that a new leader can append its empty entry.
+/// The caller checks other entries with [`Log::has_room`], which leaves that space out.
 pub const KEPT_ENTRY_BYTES: usize = 16;
 /// Segments kept ready besides the one in use.
 const READY_MAX: usize = 1;
@@ -54,13 +54,13 @@ struct Segment<F> {
     origin: Origin,
     /// The offset of the next write.
     end: u32,
-    /// The highest index of any entry in it, even of one that was replaced later: until the
-    /// replacement is durable, a crash brings the replaced entry back.
+    /// The highest index of any entry in the segment, even of one that was replaced later: until the replacement is durable, a
+    /// crash brings the replaced entry back.
     highest: u64,
     /// The segment's first write. Once it is durable, the hard state is too, and earlier segments
     /// can go.
     first_write: WriteNumber,
-    /// Open while writes to it may be in flight.
+    /// The segment's file, open while writes to it may be in flight.
     file: Option<Rc<F>>,
 }
 
@@ -96,7 +96,7 @@ struct Files<F> {
     close: Vec<Rc<F>>,
     /// Whether a [`Prepare`] is running.
     preparing: bool,
-    /// Whether the last one found the disk full.
+    /// Whether the last `Prepare` failed. Any error counts as a full disk.
     full: bool,
 }
 
@@ -116,7 +116,7 @@ impl<F> Default for Files<F> {
 /// Whether a write blocks the thread or a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// The task that runs it. Its thread continues with other tasks.
+    /// Only the task that runs the write waits. Its thread continues with other tasks.
     Task,
     /// The whole thread: the write completes at the future's first poll. This saves a pass of the
     /// executor and, on many devices, a kernel worker, which is most of what a small write costs
@@ -145,7 +145,7 @@ pub struct Log<D: Disk> {
     disk: D,
     options: Options,
     index: Index,
-    /// The last one appended.
+    /// The last hard state that was appended.
     hard_state: Option<Vec<u8>>,
     segments: VecDeque<Segment<D::File>>,
     chain: u32,
@@ -162,7 +162,7 @@ pub struct Log<D: Disk> {
     window: Window,
     files: Files<D::File>,
     id_next: SegmentId,
-    /// Shared with the futures of the writes in flight.
+    /// Whether a write has failed or was abandoned. Shared with the futures of the writes in flight.
     failed: Rc<Cell<bool>>,
     space: Rc<Space>,
 }
@@ -240,9 +240,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// The first segment of an opening is small: it is filled quickly, and a process that keeps
-    /// crashing does not fill the disk with segments. On a full disk it is smaller still, so that a
-    /// member can at least start and vote.
+    /// Makes the first segment after the log is opened. It is small: it is filled quickly, and a process that keeps crashing does
+    /// not fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and vote.
     async fn make_first(&mut self) -> Result<Ready<D::File>, OpenError> {
         let block = self.disk.block_bytes();
         let least = options::segment_bytes_min(block);
@@ -261,7 +260,7 @@ impl<D: Disk> Log<D> {
         Err(OpenError::Full { file, bytes: least, source })
     }
 
-    /// The header of the next segment to make. Uses up an id even if no segment comes of it.
+    /// The header of the next segment to make. Uses up an id even if making the segment fails.
     fn next_header(&mut self) -> SegmentHeader {
         let header = self.options.header(self.id_next, self.disk.block_bytes());
         self.id_next.0 += 1;
@@ -289,12 +288,12 @@ impl<D: Disk> Log<D> {
         self.window.durable_end()
     }
 
-    /// How many writes are not known to be durable with all before them.
+    /// Number of writes after the durable prefix of the log, complete or not.
     pub fn in_flight(&self) -> usize {
         self.window.in_flight()
     }
 
-    /// Size limit of one append's frames: of each entry's payload and [`ENTRY_BYTES`] more.
+    /// Size limit of one append, in which each entry counts with its payload plus [`ENTRY_BYTES`].
     ///
     /// [`ENTRY_BYTES`]: crate::ENTRY_BYTES
     pub fn append_bytes_max(&self) -> usize {
@@ -409,8 +408,8 @@ impl<D: Disk> Log<D> {
     pub fn completed(&mut self, completed: Completed) -> WriteNumber {
         let durable = self.window.complete(completed.number);
         let segment = self.window.durable_end().segment;
-        // No write to a segment before the durable end can be in flight. Segments before the first one
-        // without a file have no file either.
+        // Close the files of the segments before the durable end, which have no write in flight. The search goes backwards, and
+        // ends at the first segment without a file: earlier ones have none either.
         let in_use = |older: &&mut Segment<D::File>| older.header.id >= segment;
         let older = self.segments.iter_mut().rev().skip_while(in_use);
         self.files.close.extend(older.map_while(|older| older.file.take()));
@@ -428,7 +427,7 @@ impl<D: Disk> Log<D> {
             self.index.trim(index);
         }
         assert!(self.index.first() >= index, "invariant: no entry before {index} is left");
-        // A crash may bring the old log back; without its first segments it would look like the new
+        // Until a restart is durable, a crash may bring the old log back. Without its first segments it would look like the new
         // one.
         let restarting = self.restart_pending || self.window.durable() < self.restarted_by;
         while let Some(next) = self.segments.get(1) {

@@ -13,7 +13,7 @@ pub(crate) const OPENING_BYTES: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Applies to new segments; existing ones keep their size.
+    /// Size of new segments. Existing ones keep their size.
     pub segment_bytes: u32,
     /// A random number that clients cannot know, new at each opening; a simulator draws it from its
     /// seed. Checksums start from it, so that a value with chosen bytes cannot pass for a frame of the
@@ -22,7 +22,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// 64 MiB: at 40 MB/s a new segment every second and a half.
+    /// Default size of a segment, 64 MiB: at 40 MB/s a new segment every second and a half.
     pub const SEGMENT_BYTES_DEFAULT: u32 = 64 << 20;
 
     pub fn new(salt: u64) -> Options {

@@ -55,8 +55,8 @@ impl Scan {
         self.chain.last().map_or(Place::Blank, |tail| tail.place)
     }
 
-    /// Adds the next segment. Whether it continues the chain does not depend on later segments, which
-    /// are not known yet; the end of the segment before it may.
+    /// Adds the next segment to the chain, or to the later or unused ones. That does not depend on the segments after it. It may
+    /// move the end of the previous segment back.
     fn add(&mut self, mut segment: SegmentScan) {
         let next = self.next(&segment);
         let case = Case { place: self.place(), next, later: Later::Nothing };
@@ -74,9 +74,8 @@ impl Scan {
         }
     }
 
-    /// How a segment relates to the end of the chain. The first may follow anything: what was before it
-    /// was trimmed. One without any write was prepared and never used, so it counts as absent; ids need
-    /// not be consecutive.
+    /// How a segment relates to the end of the chain. The first segment may follow anything: its predecessors were trimmed. A
+    /// segment without any write was prepared and never used, so it counts as absent; ids need not be consecutive.
     fn next(&mut self, segment: &SegmentScan) -> Next {
         let Some(link) = segment.link else {
             return if segment.marker_after.is_some() { Next::Headless } else { Next::Absent };
@@ -107,8 +106,7 @@ impl Scan {
                 Event::Entry { index, offset, bytes } => {
                     segment.highest = segment.highest.max(index);
                     let location = Location { segment: segment.header.id, offset, bytes };
-                    // The scan has refused every gap within a segment, and the links those between
-                    // segments.
+                    // The scan has refused every gap within a segment, and the check of the links every gap between segments.
                     assert!(self.index.put(index, location), "invariant: a run has no gap");
                 }
                 Event::Restart { base } => self.index.restart(base),
@@ -118,7 +116,7 @@ impl Scan {
     }
 }
 
-/// The end of the chain.
+/// How the next segment relates to the end of the chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Next {
     #[default]
@@ -136,13 +134,13 @@ pub(crate) enum Next {
 pub(crate) enum Later {
     /// There are no later writes.
     Nothing,
-    /// There are, but none has a sync marker beyond the end of the chain.
+    /// There are later writes, but none has a sync marker beyond the end of the chain.
     Within,
-    /// One has.
+    /// A later write has a sync marker beyond the end of the chain.
     Beyond,
 }
 
-/// The decision about the end of a segment's run.
+/// Recovery's decision about the place where a segment's sound writes end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The log continues in the next segment.
@@ -161,7 +159,7 @@ pub(crate) enum Verdict {
 
 type Set<T> = &'static [T];
 
-/// One row: the cases it covers, the verdict, and why it is right.
+/// A row of the decision table: the cases it covers, the verdict, and why it is right.
 pub(crate) struct Row {
     pub(crate) place: Set<Place>,
     pub(crate) next: Set<Next>,
@@ -232,7 +230,7 @@ pub(crate) const TABLE: &[Row] = &[
     },
 ];
 
-/// The input of the table.
+/// The input of recovery's decision table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) place: Place,

@@ -17,7 +17,7 @@ pub struct Fragment {
     /// The index before the first entry.
     pub base: u64,
     pub entries: Vec<Vec<u8>>,
-    /// The last one in these writes.
+    /// The last hard state in the fragment's writes.
     pub hard_state: Option<Vec<u8>>,
 }
 

@@ -18,7 +18,7 @@ use crate::format::{
     Start, WriteHead,
 };
 
-/// The content in the place of the next write.
+/// What a segment contains where its next write would begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// Zeros, or no space for another write.
@@ -43,7 +43,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// The content of a run, in order.
+/// An entry, restart or hard state in a segment's sound writes. Recovery applies these in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Entry { index: u64, offset: u32, bytes: u32 },
@@ -61,7 +61,7 @@ pub(crate) struct Link {
     pub(crate) last: u64,
 }
 
-/// The furthest sync marker after some place.
+/// A sync marker that the scan has found. The greatest one names the furthest durable position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncMarker {
     pub(crate) durable: Position,
@@ -69,16 +69,16 @@ pub(crate) struct SyncMarker {
     pub(crate) at: Position,
 }
 
-/// The end of a write of the run.
+/// The state after one write of the run, the sound writes from a segment's start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Followed {
     /// The offset of the next write.
     end: u32,
-    /// The checksum of its last frame.
+    /// The checksum of the write's last frame.
     crc: u32,
     /// The index of the last entry.
     last: u64,
-    /// How many events there are up to its end.
+    /// Number of the segment's events up to the end of the write.
     events: usize,
 }
 
@@ -88,12 +88,12 @@ pub(crate) struct SegmentScan {
     /// The link in the segment's first write; `None` unless that write is sound.
     pub(crate) link: Option<Link>,
     pub(crate) events: Vec<Event>,
-    /// The sound writes from the start.
+    /// The sound writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
     /// The content at the end of the run, and its fault.
     pub(crate) place: Place,
     pub(crate) fault: String,
-    /// The furthest sync marker in the run, and the furthest after it.
+    /// The furthest sync marker among the writes of `run`.
     pub(crate) marker_in_run: Option<SyncMarker>,
     pub(crate) marker_after: Option<SyncMarker>,
     /// The highest index of any entry, replaced later or not. Set when the events are applied.
@@ -315,7 +315,7 @@ fn interpret(
     frames: &[(usize, Frame<'_>)],
 ) -> Verdict<Write> {
     let first = run.run.is_empty();
-    // A checksum does not prove who wrote the data, and adding to an index must not overflow.
+    // A valid checksum does not make an index trustworthy, and adding to an index must not overflow.
     if frames.iter().map(|(_, frame)| frame.index).chain([head.index]).any(|it| it > NUMBER_MAX) {
         return Err(contradiction(Fault::Structure("an index out of range")));
     }

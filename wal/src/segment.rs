@@ -68,7 +68,7 @@ impl Name {
     }
 }
 
-/// Accepts exactly what [`SegmentId`] prints: no sign, no upper case, so that no two names mean one id.
+/// Parses a segment id exactly as [`SegmentId`] prints it: no sign, no upper case, so that no two names mean one id.
 fn parse_id(digits: &str) -> Option<SegmentId> {
     let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
     (id.to_string() == digits && id.0 != 0).then_some(id)
@@ -178,7 +178,7 @@ async fn write_header<D: Disk>(
     write_all(disk, name, file, 0, block).await
 }
 
-/// Treats a short write as a full disk.
+/// Writes the whole buffer. A short write is reported as a full disk.
 async fn write_all<D: Disk>(
     disk: &D,
     name: &str,
@@ -244,7 +244,7 @@ pub struct Prepare<D: Disk> {
     pub(crate) disk: D,
     /// Files whose last write has completed.
     pub(crate) close: Vec<Rc<D::File>>,
-    /// Oldest first.
+    /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) retire: Vec<Retired>,
     /// Complete files that are no part of the log, all of `segment_bytes`, all created by this
     /// process.
@@ -280,7 +280,7 @@ impl<D: Disk> Prepare<D> {
             self.recycle().await?;
         }
         if let Some(header) = self.make {
-            // Taken out first: after an error half-way the spare is gone.
+            // Remove the spare from the list first: after an error half-way, its file is gone.
             let spare = self.spares.pop();
             *ready = Some(make(&self.disk, header, spare).await?);
         }
@@ -291,7 +291,7 @@ impl<D: Disk> Prepare<D> {
     async fn recycle(&mut self) -> Step<()> {
         let spares_max = self.retire.len().clamp(*SPARES.start(), *SPARES.end());
         for spare in self.spares.split_off(spares_max.min(self.spares.len())) {
-            // After an error the next opening removes it.
+            // After an error, the next `Log::open` removes the spare.
             self.disk.remove(&spare_name(spare)).await.ok();
         }
         while let Some(retired) = self.retire.first().copied() {
@@ -308,7 +308,7 @@ impl<D: Disk> Prepare<D> {
     }
 }
 
-/// Closes a file, unless the finished future of its last write still holds it; then that closes it.
+/// Closes a file. If the finished future of its last write still holds the file, dropping that future closes it.
 pub(crate) async fn close<D: Disk>(disk: &D, file: Rc<D::File>) -> Step<()> {
     match Rc::try_unwrap(file) {
         Ok(file) => file.close().await.map_err(failed(disk, "close", "a segment")),

@@ -11,7 +11,7 @@ use std::fmt;
 use crate::format::{self, Encoder, Kind, Position, Stamp, Start, WriteHead};
 use crate::index::Location;
 
-/// Numbers the writes of one opening. 0 is the opening's own write, durable before any other starts.
+/// Numbers the writes since the log was opened. 0 is the write that opening makes, durable before any other starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteNumber(pub u64);
 
@@ -59,9 +59,9 @@ pub(crate) struct Batch<'a> {
 pub(crate) struct Seat {
     pub(crate) at: Position,
     pub(crate) salt: u32,
-    /// Checksum of the frame before.
+    /// Checksum of the last frame before the write.
     pub(crate) previous: u32,
-    /// Index of the last entry before.
+    /// Index of the last entry before the write.
     pub(crate) last: u64,
     /// Everything before this position is known to be durable.
     pub(crate) durable: Position,
@@ -128,10 +128,10 @@ pub struct Completed {
     pub(crate) number: WriteNumber,
 }
 
-/// The accepted writes that are not yet known to be durable with all before them.
+/// The accepted writes after the durable prefix of the log.
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// The last write that is durable with all before it, and its end.
+    /// The last write that is durable together with all writes before it.
     durable: WriteNumber,
     durable_end: Position,
     /// The writes after `durable`, in order.

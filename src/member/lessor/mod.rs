@@ -57,17 +57,17 @@ use crate::lease_request::{LeaseRequest, LeaseResponse};
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Lease timers that one pass examines.
 const LEASE_TIMERS_PER_PASS: usize = 4096;
-/// The wheel's unit. A lease may end this much too late, plus the time until the next pass; never too early.
+/// Resolution of the timer wheel. A lease may expire this much too late, plus the time until the next pass; never too early.
 const TICK: Duration = Duration::from_millis(100);
-/// How long to wait after a failed entry.
+/// Pause before the lessor proposes again after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The remaining TTL that the store has for a lease, or will have when the entry under way is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored {
-    /// The whole TTL.
+    /// The lease has no checkpoint: a new leader gives it the whole TTL.
     Whole,
-    /// A checkpoint.
+    /// The lease has a checkpoint: a new leader gives it only the remaining TTL.
     Part,
     /// A checkpoint that the entry under way clears.
     Clearing,
@@ -83,7 +83,7 @@ struct Timed {
     is_held: bool,
 }
 
-/// The entry under way.
+/// The lessor's entry that is proposed and has no outcome yet.
 #[derive(Debug, Default)]
 struct UnderWay {
     cleared: Vec<LeaseId>,
@@ -94,7 +94,7 @@ struct UnderWay {
 #[derive(Debug)]
 pub(crate) struct Lessor<A> {
     leads: bool,
-    /// Where the wheel's ticks begin.
+    /// The time of the timer wheel's tick 0.
     origin: Instant,
     wheel: Wheel<LeaseId>,
     leases: BTreeMap<LeaseId, Timed>,
@@ -107,14 +107,14 @@ pub(crate) struct Lessor<A> {
     /// Requests that get a response when the lease's checkpoint is cleared, or the lease is revoked.
     waiting: BTreeMap<LeaseId, Vec<A>>,
     under_way: Option<UnderWay>,
-    /// No entry before this, because the last one failed.
+    /// Earliest time of the next proposal, after a failed one.
     propose_from: Option<Instant>,
     responses: Vec<(A, LeaseResponse)>,
     renewed: u64,
 }
 
 impl<A> Lessor<A> {
-    /// A member that does not lead.
+    /// An inactive lessor, for a member that does not lead.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             leads: false,
@@ -132,13 +132,13 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Whether the lessor leads.
+    /// Whether the lessor is promoted, and so expires leases.
     pub(crate) fn leads(&self) -> bool {
         self.leads
     }
 
-    /// This member leads in `term`: times all leases of `view`. Returns false, and does nothing, while entries of earlier
-    /// leaders may not be applied. The leader's first entry comes after all of them.
+    /// Starts timers for all leases of `view`, because this member leads in `term`. Returns false, and does nothing, until an
+    /// entry of `term` is applied: entries of earlier leaders may still change leases.
     pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> bool {
         if view.term() < term {
             return false;
@@ -160,7 +160,7 @@ impl<A> Lessor<A> {
         true
     }
 
-    /// This member does not lead any more.
+    /// Drops all timers and fails the waiting requests, because this member does not lead any more.
     pub(crate) fn demote(&mut self, now: Instant) {
         let mut responses = std::mem::take(&mut self.responses);
         let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
@@ -168,7 +168,7 @@ impl<A> Lessor<A> {
         *self = Self { responses, renewed: self.renewed, ..Self::new(now) };
     }
 
-    /// An applied entry has changed a lease.
+    /// Updates the timers after an applied entry has changed a lease.
     pub(crate) fn apply_change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted { id, ttl } => {
@@ -345,7 +345,7 @@ impl<A> Lessor<A> {
         Some(batch)
     }
 
-    /// Checkpoints for the next entry. Those that are cleared come first, since requests wait for them.
+    /// The leases whose checkpoints the next entry clears, and all its checkpoints. Clearing comes first: renewals wait for it.
     fn next_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let (mut cleared, mut checkpoints) = (Vec::new(), Vec::new());
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
@@ -385,7 +385,7 @@ impl<A> Lessor<A> {
         expired
     }
 
-    /// The entry under way was applied.
+    /// Records that the lessor's entry was applied, and responds to the renewals that waited for it.
     pub(crate) fn applied(&mut self) {
         let Some(UnderWay { cleared, .. }) = self.under_way.take() else { return };
         for id in cleared {
@@ -399,7 +399,7 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// The entry under way was not proposed, or is lost.
+    /// Records that the lessor's entry was not proposed or is lost. Renewals that waited for it fail, and expiries are retried.
     pub(crate) fn failed(&mut self, now: Instant, unavailable: Unavailable) {
         let Some(UnderWay { cleared, expired }) = self.under_way.take() else { return };
         self.propose_from = Some(now + RETRY);
@@ -417,7 +417,7 @@ impl<A> Lessor<A> {
     }
 }
 
-/// The duration of a TTL. A negative TTL has expired.
+/// Converts a TTL to a duration. A negative TTL becomes zero.
 fn seconds(seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }

@@ -12,7 +12,7 @@ const SLOT_BITS: u32 = 6;
 const SLOTS: u64 = 1 << SLOT_BITS;
 /// With ticks of 100 ms, these levels reach 13,000 years ahead.
 const LEVELS: usize = 7;
-/// The node that begins the ring of reached timers. The nodes before it begin the rings of the slots.
+/// Head node of the circular list of timers whose slot was reached. The nodes before it are the heads of the slots' lists.
 const REACHED: u32 = LEVELS as u32 * SLOTS as u32;
 
 /// Identifies a timer until it is due or removed.
@@ -24,7 +24,7 @@ struct Node<T> {
     previous: u32,
     next: u32,
     deadline: u64,
-    /// `None` if the node begins a ring or is free.
+    /// `None` if the node is the head of a list, or is free.
     item: Option<T>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Wheel<T> {
     nodes: Vec<Node<T>>,
     /// Nodes that can be reused.
     free: Vec<u32>,
-    /// Invariant: every timer with a deadline up to here is in the ring of reached ones.
+    /// The current tick. Invariant: every timer with a deadline up to it is in the list `REACHED`.
     tick: u64,
 }
 
@@ -96,7 +96,7 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Appends the timers of the slots that begin with this tick to the reached ones.
+    /// Moves the timers of the slots that begin at the current tick to the list `REACHED`.
     fn reach(&mut self) {
         for level in 0..LEVELS {
             let shift = SLOT_BITS * level as u32;
@@ -131,7 +131,7 @@ impl<T> Wheel<T> {
         self.node(next).previous = previous;
     }
 
-    /// Appends a whole ring to the reached timers.
+    /// Moves all timers of the list with the head `ring` to the end of the list `REACHED`.
     fn append_ring(&mut self, ring: u32) {
         let (first, last) = (self.node(ring).next, self.node(ring).previous);
         if first == ring {
@@ -149,7 +149,7 @@ impl<T> Wheel<T> {
     }
 }
 
-/// The node that begins a slot's ring.
+/// The head node of a slot's circular list.
 fn slot(level: usize, number: u64) -> u32 {
     level as u32 * SLOTS as u32 + (number % SLOTS) as u32
 }

@@ -14,12 +14,12 @@ use urd_wal::WriteNumber;
 
 use super::replay;
 
-/// Entries in the log's order.
+/// The log's membership changes and raises of the cluster version, each in the log's order.
 #[derive(Debug, Default)]
 pub(super) struct ClusterChanges {
     /// Unapplied membership changes. Each has the log write that records its commit, once there is one.
     members: VecDeque<(Index, Option<WriteNumber>)>,
-    /// Raises with the new version. Applied ones stay here.
+    /// Entries that raise the cluster version, with the new version. They stay here after they are applied.
     versions: Vec<(Index, Version)>,
 }
 
@@ -45,7 +45,7 @@ impl ClusterChanges {
         self.members.iter().any(|(index, write)| index.0 <= committed && write.is_none())
     }
 
-    /// `write`, or one before it, records that the log is committed up to `committed`.
+    /// Records that `write`, or an earlier one, contains the commit index `committed`.
     pub(super) fn record_commit_write(&mut self, committed: u64, write: WriteNumber) {
         for (index, recorded_by) in &mut self.members {
             if index.0 <= committed {

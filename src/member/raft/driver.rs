@@ -195,8 +195,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(Some(output))
     }
 
-    /// Takes one `Ready`: sorts its messages into those that leave now and those that wait, begins its write, and queues its
-    /// committed entries.
+    /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
     fn handle_ready(&mut self, waiting: Waiting, output: &mut Output<P, R>) -> Result<(), Fatal> {
         self.node.drop_former_snapshots();
         let mut ready = self.node.ready();
@@ -285,8 +284,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (ready, messages) = self.writes.complete(durable);
         if let Some(ready) = ready.filter(|_| !self.removal.has_stopped()) {
             self.node.on_persist_ready(ready);
-            // After the installation of a snapshot, there may be no `Ready` to report this later, and raft-rs is not ticked
-            // until it knows.
+            // Report the applied index now: after a snapshot is installed, no further `Ready` may come, and raft-rs is not ticked
+            // until it knows that index.
             self.node.report_applied(self.applied());
         }
         messages

@@ -80,7 +80,7 @@ pub fn encode_head(entry: &Entry) -> Vec<u8> {
     head
 }
 
-/// Decodes an entry.
+/// Decodes an entry from its payload in the log.
 pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedRecord> {
     let mut payload: Bytes = payload.into();
     let malformed = |what| MalformedRecord { index, what, is_newer: false };
@@ -112,13 +112,11 @@ pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedR
     })
 }
 
-/// Encodes a hard state.
 pub fn encode_hard_state(state: &HardState) -> [u8; HARD_STATE_BYTES] {
     let numbers = [state.term, state.vote, state.commit].map(u64::to_le_bytes);
     numbers.as_flattened().try_into().expect("invariant: three numbers")
 }
 
-/// Decodes a hard state.
 pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     let malformed = |what| MalformedRecord { index: 0, what, is_newer: false };
     let (&[term, vote, commit], []) = bytes.as_chunks() else {

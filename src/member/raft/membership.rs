@@ -15,11 +15,10 @@ use urd_store::members::{Members, is_started};
 /// Another member, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerStatus {
-    /// The other member.
     pub(crate) member: MemberId,
     /// How long the member has been connected, if it is.
     pub(crate) connected: Option<Duration>,
-    /// Last entry known to be the same in its log and the leader's.
+    /// Last entry known to be the same in the member's log and the leader's.
     pub(crate) matched: Index,
 }
 
@@ -30,7 +29,6 @@ pub(crate) struct ReconfigCheck<'a> {
     pub(crate) own: MemberId,
     /// Last durable entry in the leader's log.
     pub(crate) own_matched: Index,
-    /// The table of members.
     pub(crate) members: &'a Members,
     /// The other members. Missing ones count as not connected.
     pub(crate) peers: &'a [PeerStatus],
@@ -98,7 +96,7 @@ impl ReconfigCheck<'_> {
             }
         }
         let (voters, started) = self.count(None);
-        // The learner counts as started.
+        // The `+ 1` is the learner, which counts as a started voter.
         if self.strict && started + 1 < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }

@@ -67,7 +67,7 @@ fn check_ends(message: &Message, from: MemberId, to: MemberId) -> Result<(), Inv
     Err(Invalid("a message from or to another member"))
 }
 
-/// Members change one at a time, so a configuration is never joint. Each member is in it once.
+/// Whether `conf` has a voter, no id twice or 0, and is not joint: members change one at a time.
 fn is_valid_conf(conf: &ConfState) -> bool {
     let mut ids = [&conf.voters[..], &conf.learners].concat();
     let count = ids.len();
@@ -145,7 +145,7 @@ fn check_numbers(message: &Message) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Indexes must be consecutive from that of the entry before them, and terms must not decrease.
+/// Checks that an append's entries follow `message.index` without a gap, and that their terms do not decrease.
 fn check_append(message: &Message) -> Result<(), Invalid> {
     // raft-rs takes a missing entry for one of term 0, and would append after a gap.
     let has_term = message.log_term > 0 || message.index == 0;

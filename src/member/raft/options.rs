@@ -3,7 +3,7 @@
 use urd_base::ids::MemberId;
 use urd_base::limits;
 
-/// Append messages to one member that it has not acknowledged.
+/// Default limit of unacknowledged append messages to one member.
 const APPENDS_IN_FLIGHT: usize = 64;
 /// Bytes of committed entries that raft-rs returns at once.
 const APPLY_BYTES_PER_READY: usize = 4 << 20;

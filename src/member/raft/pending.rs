@@ -21,7 +21,7 @@ use urd_base::ids::MemberId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProposalId {
     member: MemberId,
-    /// See [`Options::start_id`](super::Options::start_id).
+    /// Differs at each start of the member ([`Options::start_id`](super::Options::start_id)).
     start_id: u64,
     sequence: u64,
 }
@@ -59,10 +59,10 @@ pub(super) struct Pending<P> {
 
 #[derive(Debug)]
 struct Waiting<P> {
-    /// When it was proposed.
+    /// The tick at which the proposal was made.
     tick: u64,
     term: u64,
-    /// Whether only the leader of `term` may append it.
+    /// Whether only the leader of `term` may append the proposal.
     is_bound: bool,
     proposal: P,
 }
@@ -122,7 +122,7 @@ impl<P> Pending<P> {
         self.give_up_while(Unavailable::TimedOut, |first| first.tick < tick)
     }
 
-    /// Removes proposals made before `term`, of which an entry was applied.
+    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied.
     pub(super) fn end_former_terms(&mut self, term: u64) -> FormerTerms<P> {
         let mut former = FormerTerms { not_applied: Vec::new(), unknown: Vec::new() };
         while let Some(first) = self.waiting.first_entry()
@@ -137,7 +137,7 @@ impl<P> Pending<P> {
         former
     }
 
-    /// A snapshot was installed, which may contain the entries of all proposals that wait.
+    /// Keeps all waiting proposals from being proposed again: an installed snapshot may contain their entries.
     pub(super) fn unbind_all(&mut self) {
         self.waiting.values_mut().for_each(|waiting| waiting.is_bound = false);
     }

@@ -162,7 +162,7 @@ fn an_election_begins_after_the_timeout_that_was_set() {
     assert_eq!(member.node.raft.state, StateRole::Candidate);
 }
 
-/// The driver removes the snapshots among these messages: they would be sent without their data.
+/// The driver removes the snapshot messages of an earlier leadership: they would be sent without their data.
 #[test]
 fn messages_of_an_earlier_leadership_stay_queued() {
     let mut leader = Member::leader();
@@ -174,7 +174,7 @@ fn messages_of_an_earlier_leadership_stay_queued() {
     assert_eq!(leader.queued(MessageType::MsgAppend), appends);
 }
 
-/// The driver holds these messages back until the vote is durable.
+/// The driver holds a sole voter's appends back until its vote is durable.
 #[test]
 fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
     let mut member = Member::new(&[1], &[2]);
@@ -206,7 +206,7 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     member.node.campaign().ok();
 }
 
-/// `Driver::wants_snapshot` predicts this before the snapshot replaces the store's files, which cannot be undone.
+/// `Driver::wants_snapshot` predicts raft-rs' decision before the snapshot replaces the store's files, which cannot be undone.
 #[test]
 fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_configuration() {
     let both = || conf(&[1, 2], &[]);
@@ -251,7 +251,7 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 1);
 }
 
-/// `Driver::can_read` checks these conditions itself: nothing would tell the caller that the request was dropped.
+/// `Driver::can_read` checks for such a leader itself: nothing would tell the caller that the request was dropped.
 #[test]
 fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_term() {
     let mut follower = Member::new(&[1, 2, 3], &[]);
@@ -263,7 +263,7 @@ fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_t
     assert!(!leader.node.has_ready());
 }
 
-/// The context of a read index request is therefore never used twice.
+/// Because of delayed responses, the driver never uses the context of a read index request twice.
 #[test]
 fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     let mut leader = Member::leader();
@@ -304,7 +304,7 @@ fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     assert_ne!(leader.node.raft.state, StateRole::Leader);
 }
 
-/// A removed leader therefore keeps itself in raft-rs' configuration until it leaves.
+/// A removed leader keeps itself in raft-rs' configuration until it leaves: outside of it, it could not propose.
 #[test]
 fn a_leader_outside_of_its_configuration_takes_no_proposals() {
     let mut leader = Member::leader();
@@ -330,7 +330,7 @@ fn a_proposal_that_is_stepped_is_not_copied() {
     assert_eq!(leader.node.ready().entries()[0].data.as_ptr(), data.as_ptr());
 }
 
-/// `peer::message` refuses such messages before raft-rs gets them.
+/// `message::decode` refuses messages and entries of term 0 before raft-rs gets them.
 #[test]
 fn messages_of_term_0_and_missing_entries_pass_for_good_ones() {
     let mut member = Member::new(&[1, 2], &[]);

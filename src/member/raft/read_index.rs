@@ -20,7 +20,7 @@ pub(super) struct ReadIndex<R> {
     /// The commit index at the start. Every leader of this cluster has at least that one.
     floor: Index,
     last_sequence: u64,
-    /// In the order of their contexts and ticks.
+    /// Unconfirmed read index requests, oldest first.
     requests: VecDeque<Unconfirmed<R>>,
     /// Reads whose index is confirmed, but not applied yet.
     confirmed: VecDeque<(Index, R)>,
@@ -29,7 +29,7 @@ pub(super) struct ReadIndex<R> {
 #[derive(Debug)]
 struct Unconfirmed<R> {
     context: Vec<u8>,
-    /// When it was made.
+    /// The tick at which the request was made.
     tick: u64,
     readers: Vec<R>,
 }
@@ -50,7 +50,7 @@ impl<R> ReadIndex<R> {
         context
     }
 
-    /// Whether `index` shows that the leader lacks committed entries, as a cluster does that was formed anew with the same ids.
+    /// Whether the read index `index` shows that the leader lacks committed entries, as in a new cluster with the same ids.
     pub(super) fn is_of_other_cluster(&self, context: &[u8], index: Index) -> bool {
         index < self.floor && self.requests.iter().any(|request| request.context == context)
     }

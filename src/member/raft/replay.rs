@@ -21,7 +21,7 @@ use super::pending::ProposalId;
 
 /// Bytes of the log that a replay reads at once.
 const REPLAY_BYTES: usize = 4 << 20;
-/// Bytes of the entries whose pages are requested together. Those of small puts take some 20 MB.
+/// Bytes of entries whose pages a replay prefetches together. For small puts, these pages take about 20 MB.
 const LOT_BYTES: usize = 512 << 10;
 
 /// Whether the log continues the store: it contains the store's last entry, or ends with it.

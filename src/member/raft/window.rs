@@ -164,7 +164,7 @@ impl Storage for Window {
         Ok(self.last())
     }
 
-    /// Only the metadata: the caller of the driver transfers the data.
+    /// Returns only the snapshot's metadata: the caller of the driver transfers the data.
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
         let metadata = &self.snapshot;
         if metadata.index == 0 || metadata.index < request_index {

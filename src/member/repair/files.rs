@@ -15,10 +15,10 @@ pub struct Files<D> {
     pub first: Index,
 }
 
-/// Why an attempt has failed.
+/// Why an attempt at a repair has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Setback {
-    /// What is damaged, and what the other members do not provide. They may later.
+    /// Describes the damage, and the data that no other member has provided. A later attempt may get them.
     #[error("{0}")]
     Lacks(String),
     /// The disk is full, or refuses an operation.

@@ -16,7 +16,7 @@ use super::pieces::{Pieces, Wanted};
 use crate::raft::{entry, replay};
 
 pub(super) struct Findings {
-    /// The store's last entry, or its damage.
+    /// Index and term of the store's last entry, or a description of the store's damage.
     pub(super) store: Result<Stamp, String>,
     pub(super) log: LogState,
     /// The revision of a damaged record that no other member has given.
@@ -24,18 +24,18 @@ pub(super) struct Findings {
 }
 
 pub(super) enum LogState {
-    /// It has all entries after `base`.
+    /// The log is intact, and has all entries after `base`.
     Sound { base: Index },
-    /// It has its end and its hard state. Earlier entries are missing.
+    /// The log's end and its hard state are intact. Earlier entries are missing.
     Partial { tail: Tail, damage: String },
     /// Votes or acknowledged entries may be lost.
     Lost { damage: String },
-    /// It was lost, and the store is a fresh snapshot.
+    /// The log was lost or incomplete, and a fresh snapshot has replaced the store. A new log begins after it.
     Renewed,
 }
 
 impl LogState {
-    /// The lowest index of a snapshot that the log continues. `None` if only a fresh one will do.
+    /// The lowest index of a snapshot that the log continues. `None` if only `Wanted::FreshSnapshot` helps.
     pub(super) fn floor(&self) -> Option<Index> {
         match self {
             Self::Sound { base } => Some(*base),
@@ -54,7 +54,7 @@ impl LogState {
         }
     }
 
-    /// The snapshots that would do, the cheapest first. That of a leader is better, since it keeps the entries after it.
+    /// The snapshots to ask for, the cheapest first. A leader's is preferred, since the leader keeps the entries after it.
     pub(super) fn snapshots(&self) -> Vec<Wanted> {
         let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
         // A tail that was never committed may begin after the end of all other logs.
@@ -143,7 +143,7 @@ pub(super) async fn examine<D: Disk>(files: &Files<D>) -> Result<(Findings, Piec
     Ok((Findings { store: stamp, log, lost_revision: None }, pieces))
 }
 
-/// The store, or its damage.
+/// Opens the store and verifies its pages. The inner error describes the damage.
 async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setback> {
     let engine = match storage::open(disk, u64::MAX).await {
         Ok(engine) => engine,

@@ -16,7 +16,7 @@ use super::pieces::{Wanted, term_of};
 pub(super) struct Tail {
     /// The index before the first entry.
     pub(super) base: u64,
-    /// As the log has them.
+    /// The entries after `base`, encoded as in the log.
     entries: VecDeque<Bytes>,
     pub(super) hard_state: HardState,
 }
@@ -42,7 +42,7 @@ impl Tail {
     }
 
     pub(super) fn follows(&self, store: Stamp) -> bool {
-        // The leader of the store's term has appended the first entry to the store's last one.
+        // If the first entry has the store's term, the same leader appended it after the store's last entry.
         store.index >= self.floor()
             || store.index.0 == self.base && self.first_term() == Some(store.term)
     }
@@ -53,7 +53,7 @@ impl Tail {
         Some(Wanted::EntryBefore { index: Index(self.base + 1), term })
     }
 
-    /// False if it cannot be the entry before the first one.
+    /// Puts an encoded entry before the first one. Returns false, and changes nothing, if its term or index rules that out.
     pub(super) fn prepend(&mut self, payload: Bytes) -> bool {
         let is_valid =
             self.base > 0 && term_of(&payload).is_some_and(|it| Some(it) <= self.first_term());

@@ -56,7 +56,7 @@ pub trait Surroundings {
     /// Whether the others may still be electing a leader, for instance in place of this member. The repair waits meanwhile:
     /// only a leader keeps the entries after its snapshot, and without them a second snapshot follows.
     fn expects_leader(&self) -> bool;
-    /// `None` if the peer does not have it, or does not respond.
+    /// Asks `peer` for `wanted`. `None` if the peer does not have it, or does not respond.
     fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
     /// Receives the snapshot that `peer` has offered. An error says why none has arrived.
     fn receive(&self, peer: MemberId) -> impl Future<Output = Result<Arrived<Self::Disk>, String>>;
@@ -75,7 +75,7 @@ pub struct Repair<D> {
 }
 
 impl<D: Disk> Repair<D> {
-    /// Reads all files.
+    /// Begins a repair: reads all files to find the damage.
     pub async fn begin(files: Files<D>) -> Result<Self, Setback> {
         let (findings, pieces) = findings::examine(&files).await?;
         let (pieces, replacements) = (Rc::new(pieces), Replacements::new());
@@ -87,7 +87,7 @@ impl<D: Disk> Repair<D> {
         self.findings.describe()
     }
 
-    /// What this member can give to others meanwhile.
+    /// The intact data that this member can send to other members during its repair.
     pub fn pieces(&self) -> Rc<Pieces> {
         Rc::clone(&self.pieces)
     }
@@ -106,7 +106,7 @@ impl<D: Disk> Repair<D> {
         let applied = self.findings.store.as_ref().ok().filter(|_| !self.needs_snapshot());
         let Some(&stamp) = applied else { return Err(Setback::Lacks(self.findings.lacks())) };
         if let Some((hard_state, tail)) = self.findings.log.replacement(stamp) {
-            // A crash in between leaves a part of a log.
+            // A crash during the next steps leaves a partial log, which the marker keeps the next start from trusting.
             Marker::Replace.set(&self.files.store).await?;
             urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
             around.forget_log_end().map_err(Setback::Disk)?;
@@ -140,7 +140,7 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    /// Returns whether a snapshot has replaced the store.
+    /// Asks the other members for a snapshot that repairs the damage. Returns whether one has replaced the store.
     async fn fetch_snapshot(
         &mut self,
         around: &impl Surroundings<Disk = D>,

@@ -50,7 +50,7 @@ impl Wanted {
     }
 }
 
-/// A member in this term will send a snapshot that has the entry at this index.
+/// A peer's response that it will send a snapshot: its current term, and an index that the snapshot will include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
     pub index: Index,
@@ -99,7 +99,7 @@ pub(super) fn entry_before(
     (is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it))).then_some(before)
 }
 
-/// The term of an entry as the log has it.
+/// The term of an entry that is encoded as in the log.
 pub(super) fn term_of(payload: &[u8]) -> Option<Term> {
     Some(Term(u64::from_le_bytes(*payload.first_chunk()?)))
 }

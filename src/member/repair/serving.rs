@@ -15,7 +15,7 @@ use crate::world::World;
 pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
 
 impl Orders {
-    /// The response to the member `to`. `None` if this member does not have what is wanted.
+    /// The response to `to`, a member under repair. `None` if this member does not have what is wanted.
     pub(crate) fn serve<D: Disk>(
         &mut self,
         driver: &mut MemberDriver<D>,

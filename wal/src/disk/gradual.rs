@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 const STEP_BYTES: u64 = 2 << 20;
-/// Files that wait for their readers. Each takes a descriptor. Further ones are freed at once by their last reader.
+/// Limit of removed files that wait for their readers, each with a descriptor. Beyond it, the last reader frees a file at once.
 const WAITING_MAX: usize = 64;
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -44,7 +44,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Zero for a file that has another name, such as a hard link in a backup.
+/// The size of a removed file. Zero if it still has a name, such as a hard link in a backup.
 fn bytes_to_free(file: &File) -> u64 {
     file.metadata().ok().filter(|metadata| metadata.nlink() == 0).map_or(0, |it| it.len())
 }
@@ -64,7 +64,7 @@ fn free_all(removed: &mpsc::Receiver<File>) {
     }
 }
 
-/// Returns false if the file still has a reader. After an error, closing the file frees the rest.
+/// Shortens a removed file in steps. Returns false if it still has a reader. After an error, closing the file frees the rest.
 fn try_free(file: &File) -> bool {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => return false,
@@ -76,7 +76,7 @@ fn try_free(file: &File) -> bool {
         if file.set_len(step * STEP_BYTES).is_err() {
             break;
         }
-        // Others get the disk for half of the time.
+        // Pause as long as the step took, so that other writes get the disk for half of the time.
         thread::sleep(begun.elapsed());
     }
     true

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use memmap2::{Advice, Mmap, MmapOptions};
 
-/// A part of a file.
+/// A part of a file, mapped read-only. An empty part has no mapping.
 pub struct Mapped(Option<Mmap>);
 
 impl Mapped {

@@ -97,7 +97,7 @@ struct Inode(u64);
 struct Content {
     written: Vec<u8>,
     durable: Vec<u8>,
-    /// Written, or being written, and not durable.
+    /// Writes, complete or in flight, that are not durable.
     pieces: Vec<Piece>,
 }
 
@@ -115,7 +115,7 @@ struct Piece {
 enum Progress {
     /// Being written; part of it may be on the disk already.
     InFlight,
-    /// Being written for a process that is gone.
+    /// Still in flight after its process was killed.
     Orphaned,
     /// Seen by readers; a sync makes it durable.
     Done,
@@ -161,7 +161,7 @@ struct State {
     capacity: u64,
     latency: Latency,
     random: Random,
-    /// The write of a dead process arrives at one in this many operations.
+    /// At each operation, a killed process's write in flight reaches the disk with a chance of one in this many.
     orphan_odds: u64,
     /// Whether writes are reported as durable although a power cut can lose them.
     lies: bool,
@@ -404,7 +404,7 @@ impl State {
         self.begin().map_or(Ok(()), |_| Err(io::Error::other("injected fault")))
     }
 
-    /// Now and then lets a write of a dead process arrive.
+    /// At random, lets writes of a killed process reach the disk.
     fn land_orphan(&mut self) {
         for content in self.files.values_mut() {
             let orphaned = |piece: &Piece| piece.progress == Progress::Orphaned;
@@ -450,7 +450,7 @@ impl Content {
         *image = longer;
     }
 
-    /// Lets readers see a piece.
+    /// Makes the `nth` write that is not durable visible to readers.
     fn land(&mut self, nth: usize) {
         if let Some(piece) = self.pieces.get_mut(nth) {
             piece.progress = Progress::Done;
@@ -565,7 +565,7 @@ impl Disk for MemoryDisk {
         Vec::new()
     }
 
-    /// Filled with a pattern, to expose code that relies on zeros.
+    /// A buffer that is filled with a pattern, to expose code that relies on zeros.
     fn buffer(&self, bytes: usize) -> Vec<u8> {
         vec![0xa5; bytes]
     }

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
 use std::thread;
 
-/// An error, with the offset of the last piece before it.
+/// An I/O error, with the offset of the piece that failed, or of the last piece before a failed flush.
 type Failed = (u64, io::Error);
 
 /// Writes each piece at its offset, and flushes after each `at_once` bytes. The rest is not flushed.
@@ -20,7 +20,7 @@ pub(super) fn write(
 ) -> Result<(), Failed> {
     let flush = |offset| file.sync_data().map_err(|error| (offset, error));
     thread::scope(|scope| {
-        // Without a buffer: a portion waits until the one before it is flushed.
+        // A rendezvous channel: sending a portion blocks until the previous one is flushed.
         let (portions, received) = mpsc::sync_channel(0);
         let flusher = thread::Builder::new().name("urd-flush".to_owned());
         let flusher = flusher.spawn_scoped(scope, move || received.into_iter().try_for_each(flush));

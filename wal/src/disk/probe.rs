@@ -22,7 +22,7 @@ const PROBE: &str = "probe.fill";
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 const RAMFS_MAGIC: u32 = 0x8584_58f6;
 
-/// Buffers begin at a multiple of this address.
+/// Alignment of write buffers in memory, in bytes.
 pub(super) const MEMORY_ALIGNMENT: usize = 4096;
 
 /// How a directory can be written.
@@ -44,7 +44,7 @@ impl Capabilities {
     }
 }
 
-/// Blocks the thread.
+/// Finds out how files in `directory` can be written. Blocks the thread.
 pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     let kind = rustix::fs::statfs(directory)?.f_type as u32;
     if kind == TMPFS_MAGIC || kind == RAMFS_MAGIC {
@@ -83,7 +83,7 @@ struct Alignment {
     memory: u32,
 }
 
-/// `None` where there is no `O_DIRECT`.
+/// The alignment that `O_DIRECT` requires for the file. `None` if its file system has no `O_DIRECT`.
 fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
     // Kernels before 4.11 and old seccomp profiles have no `statx`.
     if let Ok(status) = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN)

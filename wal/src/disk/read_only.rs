@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use super::map::Mapped;
 use super::{Listed, ReadDisk};
 
-/// A directory on a real file system. All kinds of them are read alike.
+/// A directory on a real file system. Every implementor gets the same implementation of `ReadDisk`.
 pub trait Directory {
     fn directory(&self) -> &Path;
 }
@@ -42,7 +42,7 @@ impl<D: Directory> ReadDisk for D {
     }
 }
 
-/// An existing directory.
+/// An existing directory, for reading only.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyDisk {
     path: PathBuf,

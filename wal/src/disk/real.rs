@@ -104,7 +104,7 @@ pub struct RealBuffer(Memory);
 #[derive(Clone)]
 enum Memory {
     Ring(Rc<uring::Buffer>),
-    /// The range is the aligned part.
+    /// An allocation, and the range of its aligned part.
     Heap(Arc<Vec<u8>>, Range<usize>),
 }
 
@@ -169,8 +169,8 @@ impl<T: Threads> File for RealFile<T> {
         write_at(&self.file, offset, buffer.as_ref())
     }
 
-    /// Never through io_uring: there, writes to the page cache of ext4 go to kernel workers one by one,
-    /// and each waits until a busy shard runs it. A checkpoint of many small writes took ten times as long.
+    /// Runs on a thread, not through io_uring: there, writes to the page cache of ext4 go to kernel workers one by one, and each
+    /// waits until a busy shard runs it. A checkpoint of many small writes took ten times as long.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,

@@ -17,7 +17,7 @@ pub(super) struct Space {
     pub(super) is_awaited: Cell<bool>,
     /// Writes that have found the disk full and are not complete.
     writes: Cell<usize>,
-    /// The last error of these writes.
+    /// The last error of the writes that wait for space.
     error: RefCell<String>,
     /// Counts the calls of [`Space::wake_writes`].
     attempt: Cell<u64>,

@@ -23,7 +23,7 @@ use super::{Driver, Output};
 
 /// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// The work of the first turn: some 25 puts.
+/// Units of work that a pass may apply before it first checks the clock: about 25 puts.
 const FIRST_TURN: usize = 16 << 10;
 const TURN_GROWTH: usize = 3;
 
@@ -42,7 +42,7 @@ pub(crate) struct ApplyQueue {
     limit: Index,
     /// Units of work that this pass may still spend on entries; see [`ApplyQueue::set_work`].
     work: usize,
-    /// The work that this pass has done, and the rest of its turn.
+    /// Units of work that this pass has spent.
     spent: usize,
     turn: usize,
     /// Term and index of the log's last entry at the start. Tokens from before the start are not valid any more, so logins
@@ -73,7 +73,7 @@ impl ApplyQueue {
         (self.bytes, self.first) = (0, None);
     }
 
-    /// The most work that this pass may do without a look at the clock.
+    /// The most work that this pass may do before it checks the clock again.
     fn turn_max(&self) -> usize {
         self.spent.saturating_mul(TURN_GROWTH).max(FIRST_TURN).min(self.work)
     }
@@ -157,7 +157,7 @@ impl ApplyQueue {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Whether [`Driver::advance`] applies nothing only because its turn is over.
+    /// Whether [`Driver::advance`] applies nothing only because the caller has to check the clock and grant more work.
     pub(crate) fn wants_turn(&self) -> bool {
         self.queue.turn == 0 && self.queue.work > 0 && self.has_entry_to_apply()
     }
@@ -167,12 +167,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.store().get(index.0).filter(|_| index > self.applied())
     }
 
-    /// Whether an entry is applied in part. Until its end the store must be left alone.
+    /// Whether an entry is partly applied. Until it is complete, nothing is published and no job of the engine begins.
     pub(crate) fn is_applying(&self) -> bool {
         self.state.store().is_applying()
     }
 
-    /// Whether the next entry waits for nothing but more work.
+    /// Whether the next committed entry can be applied as soon as there is a work budget for it.
     pub(crate) fn has_entry_to_apply(&self) -> bool {
         let Some(Entry { index, .. }) = self.queue.entries.front() else { return false };
         let index = Index(*index);
@@ -243,7 +243,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.queue.bytes >= UNAPPLIED_BYTES_MAX
     }
 
-    /// The committed entries that wait to be applied, to set how many of them may be.
+    /// The queue of committed entries, for setting its limit and its work budget.
     pub(crate) fn apply_queue(&mut self) -> &mut ApplyQueue {
         &mut self.queue
     }

@@ -40,7 +40,7 @@ impl LogSinceCheckpoint {
         Self { first, size, covered: Default::default() }
     }
 
-    /// A checkpoint up to `index` is durable: removes the log before it, except for the entries that the archive has `needed`.
+    /// Trims the log up to `index`, a durable checkpoint. Keeps the entries from `needed` on, which the archive still needs.
     fn trim_log(&mut self, log: &mut Log<impl Disk>, index: Index, needed: Option<Index>) {
         // The last applied entries may be missing in this member's log, if a quorum of others has them.
         let end = index.0.min(log.last_index()) + 1;

@@ -16,7 +16,7 @@ pub(super) struct ElectionTimeout {
     /// The term and role for which `ticks` was drawn, and whether the disk was slow.
     role: (u64, StateRole, bool),
     ticks: usize,
-    /// This member has the priority 0.
+    /// Whether this member has `--leader-priority` 0, and so lets others campaign first.
     is_reluctant: bool,
 }
 
@@ -28,8 +28,8 @@ impl ElectionTimeout {
         Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
     }
 
-    /// Sets the timeout in raft-rs, which draws one at each change of its role. With a slow disk or the priority 0 it is one of
-    /// the longer ones, so that other members are elected first.
+    /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
+    /// priority 0 draws from the upper half of the range, so that other members are elected first.
     pub(super) fn apply(&mut self, raft: &mut Raft<Window>, is_disk_slow: bool) {
         let role = (raft.term, raft.state, is_disk_slow);
         if self.role != role {
@@ -46,11 +46,11 @@ impl ElectionTimeout {
 /// Another member's log, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// Last entry known to be the same in its log and the leader's.
+    /// Last entry known to be the same in the follower's log and the leader's.
     pub matched: Index,
-    /// Whether it responded within an election timeout.
+    /// Whether the follower responded within an election timeout.
     pub is_active: bool,
-    /// Whether it is a voter.
+    /// False for a learner.
     pub is_voter: bool,
 }
 

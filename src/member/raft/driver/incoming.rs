@@ -55,7 +55,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Messages to `member` were lost.
+    /// Reports to raft-rs that messages to `member` were lost.
     pub(crate) fn report_unreachable(&mut self, member: MemberId) {
         if !self.removal.has_stopped() {
             self.node.report_unreachable(member.0);
@@ -71,24 +71,24 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let raft = &self.node.raft;
         let (leads, is_current) = (raft.state == StateRole::Leader, message.term == raft.term);
         match message.get_msg_type() {
-            // No member knows of this term yet: its messages wait for the vote.
+            // No correct member responds in this term yet: the leader's messages wait until its vote is durable.
             MsgAppendResponse | MsgHeartbeatResponse
                 if is_current && !self.writes.is_vote_durable((raft.term, raft.vote)) =>
             {
                 leads
             }
-            // No member has more entries of this term than the leader. raft-rs would send the next ones.
+            // No member can acknowledge more entries than the leader has. raft-rs would try to send the entries after them.
             MsgAppendResponse => {
                 is_current && leads && !message.reject && message.index > raft.raft_log.last_index()
             }
-            // Vote requests wait for the entries. raft-rs would lead without them.
+            // Vote requests leave only once the entries are durable. With an earlier response, raft-rs would lead too soon.
             MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
                 is_current && self.node.has_undurable_entries()
             }
             MsgRequestPreVoteResponse | MsgRequestVoteResponse => self.must_not_campaign(),
             // A proposal for an earlier term. Its sender may have proposed it again.
             MsgPropose => message.log_term != 0 && message.log_term != raft.term,
-            // With a later term, it makes a leader a follower first.
+            // Checked on a leader too: with a later term, this message first makes it a follower.
             MsgTimeoutNow => self.must_not_campaign() || self.node.would_win_undurable(),
             _ => false,
         }

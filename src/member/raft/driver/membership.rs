@@ -14,7 +14,7 @@ use super::super::fatal::Fatal;
 use super::node::Node;
 use super::{Driver, Output};
 
-/// How far the removal of this member is.
+/// Progress of this member's own removal from the cluster.
 pub(super) struct Removal {
     stage: Stage,
     /// Highest commit index that another voter has reported.
@@ -35,7 +35,7 @@ enum Stage {
 }
 
 impl Removal {
-    /// Returns raft's configuration too. A removed member stays in its own configuration.
+    /// The state of the removal at a start, and raft's configuration. A removed member stays in its own configuration.
     pub(super) fn at_start(own: MemberId, store: &Store) -> (Self, ConfState) {
         let mut conf = conf_state::of_members(store.members());
         let mut stage = Stage::Member;
@@ -46,7 +46,7 @@ impl Removal {
         (Self { stage, reported_commit: Index(0), transferred_in: Term(0) }, conf)
     }
 
-    /// Another voter has reported its commit index.
+    /// Records the commit index that another voter has reported.
     pub(super) fn record_commit(&mut self, commit: u64) {
         self.reported_commit = self.reported_commit.max(Index(commit));
     }

@@ -106,7 +106,7 @@ impl Node {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.raft.id;
-        // raft-rs forwards it as it is, and uses this field in other messages only.
+        // Binds the proposal to this term. raft-rs forwards `log_term` unchanged, and reads it only in other messages.
         message.log_term = self.raft.term;
         message.set_entries(vec![entry].into());
         self.raft.step(message)

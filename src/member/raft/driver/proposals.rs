@@ -143,7 +143,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if !self.has_room(1, batch.byte_len()) {
             return Err(Unavailable::DiskFull);
         }
-        // Without an id in its context: no request waits for the outcome.
+        // The entry has no proposal id: no request waits for its outcome.
         let entry = Entry { data: batch.finish(), ..Entry::default() };
         self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
     }

@@ -11,18 +11,18 @@ use super::super::conf_state;
 use super::Driver;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// A durable entry as the log has it, unless it is damaged.
+    /// The encoded entry at `index`, from the log on disk. `None` if it is missing, damaged or not durable.
     pub(crate) fn read_entry(&self, index: u64) -> Option<Bytes> {
         Some(self.log.read(index, index.checked_add(1)?, 1).ok()?.pop()?.1.into())
     }
 
-    /// Returns the entry's index. `None` unless this member leads.
+    /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
         let may = self.leads() && self.can_propose() && self.has_room(1, 0);
         (may && self.node.step_proposal(Entry::default()).is_ok()).then(|| self.last_index())
     }
 
-    /// The published view, and its announcement. That is marked with `reject`, since raft must not take the sender for a leader.
+    /// The published view as a snapshot for a repair. `reject` in its message keeps raft from taking the sender for a leader.
     pub(crate) fn announce_repair(&mut self, to: MemberId) -> (Message, View) {
         let (view, raft) = (self.published().clone(), &mut self.node.raft);
         let (from, term) = (raft.id, raft.term);

@@ -22,7 +22,7 @@ const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
 
 /// Decides how many applied entries stay in memory.
 pub(super) struct Retention {
-    /// The usual limit.
+    /// Number of applied entries to keep while no follower catches up after a snapshot.
     entries: usize,
     /// Followers that got a snapshot, each with the last entry that it does not need any more.
     catching_up: BTreeMap<MemberId, Index>,
@@ -38,7 +38,7 @@ impl Retention {
         self.catching_up.retain(|member, index| {
             let Some(progress) = prs.get(member.0) else { return false };
             *index = Index(index.0.max(progress.matched));
-            // The follower itself has to acknowledge the snapshot.
+            // A follower in the state `Snapshot` stays until it has acknowledged the snapshot itself.
             progress.state == ProgressState::Snapshot || progress.matched < published.0
         });
     }
@@ -117,7 +117,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.store().bytes()
     }
 
-    /// Removes all applied entries from memory, as after many more puts.
+    /// Removes all applied entries from memory, so that a test need not fill the window.
     #[cfg(test)]
     pub(in crate::raft) fn remove_applied_entries(&mut self) {
         let applied = self.applied().0;
@@ -130,7 +130,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let raft = &self.node.raft;
         let metadata = message.get_snapshot().get_metadata();
         let conf = metadata.get_conf_state();
-        // One that is marked was meant for a repair.
+        // A snapshot with `reject` set was meant for a repair.
         !message.reject
             && message.term >= raft.term
             && (raft.state != StateRole::Leader || message.term > raft.term)
@@ -147,7 +147,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (applied, term) = (store.applied().0, store.term().0);
         assert!(applied > self.applied().0, "invariant: a snapshot is ahead of the store");
         debug_assert!(!self.engine().has_jobs(), "invariant: no job uses the replaced files");
-        // Before the window restarts. Otherwise raft-rs would find that it has the snapshot's entries.
+        // Step the message before the window restarts. Otherwise raft-rs would find that it has the snapshot's entries.
         self.node.step(message)?;
         assert!(self.node.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
         self.node.mut_store().restart((applied, term));

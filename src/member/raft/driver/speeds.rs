@@ -15,7 +15,7 @@ use urd_wal::disk::Disk;
 use super::Driver;
 use super::node::Node;
 
-/// Without writes, a disk is forgotten to be slow this many times more slowly.
+/// This many ticks without a write cancel one late tick, as one tick with a write in time does.
 const IDLE_TICKS: u32 = 10;
 
 /// The speed of a disk since the last tick.
@@ -29,7 +29,7 @@ enum Tick {
 /// How fast a disk has been lately.
 #[derive(Clone, Copy, Debug, Default)]
 struct Speed {
-    /// Late ticks less those in time.
+    /// Late ticks minus ticks in time, from 0 to three election timeouts.
     late: u32,
     /// Ticks in time since the last late one.
     in_time: u32,
@@ -38,7 +38,7 @@ struct Speed {
 }
 
 impl Speed {
-    /// `timeout` is the election timeout in ticks. Returns whether the verdict has changed.
+    /// Counts one tick. `timeout` is the election timeout in ticks. Returns whether `is_slow` has changed.
     fn record(&mut self, tick: Tick, timeout: u32) -> bool {
         match tick {
             Tick::Late => {
@@ -86,7 +86,7 @@ pub(super) struct Speeds {
     term: Term,
     /// Members without a connection. Nothing is known of their disks.
     unconnected: Vec<MemberId>,
-    /// The last index at the last tick.
+    /// The log's last index at the previous tick.
     last_index: u64,
     slow: Arc<[MemberId]>,
     /// When this member last transferred leadership because of its disk: the term and the tick.
@@ -100,7 +100,7 @@ impl Speeds {
         self.own.is_slow
     }
 
-    /// Judges all disks at a tick.
+    /// Updates which disks count as slow. Called at each tick.
     pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
         let own = node.raft.id;
         let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
@@ -126,7 +126,7 @@ impl Speeds {
         }
     }
 
-    /// Judges the followers' disks, if this member leads. Returns whether a verdict has changed.
+    /// Updates which followers' disks count as slow, if this member leads. Returns whether that has changed.
     fn observe_followers(&mut self, node: &Node, timeout: u32) -> bool {
         let raft = &node.raft;
         let last_index = std::mem::replace(&mut self.last_index, raft.raft_log.last_index());
@@ -184,8 +184,8 @@ impl Speeds {
         }
     }
 
-    /// Whether the last transfer because of the disk is long ago, or has failed. So leadership does not go round where several
-    /// disks are slow in turn.
+    /// Whether the last transfer because of the disk was ten election timeouts ago, or has failed. The pause keeps leadership
+    /// from flapping between members whose disks are slow in turn.
     fn may_leave_disk(&self, node: &Node, now: u64) -> bool {
         let pause = 10 * node.raft.election_timeout() as u64;
         let left = self.left;

@@ -36,9 +36,9 @@ pub(super) struct Disks {
 #[derive(Clone, Copy, Debug, Default)]
 struct OldestWrite {
     write: WriteNumber,
-    /// Number of whole ticks that it has taken.
+    /// Number of whole ticks that the write has been in flight.
     ticks: u64,
-    /// The last index of the log after half an election timeout.
+    /// The log's last index when the write had been in flight for half an election timeout.
     stuck_at: Option<Index>,
     /// Whether a member with a working disk could lead at the last tick.
     had_successor: bool,
@@ -123,7 +123,7 @@ impl Disks {
 fn test_other_disks(node: &mut Node, log: &Log<impl Disk>) {
     let leads = node.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && log.has_room(ENTRY_HEAD_BYTES) {
-        // Without it, the next proposal of a client is the test.
+        // If this proposal is dropped, the next one of a client tests the followers' disks.
         node.step_proposal(Entry::default()).ok();
     }
 }

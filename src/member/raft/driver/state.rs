@@ -70,7 +70,7 @@ impl AppliedState {
         self.has_changed = true;
     }
 
-    /// Returns whether there was a change to publish. A part of an entry is never published.
+    /// Publishes the store's changes, and returns whether there were any. A partly applied entry is never published.
     pub(super) fn publish(&mut self) -> bool {
         let has_changed = !self.store.is_applying() && std::mem::take(&mut self.has_changed);
         if has_changed {
@@ -92,7 +92,7 @@ impl AppliedState {
         &self.published
     }
 
-    /// The store, for beginning a job. That changes nothing for readers.
+    /// The store, only for beginning a job of the engine, which changes nothing for readers.
     pub(super) fn for_jobs(&mut self) -> &mut Store {
         &mut self.store
     }

@@ -24,7 +24,7 @@ pub(super) struct LogWrites {
 
 /// A `Ready` that is not durable, or a sync marker.
 struct InFlight {
-    /// The write with its data, or the write before it if it has none.
+    /// The write with the `Ready`'s data, or the previous write if the `Ready` has nothing to write.
     write: WriteNumber,
     /// raft-rs' number of the `Ready`. A sync marker has none.
     ready: Option<u64>,
@@ -88,7 +88,7 @@ impl LogWrites {
         self.unwritten.take()
     }
 
-    /// A write has begun at the tick `now`.
+    /// Records that `write` has begun at the tick `now`.
     pub(super) fn begin(&mut self, write: WriteNumber, now: u64) {
         assert!(write >= self.newest, "invariant: writes begin in the order of their numbers");
         (self.newest, self.newest_tick) = (write, now);
@@ -117,12 +117,12 @@ impl LogWrites {
             !is_snapshot,
             "invariant: a follower needs a snapshot after a response in this term"
         );
-        // Not with a later write, or newer messages would overtake this one.
+        // Attach the message to no later write, or newer messages would overtake it.
         let awaited = self.in_flight.iter_mut().rfind(|it| it.write <= write);
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
 
-    /// All writes up to `durable` are durable. Returns the number of the last durable `Ready`, if any is new, and the
+    /// Records that all writes up to `durable` are durable. Returns the number of the last `Ready` that became durable, and the
     /// messages to send.
     pub(super) fn complete(&mut self, durable: WriteNumber) -> (Option<u64>, Vec<Message>) {
         assert!(durable >= self.durable, "invariant: a durable write stays durable");
@@ -191,7 +191,7 @@ fn reports_commit(message: &Message, index: Index) -> bool {
         | MsgHeartbeatResponse
         | MsgRequestPreVoteResponse
         | MsgRequestVoteResponse => message.commit,
-        // raft-rs takes the index to read at for committed.
+        // The receiver's raft-rs treats the read index as committed.
         MsgReadIndexResp => message.index,
         _ => return false,
     };

@@ -2,7 +2,7 @@
 
 use urd_base::random::SplitMix64;
 
-/// A run depends on its seed alone.
+/// A seeded random generator, so that a run can be repeated.
 #[derive(Clone)]
 pub(super) struct Random(SplitMix64);
 
