@@ -130,7 +130,8 @@ impl Prefetch<'_> {
             | Command::Auth(_)
             // The leader waits for the outcomes of a migration's steps, so slow applying throttles the migration.
             | Command::Mirror(_) => {}
-            Command::V2(request) => v2::prefetch(self.view, request, self.budget), Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
+            Command::V2(request) => v2::prefetch(self.view, request, self.budget),
+            Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
         }
     }
 

@@ -102,11 +102,14 @@ pub async fn run(
     Ok(())
 }
 
-/// Waits until most voters in `view` are connected, or there is a leader.
+/// Waits until most voters in `view` are connected, or the leader is. A leader's entries may arrive before it is connected, and
+/// a comparison at that moment would include no member.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
     let (own, voters) = (shard.shared().identity.member, view.members().conf().0);
-    let is_connected = |id: &&MemberId| **id == own || transport.connected_since(**id).is_some();
-    while 2 * voters.iter().filter(is_connected).count() <= voters.len() && shard.is_leaderless() {
+    let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();
+    while 2 * voters.iter().filter(|id| is_connected(**id)).count() <= voters.len()
+        && !shard.published().leader.is_some_and(is_connected)
+    {
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -73,7 +73,7 @@ assert seen.is_set()
 assert call("kv/range", {"key": text(b"compared")})["count"] == "1"
 
 deleted = call("kv/deleterange", {**under(b"small"), "prev_kv": True})
-assert deleted["deleted"] == "10000" and len(deleted["prev_kvs"]) == 10000
+assert deleted.get("deleted") == "10000" and len(deleted["prev_kvs"]) == 10000, str(deleted)[:300]
 END
 head -c 1000000 /dev/zero | tr '\0' x | sed 's/^/value=/' >"$T/form"
 for n in $(seq 10); do curl -sf -XPUT "http://127.0.0.1:$C/v2/keys/d/$n" -d @"$T/form" >/dev/null || wrong "a write of v2 fails"; done
