@@ -1,4 +1,4 @@
-//! What a member knows about its scrubs and about damage in its files.
+//! The progress of scrubs on this member, and the damage found in its files.
 
 use std::sync::{Mutex, PoisonError};
 

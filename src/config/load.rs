@@ -8,7 +8,7 @@ use super::parse::{self, Command, Environment};
 use super::settings::Settings;
 use super::{Config, Failure, build, file, help, names};
 
-/// What the command line asks the program to do.
+/// The action that the command line selects.
 #[derive(Debug)]
 pub enum Loaded {
     /// Start a member.

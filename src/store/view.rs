@@ -92,7 +92,7 @@ impl View {
     }
 
     /// The lowest format of a tree that can have these data. An older release must not ignore users and roles, or a migration,
-    /// nor take compressed values for plain ones.
+    /// and must not read compressed values as uncompressed ones.
     pub fn tree_format(&self) -> Format {
         let State { has_compressed, auth, mirror, hold, .. } = &self.0.state;
         match has_compressed {

@@ -18,7 +18,7 @@ use crate::format::{
     Start, WriteHead,
 };
 
-/// What a segment contains where its next write would begin.
+/// The contents of a segment at the offset of its next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// Zeros, or no space for another write.

@@ -45,7 +45,7 @@ pub enum Cause {
     Differs,
 }
 
-/// What the processes before a restart for a repair have done.
+/// State that earlier processes pass on when the member restarts for a repair.
 #[derive(Debug, Default)]
 pub struct Origin {
     /// Restarts since a process has served clients.

@@ -387,7 +387,7 @@ fn imports_point_down(source: &Source) -> Vec<String> {
 /// The names of a path, such as `["crate", "net", "serve"]`. A module's own path begins with the directory of its crate.
 type Names<'a> = Vec<&'a str>;
 
-/// What a file imports and needs.
+/// The imports of a file, and the paths that its code names.
 #[derive(Default)]
 struct Module<'a> {
     /// The paths of its `use` declarations, by the names that they declare.

@@ -10,7 +10,7 @@ use crate::index::Index;
 use crate::recover::{self, Scan};
 use crate::scan::SegmentScan;
 
-/// What a check has found in a sound log: the numbers of segments and writes, and the first and last index.
+/// Summary of an undamaged log: the numbers of segments and writes, and the first and last index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checked {
     pub segments: usize,
