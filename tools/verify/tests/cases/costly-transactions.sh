@@ -2,7 +2,7 @@
 # Transactions whose responses or compares cost far more than their size. The member answers them within its memory, goes on
 # serving while it applies them, and starts again with them in its log.
 . "$(dirname "$0")/preamble.sh"
-FLAGS=(--shards 1 --memory-limit 64MiB --audit-log "$T/audit")
+FLAGS=(--shards 1 --memory-limit 64MiB --audit-log "$T/audit" "$LONG_TIMEOUT")
 serve "${FLAGS[@]}"
 within_memory() {
     local peak=$(awk '/^VmHWM/ { peak = $2 } /^RssFile/ { print int((peak - $2) / 1024) }' "/proc/$pid/status")

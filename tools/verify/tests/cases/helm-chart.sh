@@ -13,7 +13,7 @@ trap 'remove_pods; cleanup' EXIT
 ip link add pods type bridge && ip address add 192.0.2.1/24 dev pods && ip link set pods up || wrong 'there is no bridge'
 : > "$T/hosts"
 
-# Like `eventually`, for commands that cost more CPU time.
+# Like `eventually`, for commands that take longer.
 patiently() {
     local end=$((SECONDS + 90))
     until "$@"; do

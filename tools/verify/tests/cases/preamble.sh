@@ -28,6 +28,8 @@ last_words() { tail -n 1 "${1:-$T/m.log}" | cut -c 1-300; }
 
 URLS=(--listen-client-urls "http://127.0.0.1:$C" --advertise-client-urls "http://127.0.0.1:$C" --listen-peer-urls "http://127.0.0.1:$P")
 FIRST=(--initial-advertise-peer-urls "http://127.0.0.1:$P" --initial-cluster "m=http://127.0.0.1:$P")
+# Raises the timeout of requests from 7 to 45 s. A costly request takes a second of CPU in a build for tests, which share the CPUs.
+LONG_TIMEOUT=--election-timeout=20000
 
 # Starts a program and sets $pid to its process id.
 run() {
@@ -38,12 +40,17 @@ run() {
 # Starts the member, with more arguments if given.
 member() { run "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "$@"; }
 runs() { kill -0 "$pid" 2>/dev/null; }
+# Sleeps after the failure of attempt N, from 0.02 s up to half a second. Each attempt starts processes, which is costly.
+back_off() {
+    local pauses=(0.02 0.05 0.05 0.1 0.1 0.2 0.2 0.3)
+    sleep "${pauses[$1]:-0.5}"
+}
 # Waits until the member is healthy. False once it has ended, or after 90 seconds.
 healthy() {
-    local end=$((SECONDS + 90))
+    local end=$((SECONDS + 90)) failed_attempts=0
     until curl -sm 5 "http://127.0.0.1:$C/health" | grep -q '"true"'; do
         runs && [ $SECONDS -lt $end ] || return 1
-        sleep 0.05
+        back_off $((failed_attempts++))
     done
 }
 # Starts the member, which must become healthy.
@@ -80,9 +87,9 @@ one_of_three() {
 }
 # Repeats a command until it succeeds. False after 30 seconds.
 eventually() {
-    local end=$((SECONDS + 30))
+    local end=$((SECONDS + 30)) failed_attempts=0
     until "$@"; do
         [ $SECONDS -lt $end ] || return 1
-        sleep 0.05
+        back_off $((failed_attempts++))
     done
 }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -18,8 +18,27 @@ use urd_proto::etcdserverpb::request_op::Request;
 use crate::harness::{Client, Cluster, get_request, put_request};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two requests of a client. Without it, the load would take most of a small machine.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Pause between two requests of a client while the test waits for progress, and for [`DENSE_FOR`] after that. Faults follow such a
+/// wait, so they meet the dense load.
+const DENSE_PAUSE: Duration = Duration::from_millis(5);
+const DENSE_FOR: Duration = Duration::from_millis(300);
+/// The pause at other times. A dense load takes most of a small machine.
+const SPARSE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The time at which the test last waited for progress.
+#[derive(Debug)]
+struct Pace(Mutex<Instant>);
+
+impl Pace {
+    fn make_dense(&self) {
+        *self.0.lock().expect("no panic holds it") = Instant::now();
+    }
+
+    async fn pause(&self) {
+        let is_dense = self.0.lock().expect("no panic holds it").elapsed() < DENSE_FOR;
+        tokio::time::sleep(if is_dense { DENSE_PAUSE } else { SPARSE_PAUSE }).await;
+    }
+}
 
 /// The state of a writer's key.
 #[derive(Debug, Default)]
@@ -34,6 +53,7 @@ pub(super) struct Load {
     reads: Arc<AtomicU64>,
     failures: Arc<AtomicU64>,
     stopped: Arc<AtomicBool>,
+    pace: Arc<Pace>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -51,6 +71,7 @@ impl Load {
             reads: Arc::default(),
             failures: Arc::default(),
             stopped: Arc::default(),
+            pace: Arc::new(Pace(Mutex::new(Instant::now()))),
             tasks: Vec::new(),
         };
         for nth in 0..writers {
@@ -68,6 +89,7 @@ impl Load {
     fn writer(&self, nth: usize) -> impl Future<Output = ()> + use<> {
         let (endpoints, keys) = (Arc::clone(&self.endpoints), Arc::clone(&self.keys));
         let (stopped, failures) = (Arc::clone(&self.stopped), Arc::clone(&self.failures));
+        let pace = Arc::clone(&self.pace);
         async move {
             let mut connection = Connection::new(endpoints, nth);
             let (mut number, mut exists) = (0, false);
@@ -87,7 +109,7 @@ impl Load {
                         connection.drop_client();
                     }
                 }
-                tokio::time::sleep(PAUSE).await;
+                pace.pause().await;
                 // Sometimes through every member in turn.
                 if number % 20 == 0 {
                     connection.drop_client();
@@ -100,6 +122,7 @@ impl Load {
         let (endpoints, keys) = (Arc::clone(&self.endpoints), Arc::clone(&self.keys));
         let (stopped, faults) = (Arc::clone(&self.stopped), Arc::clone(&self.faults));
         let (reads, failures) = (Arc::clone(&self.reads), Arc::clone(&self.failures));
+        let pace = Arc::clone(&self.pace);
         async move {
             let mut connection = Connection::new(endpoints, nth + 1);
             let mut count = 0;
@@ -124,7 +147,7 @@ impl Load {
                         connection.drop_client();
                     }
                 }
-                tokio::time::sleep(PAUSE).await;
+                pace.pause().await;
                 count += 1;
                 if count % 15 == 0 {
                     connection.drop_client();
@@ -146,9 +169,10 @@ impl Load {
     /// Waits until `puts` more are acknowledged.
     pub(super) async fn wait_for_progress(&self, puts: u64) {
         let begin = self.acknowledged();
-        let deadline = std::time::Instant::now() + crate::harness::SETTLE_TIMEOUT;
+        let deadline = Instant::now() + crate::harness::SETTLE_TIMEOUT;
         while self.acknowledged() < begin + puts {
-            assert!(std::time::Instant::now() < deadline, "the cluster takes no puts");
+            assert!(Instant::now() < deadline, "the cluster takes no puts");
+            self.pace.make_dense();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

@@ -14,7 +14,9 @@ use urd_proto::etcdserverpb as pb;
 use urd_tools::member::Member;
 use urd_tools::server::{health, log_end};
 
-use super::{Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, scratch_directory};
+use super::{
+    Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, poll_interval, scratch_directory,
+};
 
 /// Time for a cluster to find a leader, or for members to catch up, on a busy CI machine.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,7 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A change of the membership waits for a majority. etcd also refuses it for a while after a start.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -281,13 +283,13 @@ impl Cluster {
 
     /// Waits until another member than `former` leads.
     pub(crate) async fn wait_for_leader_but(&self, former: &str) -> String {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let begun = Instant::now();
         loop {
             if let Some(leader) = self.leader().await.filter(|leader| leader != former) {
                 return leader;
             }
-            assert!(Instant::now() < deadline, "nobody else than {former:?} leads");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            assert!(begun.elapsed() < SETTLE_TIMEOUT, "nobody else than {former:?} leads");
+            tokio::time::sleep(poll_interval(begun)).await;
         }
     }
 
@@ -354,10 +356,10 @@ impl Cluster {
         let place = self.place(&name);
         self.members[place].initial = (initial, "existing");
         self.launch(&name);
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let begun = Instant::now();
         while self.status(&name).await.is_none() {
-            assert!(Instant::now() < deadline, "the learner does not answer");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            assert!(begun.elapsed() < SETTLE_TIMEOUT, "the learner does not answer");
+            tokio::time::sleep(poll_interval(begun)).await;
         }
         name
     }
@@ -390,7 +392,7 @@ impl Cluster {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let begun = Instant::now();
         loop {
             let mut client = self.client(by).await;
             let call = client.call(path, request.clone());
@@ -399,14 +401,14 @@ impl Cluster {
                 Ok(Err(status)) => status.to_string(),
                 Err(_) => "no answer".to_owned(),
             };
-            assert!(Instant::now() < deadline, "{path} by {by}: {error}");
-            tokio::time::sleep(POLL_INTERVAL * 10).await;
+            assert!(begun.elapsed() < SETTLE_TIMEOUT, "{path} by {by}: {error}");
+            tokio::time::sleep(CHANGE_INTERVAL).await;
         }
     }
 
     /// Waits until all members have applied the same, then compares their HashKV.
     pub(crate) async fn assert_equal(&self) {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let begun = Instant::now();
         loop {
             let mut hashes = Vec::new();
             for member in &self.members {
@@ -427,11 +429,11 @@ impl Cluster {
             };
             let differs = hashes.iter().all(same_revision);
             assert!(
-                !differs && Instant::now() < deadline,
+                !differs && begun.elapsed() < SETTLE_TIMEOUT,
                 "members differ: (revision, hash, compacted) {hashes:?} of {:?}",
                 self.names()
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(poll_interval(begun)).await;
         }
     }
 }

@@ -186,14 +186,19 @@ pub(crate) fn assert_logged(words: &str, log: impl Fn() -> String) {
 
 /// Calls `poll` until it returns something. Returns `None` after `timeout`.
 pub(crate) fn try_wait_for<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + timeout;
+    let begun = Instant::now();
     loop {
         if let Some(found) = poll() {
             return Some(found);
         }
-        if Instant::now() > deadline {
+        if begun.elapsed() > timeout {
             return None;
         }
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(poll_interval(begun));
     }
+}
+
+/// The pause between two polls of a wait that has `begun` then. It grows, so that long waits leave the CPUs to other tests.
+fn poll_interval(begun: Instant) -> Duration {
+    (begun.elapsed() / 8).clamp(Duration::from_millis(5), Duration::from_millis(200))
 }

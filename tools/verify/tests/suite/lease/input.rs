@@ -133,10 +133,9 @@ async fn a_client_that_does_not_read_does_not_affect_others() {
     }
     let grown = crate::harness::process::resident_bytes(bench.server.pid()).saturating_sub(before);
     assert!(grown < 32 << 20, "{grown} bytes more for a client that does not read");
-    let begin = std::time::Instant::now();
-    for _ in 0..KEEP_ALIVES {
+    // More responses than the client's window of 2 MiB holds, so the server has to resume.
+    for _ in 0..KEEP_ALIVES / 5 {
         let answer = answers.message().await.expect("an answer").expect("one");
         assert_eq!((answer.id, answer.ttl), (7, 60));
     }
-    println!("{KEEP_ALIVES} keep-alives of one stream were answered in {:?}", begin.elapsed());
 }
