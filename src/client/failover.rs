@@ -311,10 +311,11 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// Makes the next call connect to the next endpoint.
+    /// Makes the next call connect to the next endpoint. Does nothing without a connection, so that no endpoint is skipped.
     pub fn advance(&self) {
-        self.disconnect();
-        self.next.set(self.next.get() + 1);
+        if self.current.take().is_some() {
+            self.next.set(self.next.get() + 1);
+        }
     }
 
     /// Makes the next call connect again, first to the same endpoint.

@@ -143,6 +143,16 @@ fn an_interrupted_change_is_not_repeated() {
 }
 
 #[test]
+fn a_watch_that_breaks_at_once_goes_to_the_next_endpoint() {
+    let server = Server::start_fresh(Program::Subject);
+    urdctl(&server.endpoint(), &["put", "poisoned", "1"]).expect(0);
+    let broken = proxy_that_breaks_behind("poison", &server.endpoint());
+    let both = format!("{broken},{}", server.endpoint());
+    let watch = Running::urdctl(&both, &["watch", "poisoned", "--rev=1"]);
+    assert_eq!(watch.lines(3), ["PUT", "poisoned", "1"]);
+}
+
+#[test]
 fn a_paused_server_is_skipped() {
     let (paused, server) =
         (Server::start_fresh(Program::Subject), Server::start_fresh(Program::Subject));
