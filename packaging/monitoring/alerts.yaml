@@ -39,7 +39,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The leader changes often.'
-          description: 'Member {{ $labels.instance }} has seen {{ $value | humanize }} changes in 15 minutes. Check the disks, the network, and the processors of the members.'
+          description: 'Member {{ $labels.instance }} has seen {{ $value | humanize }} changes in 15 minutes. Check the disks, the network, and the CPUs of the members.'
 
       - alert: UrdDiskFull
         expr: urd_disk_full{job="urd"} == 1

@@ -21,9 +21,9 @@ pub struct Settings {
     /// Whether clients must have a certificate. `trusted_ca_file` requires one, too.
     pub client_cert_auth: bool,
     pub crl_file: Option<PathBuf>,
-    /// Common names of which the other side's certificate must have one. Empty: any.
+    /// Allowed common names of the other side's certificate. If `allowed_hostnames` is also empty, any certificate is allowed.
     pub allowed_common_names: Vec<String>,
-    /// Host names or addresses of which the other side's certificate must have one. Empty: any.
+    /// Allowed host names and addresses. A certificate needs one of them or of `allowed_common_names`, unless both are empty.
     pub allowed_hostnames: Vec<String>,
     /// Whether a peer's certificate may have other addresses than the peer's own.
     pub skip_client_san_verification: bool,

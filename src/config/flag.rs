@@ -105,7 +105,7 @@ impl Group {
             Group::Auth => "Authentication",
             Group::Migration => "Migration from a running etcd (not in etcd)",
             Group::Logging => "Logging",
-            Group::Placement => "Placement on processors (not in etcd)",
+            Group::Placement => "Placement on CPUs (not in etcd)",
         }
     }
 }

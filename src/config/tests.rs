@@ -409,7 +409,7 @@ fn invalid_combinations_give_etcds_errors() {
         ),
         (
             "--shards 3 --cpus 0,1",
-            "--shards=3 is more than the 2 processors of --cpus: each shard needs one",
+            "--shards=3 is more than the 2 CPUs of --cpus: each shard needs one",
         ),
         ("--name=", "--name must not be empty"),
         (

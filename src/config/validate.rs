@@ -188,7 +188,7 @@ impl Config {
             && shards.get() > cpus.len()
         {
             return invalid(format!(
-                "--shards={shards} is more than the {} processors of --cpus: each shard needs one",
+                "--shards={shards} is more than the {} CPUs of --cpus: each shard needs one",
                 cpus.len()
             ));
         }

@@ -161,7 +161,7 @@ mod tests {
             calls.handled(Method::Put, Code::Unavailable, start);
         }
         let start = shards[0].started(Method::Watch, ClientVersion::default());
-        // Well below the bound of its bucket, because the test may have to wait for a processor.
+        // Well below the bound of its bucket, because the test may have to wait for a CPU.
         let long_ago = Moment(start.0.saturating_sub(Duration::from_secs(3)));
         shards[0].handled(Method::Watch, Code::Cancelled, long_ago);
         let text = page(&shards);

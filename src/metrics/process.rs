@@ -58,7 +58,7 @@ fn show_stat(page: &mut Page, stat: &str, booted: Option<u64>) {
     let ticks = clock_ticks_per_second().max(1) as f64;
     if let (Some(user), Some(system)) = (number(field::USER_TICKS), number(field::SYSTEM_TICKS)) {
         let seconds = (user + system) as f64 / ticks;
-        page.counter("process_cpu_seconds_total", "Processor time used, in seconds.", seconds);
+        page.counter("process_cpu_seconds_total", "CPU time used, in seconds.", seconds);
     }
     if let (Some(start), Some(booted)) = (number(field::START_TICKS), booted) {
         let seconds = booted as f64 + start as f64 / ticks;

@@ -160,7 +160,7 @@ pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     let before = sched_getaffinity(None).ok().filter(|_| place(cpus).is_ok());
     let result = work();
     if let Some(Err(error)) = before.map(|before| sched_setaffinity(None, &before)) {
-        tracing::warn!("cannot pin a thread to its processor again: {error}");
+        tracing::warn!("cannot pin a thread to its CPU again: {error}");
     }
     result
 }
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_returns_to_its_processor() {
+    fn a_thread_returns_to_its_cpu() {
         let own = || sched_getaffinity(None).unwrap();
         let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| own().is_set(*cpu)).collect();
         place(&allowed[..1]).unwrap();

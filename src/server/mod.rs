@@ -1,4 +1,4 @@
-//! Runs a member: starts one executor for each processor, connects them, and ends them in order.
+//! Runs a member: starts one executor for each CPU, connects them, and ends them in order.
 //!
 //! Each executor runs a [`shard`], which serves connections. One of them is the [`log_shard`]: it also runs the
 //! [member](urd_member), and accepts the connections of all shards ([`listeners`]). The shards exchange messages with it through

@@ -33,7 +33,7 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     };
     if let Some(other) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
         return Err(CpuError(format!(
-            "--cpus names processor {other}, but this process may use only {allowed:?}"
+            "--cpus names CPU {other}, but this process may use only {allowed:?}"
         )));
     }
     Ok(assign(config.shards, chosen, first))
@@ -46,11 +46,11 @@ pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
 }
 
 pub fn none() -> CpuError {
-    CpuError("no processor to run on".to_owned())
+    CpuError("no CPU to run on".to_owned())
 }
 
 fn usable() -> Result<Vec<usize>, CpuError> {
-    allowed().map_err(|error| CpuError(format!("find out the processors: {error}")))
+    allowed().map_err(|error| CpuError(format!("find out the CPUs: {error}")))
 }
 
 /// How many CPUs the cgroups of this process allow it to keep busy (`cpu.max`, `cpu.cfs_quota_us`), rounded down,
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_take_processors_in_turn() {
+    fn shards_take_cpus_in_turn() {
         let assigned = assign(NonZeroUsize::new(5), &[2, 3], 7);
         assert_eq!(assigned, [3, 2, 3, 2, 3]);
         assert_eq!(assign(None, &[2, 3, 7], 0), [2, 3, 7]);
@@ -120,9 +120,9 @@ mod tests {
 
     #[test]
     fn a_small_container_on_a_large_machine_has_few_shards() {
-        let shards = |processors, mebibytes: Option<u64>| {
-            let processors = NonZeroUsize::new(processors).unwrap();
-            with_room(processors, mebibytes.map(|count| count << 20)).map(NonZeroUsize::get)
+        let shards = |cpus, mebibytes: Option<u64>| {
+            let cpus = NonZeroUsize::new(cpus).unwrap();
+            with_room(cpus, mebibytes.map(|count| count << 20)).map(NonZeroUsize::get)
         };
         assert_eq!(shards(64, None), Some(64));
         assert_eq!(shards(64, Some(256)), Some(7));
@@ -131,9 +131,9 @@ mod tests {
     }
 
     #[test]
-    fn log_shards_of_several_servers_use_different_processors() {
+    fn log_shards_of_several_servers_use_different_cpus() {
         let first = |server: u32| assign(None, &[0, 1], hash(&format!("infra{server}")))[0];
         let on_first = (0..64).filter(|server| first(*server) == 0).count();
-        assert!((16..=48).contains(&on_first), "{on_first} of 64 on one of two processors");
+        assert!((16..=48).contains(&on_first), "{on_first} of 64 on one of two CPUs");
     }
 }

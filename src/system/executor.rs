@@ -53,7 +53,7 @@ where
         let reports = reports.clone();
         let run = move || {
             if let Err(error) = runtime::place(&[cpu]) {
-                tracing::warn!(%error, cpu, "cannot bind a shard to its processor");
+                tracing::warn!(%error, cpu, "cannot bind a shard to its CPU");
             }
             let executor = match Executor::for_shard() {
                 Ok(executor) => executor,

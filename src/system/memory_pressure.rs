@@ -147,7 +147,7 @@ impl Prefetcher {
         let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
         Self {
             pressure: Cell::default(),
-            pages: Pool::new("urd-warm", PREFETCH_THREADS, others.to_vec()),
+            pages: Pool::new("urd-prefetch", PREFETCH_THREADS, others.to_vec()),
             prefetched: Arc::default(),
             reads: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.to_vec())),
         }

@@ -187,7 +187,7 @@ pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
                 Ok(cpu)
             }
             _ => Err(format!(
-                "{number:?} is not a processor number below {CPUS_MAX}; write a list like 0-3,5"
+                "{number:?} is not a CPU number below {CPUS_MAX}; write a list like 0-3,5"
             )),
         }
     };

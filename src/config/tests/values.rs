@@ -195,7 +195,7 @@ fn sizes_have_binary_units() {
 }
 
 #[test]
-fn processors_are_a_list_of_ranges() {
+fn cpus_are_a_list_of_ranges() {
     for (text, expected) in [
         ("0", vec![0]),
         ("0-3,5", vec![0, 1, 2, 3, 5]),
@@ -213,8 +213,7 @@ fn processors_are_a_list_of_ranges() {
         ("0-99999999", "99999999"),
         ("+1", "+1"),
     ] {
-        let reason =
-            format!("{word:?} is not a processor number below 8192; write a list like 0-3,5");
+        let reason = format!("{word:?} is not a CPU number below 8192; write a list like 0-3,5");
         assert_eq!(cpus(text), Err(reason), "{text}");
     }
     assert_eq!(cpus("3-1"), Err("the range 3-1 ends before it begins".to_owned()));

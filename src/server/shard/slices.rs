@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_reads_pause_while_the_processor_is_shared_and_there_are_writes() {
+    fn large_reads_pause_while_the_cpu_is_shared_and_there_are_writes() {
         let begin = Instant::now();
         let mut pace = Pace::new(begin);
         let mut look = |millis: u64, waited: u64, committed| {

@@ -329,7 +329,7 @@ fn servers(runs: &[&Run]) -> String {
         .html()
     };
     row(vec![
-        plot("Server CPU", "processors in use", Unit::Processors, cpu),
+        plot("Server CPU", "CPUs in use", Unit::Cpus, cpu),
         plot("Server memory", "resident", Unit::Bytes, memory),
     ])
 }

@@ -6,7 +6,7 @@ pub(super) enum Unit {
     Count,
     Nanoseconds,
     Bytes,
-    Processors,
+    Cpus,
 }
 
 const TIMES: [(f64, &str); 4] = [(1.0, "ns"), (1e3, "µs"), (1e6, "ms"), (1e9, "s")];
@@ -20,7 +20,7 @@ impl Unit {
             Unit::Count => "count",
             Unit::Nanoseconds => "time",
             Unit::Bytes => "bytes",
-            Unit::Processors => "cpu",
+            Unit::Cpus => "cpu",
         }
     }
 
@@ -43,7 +43,7 @@ impl Unit {
     fn scaled(self, value: f64, number: impl Fn(f64) -> String) -> String {
         let units = match self {
             Unit::Count => return grouped(value),
-            Unit::PerSecond | Unit::Processors => return number(value),
+            Unit::PerSecond | Unit::Cpus => return number(value),
             Unit::Nanoseconds => TIMES,
             Unit::Bytes => SIZES,
         };
@@ -114,7 +114,7 @@ mod tests {
             (Unit::Nanoseconds, 12_345_678.0, "12.3 ms"),
             (Unit::Nanoseconds, 75e9, "75.0 s"),
             (Unit::Bytes, 123_456_789.0, "123 MB"),
-            (Unit::Processors, 1.234, "1.23"),
+            (Unit::Cpus, 1.234, "1.23"),
         ] {
             assert_eq!(unit.show(value), text);
         }
@@ -128,7 +128,7 @@ mod tests {
             (Unit::PerSecond, 5000.0, "5000"),
             (Unit::Nanoseconds, 200_000.0, "200 µs"),
             (Unit::Bytes, 1.5e9, "1.5 GB"),
-            (Unit::Processors, 0.25, "0.25"),
+            (Unit::Cpus, 0.25, "0.25"),
         ] {
             assert_eq!(unit.tick(value), text);
         }

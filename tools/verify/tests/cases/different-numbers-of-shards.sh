@@ -12,7 +12,7 @@ load() {
 }
 load put --total 1500 --val-size 2000 --key-space-size 50
 load kubernetes --total 1000 --objects 100 --val-size 2000 --list-weight 0 --watchers 0
-grep -qx urd-warm "/proc/$pid/task"/*/comm || wrong "no thread has prepared an entry"
+grep -qx urd-prefetch "/proc/$pid/task"/*/comm || wrong "no thread has prepared an entry"
 ETCDCTL_ENDPOINTS=$ALL
 is_one_hash() { etcdctl endpoint hashkv >"$T/out" 2>&1 && [ "$(cut -d, -f2 "$T/out" | sort -u | wc -l)" = 1 ]; }
 eventually is_one_hash || wrong "the hashes differ: $(xargs <"$T/out")"

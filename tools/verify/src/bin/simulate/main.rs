@@ -39,7 +39,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "canary")]
     scenario: Option<String>,
 
-    /// Seeds to run at once; 0 for as many as there are processors
+    /// Seeds to run at once; 0 for as many as there are CPUs
     #[arg(long, default_value_t = 0)]
     threads: usize,
 

@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 20_000;
 const LISTERS: usize = 24;
 const PUTS: usize = 40;
 /// Half of the puts must be faster than this number of bytes for the other clients. A put needs a few steps of the server, and
-/// large reads get a slice of 128 KiB on each processor between two steps.
+/// large reads get a slice of 128 KiB on each CPU between two steps.
 const PASSED_BYTES_MAX: u64 = 12 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -109,7 +109,7 @@ fn the_cpu_quota_determines_the_number_of_shards() {
     if only_urd("it has no shards") {
         return;
     }
-    let Some(group) = Group::of_one_processor() else {
+    let Some(group) = Group::of_one_cpu() else {
         return ignore("it needs root and the CPU controller of cgroups");
     };
     let enter = format!("echo $$ > {}/cgroup.procs && exec \"$@\"", group.0.display());
@@ -120,11 +120,11 @@ fn the_cpu_quota_determines_the_number_of_shards() {
     assert_eq!(shards, 0, "shards beside the log shard's");
 }
 
-/// A control group in one with a quota of one processor. Both are removed when dropped.
+/// A control group in one with a quota of one CPU. Both are removed when dropped.
 struct Group(PathBuf);
 
 impl Group {
-    fn of_one_processor() -> Option<Group> {
+    fn of_one_cpu() -> Option<Group> {
         let name = format!("urd-test-quota-{}", std::process::id());
         for (root, file, quota) in [
             ("/sys/fs/cgroup/cpu", "cpu.cfs_quota_us", "100000"),
