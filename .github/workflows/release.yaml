@@ -79,7 +79,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [test, build]
+    needs: [test, advisories, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
