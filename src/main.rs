@@ -1,4 +1,4 @@
-//! The program `urd`: starts a member, or a proxy if the first argument is `gateway` or `grpc-proxy`, as in etcd. It also
+//! The binary `urd`: starts a member, or a proxy if the first argument is `gateway` or `grpc-proxy`, as in etcd. It also
 //! writes its manual pages and completion scripts.
 
 use std::ffi::OsString;

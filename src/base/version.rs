@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn two_programs_use_the_highest_version_that_both_understand() {
+    fn two_releases_use_the_highest_version_that_both_understand() {
         assert_eq!(range(2, 3).common(range(2, 2)), Some(Version(2)));
         assert_eq!(range(2, 3).common(range(3, 5)), Some(Version(3)));
         assert_eq!(range(2, 3).common(range(4, 5)), None);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn this_program_understands_the_first_release_and_all_features() {
+    fn this_binary_understands_the_first_release_and_all_features() {
         assert_eq!(UNDERSTOOD.lowest, FIRST);
         assert!(UNDERSTOOD.highest.has(Feature::ClusterVersion));
         assert!(UNDERSTOOD.highest.has(Feature::Authentication));

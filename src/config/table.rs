@@ -294,7 +294,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Placement, "io", Choice(&["auto", "uring", "epoll"]), "auto",
         "Interface to the kernel. auto takes io_uring where it is allowed, else epoll."),
     used(Placement, "memory-limit", Text, "",
-        "Memory that the member may use, such as 2GiB; if empty, the limit of its control group or all."),
+        "Memory that the member may use, such as 2GiB; if empty, the limit of its cgroup or all."),
 
     // Refused, because ignoring them would make the member insecure.
     refused("ca-file", Text, NO_CA_FILE),

@@ -33,7 +33,7 @@ pub enum Failure {
     #[error("{0}; {REMEDY}")]
     Damaged(#[from] Box<Damage>),
     /// A later release has written the file.
-    #[error("{file}: checkpoint format {found}, this program reads format {FORMAT}: {NEWER}")]
+    #[error("{file}: checkpoint format {found}, this binary reads format {FORMAT}: {NEWER}")]
     Newer { file: String, found: u32 },
     /// A stream is damaged or incomplete.
     #[error("the incoming data are refused: {0}")]

@@ -13,6 +13,6 @@ pub(super) fn show(page: &mut Page, memory: &Memory) {
     let help = "Large reads that wait for their turn or for memory.";
     page.gauge("urd_memory_reads_waiting", help, memory.waiting());
     let help =
-        "Requests refused because memory is short, or because their client has too many under way.";
+        "Requests refused under memory pressure, or because their client has too many under way.";
     page.counter("urd_memory_requests_refused_total", help, memory.refused());
 }

@@ -163,17 +163,17 @@ impl Shared {
         }
         let whose = match peer {
             MemberId(0) => "the connecting program".to_owned(),
-            peer => format!("the program of member {peer}"),
+            peer => format!("the binary of member {peer}"),
         };
         if other.highest < required {
             return Err(format!(
-                "the cluster has version {required}, and {whose} understands {other}: start a newer program there, and keep \
+                "the cluster has version {required}, and {whose} understands {other}: start a newer release there, and keep \
                  its data"
             ));
         }
         let member = self.options.member;
         Err(format!(
-            "{whose} understands {other}, and member {member} {own}: start a program there that has a version in common"
+            "{whose} understands {other}, and member {member} {own}: start a release there that has a version in common"
         ))
     }
 }

@@ -367,7 +367,7 @@ fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
         until("the older one is refused", || !two.recorder.refusals.borrow().is_empty()).await;
         let refusal = two.recorder.refusals.borrow()[0].clone();
         assert_eq!(refusal.reason, RefusalReason::Version);
-        let text = "the cluster has version 3, and the program of member 2 understands version 2";
+        let text = "the cluster has version 3, and the binary of member 2 understands version 2";
         assert!(refusal.text.starts_with(text), "{refusal}");
         assert_eq!(version(&one, 2), None);
         one.transport.send(vec![append(1, 2, 1, 10), append(1, 3, 1, 10)]);

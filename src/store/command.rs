@@ -480,26 +480,26 @@ enum Record {
 /// Why an entry cannot be read. `at` is the offset of the request within the entry.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum DecodeError {
-    #[error("entry has format {found}, this program reads format {FORMAT_VERSION}: {NEWER}")]
+    #[error("entry has format {found}, this binary reads format {FORMAT_VERSION}: {NEWER}")]
     Version { found: u8 },
     #[error("request at byte {at} of the entry is cut short: {missing} bytes are missing")]
     Truncated { at: usize, missing: usize },
     #[error(
-        "request at byte {at} of the entry is of kind {found}, which this program does not know: {NEWER}"
+        "request at byte {at} of the entry is of kind {found}, which this binary does not know: {NEWER}"
     )]
     Kind { at: usize, found: u8 },
-    #[error("the entry raises the cluster version to {found}, this program understands {}: {NEWER}", UNDERSTOOD.highest)]
+    #[error("the entry raises the cluster version to {found}, this binary understands {}: {NEWER}", UNDERSTOOD.highest)]
     ClusterVersion { found: Version },
     #[error("request at byte {at} of the entry is not a valid message: {source}")]
     Message { at: usize, source: prost::DecodeError },
     #[error("request at byte {at} of the entry has v2 action {found}, which does not exist")]
     V2Action { at: usize, found: i32 },
     #[error(
-        "request at byte {at} of the entry changes users in a way that this program does not know: {NEWER}"
+        "request at byte {at} of the entry changes users in a way that this binary does not know: {NEWER}"
     )]
     Auth { at: usize },
     #[error(
-        "request at byte {at} of the entry copies from another cluster in a way that this program does not know: {NEWER}"
+        "request at byte {at} of the entry copies from another cluster in a way that this binary does not know: {NEWER}"
     )]
     Mirror { at: usize },
     #[error("a compressed value in the entry is damaged, or too long")]

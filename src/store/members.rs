@@ -160,7 +160,7 @@ pub(super) fn open(reader: &Reader) -> Result<Members, Fault> {
         Members::read(reader).ok_or_else(|| Fault::new("a member's record is not readable"))?;
     let (found, highest) = (members.version, UNDERSTOOD.highest);
     if found > highest {
-        let text = format!("the cluster has version {found}, this program understands {highest}");
+        let text = format!("the cluster has version {found}, this binary understands {highest}");
         return Err(Fault::newer(&text));
     }
     Ok(members)

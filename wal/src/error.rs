@@ -42,7 +42,7 @@ pub enum OpenError {
     #[error("{0}")]
     Unusable(String),
     /// A segment written by a later version of this code.
-    #[error("{file}: log format {found}, this program reads format {supported}: {NEWER}")]
+    #[error("{file}: log format {found}, this binary reads format {supported}: {NEWER}")]
     Version { file: String, found: u32, supported: u32 },
     #[error(transparent)]
     Damaged(#[from] Damage),

@@ -46,7 +46,7 @@ pub enum Error {
     })]
     NoKey { file: PathBuf, is_given: bool },
     /// A newer version has written the file.
-    #[error("{}: archive format {found}, this program reads format {FORMAT}: {NEWER}", file.display())]
+    #[error("{}: archive format {found}, this binary reads format {FORMAT}: {NEWER}", file.display())]
     Newer { file: PathBuf, found: u32 },
 }
 

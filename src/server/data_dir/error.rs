@@ -17,7 +17,7 @@ pub enum DataDirError {
     InUse(PathBuf),
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{path}: format {found}, this program reads format {known}: {NEWER}")]
+    #[error("{path}: format {found}, this binary reads format {known}: {NEWER}")]
     Newer { path: PathBuf, found: u64, known: u32 },
     #[error(
         "{path}: {what}; restore the file from a backup, or start with an empty data directory"

@@ -11,7 +11,7 @@ use super::error::{DataDirError, io_error};
 pub(in crate::server) const IDENTITY: &str = "identity.json";
 pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
-/// The format for a member whose checkpoint the first release cannot read. That program would report a damaged checkpoint, but
+/// The format for a member whose checkpoint the first release cannot read. That release would report a damaged checkpoint, but
 /// for this format it reports that a newer version is needed.
 const FORMAT_NEWER: u32 = 3;
 /// The format of versions without clusters.

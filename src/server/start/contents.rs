@@ -24,7 +24,7 @@ use crate::server::data_dir::{
 use crate::server::listeners::certificates;
 use crate::server::repair::known::{Known, MEMBERS};
 
-/// The configuration with the data directory to use. Without `--data-dir` that is etcd's default, if it exists or this program
+/// The configuration with the data directory to use. Without `--data-dir` that is etcd's default, if it exists or this binary
 /// is called `etcd`, unless Urd's default has a member.
 pub fn with_data_dir(config: &Config) -> Config {
     let mut config = config.clone();

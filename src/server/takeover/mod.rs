@@ -18,12 +18,12 @@
 //! cannot exchange messages, which raft treats as a partition. So there is only one raft group, and its guarantees hold:
 //!
 //! - **No acknowledged write is lost.** It is in the logs of a majority, so every later leader has it.
-//! - **Two majorities never decide differently.** They share a member, which runs one program at a time and has one term, one
+//! - **Two majorities never decide differently.** They share a member, which runs one binary at a time and has one term, one
 //!   vote and one log. As long as most members run etcd, they go on, and the others lag.
 //! - **A late member** may have a longer log than the leader, or entries of a higher term than the leader's etcd had. These were
 //!   never committed, so they are not in its checkpoint. The leader replaces them, or sends a snapshot. If the member's own
 //!   term is higher, there is one more election, which it cannot win without the committed entries.
-//! - **An uncommitted change of the members** is such a change in Urd's log. Both programs use it only once it is applied.
+//! - **An uncommitted change of the members** is such a change in Urd's log. Both etcd and Urd use it only once it is applied.
 //! - **TLS between members** needs nothing special, because there are no other messages than raft's.
 //!
 //! One member may have an entry's result from etcd's database, while another applies its translation. So the translation must

@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Number of members; 3 by default
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=9))]
     members: Option<u16>,
-    /// The server's program: Urd or etcd [default: urd in the directory of this program]
+    /// The server's binary: Urd or etcd [default: urd in the directory of this binary]
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
     /// Member N listens on PORT + 2 (N - 1) for clients and on the next port for its peers [default: 2379, 22379, 32379, ...]

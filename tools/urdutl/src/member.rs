@@ -70,7 +70,7 @@ impl Member {
     }
 
     /// Changes the files of the store, and gives the new ones to the owner of its directory. The server's user may be another
-    /// one than this program's.
+    /// one than this binary's.
     pub(crate) fn change_store(
         &self,
         change: impl AsyncFnOnce(&PlainDisk) -> Result<(), Failure>,

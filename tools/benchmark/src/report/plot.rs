@@ -1,7 +1,7 @@
 //! A plot as HTML with a drawing in SVG.
 //!
 //! The drawing is stretched to the width that the page has, and its labels are text of the page. So it is sharp and
-//! readable on paper and on a telephone, without a script. `page.js` shows the values under the pointer.
+//! readable on paper and on a phone, without a script. `page.js` shows the values under the pointer.
 
 use super::axis::{Across, Axis};
 use serde_json::json;

@@ -632,7 +632,7 @@ impl Cluster {
         if member.damage.needs_repair {
             return if member.damage.repair.is_none() { self.begin_repair(id) } else { Ok(()) };
         }
-        // The others would refuse an older program.
+        // The others would refuse an older release.
         member.is_raised |= is_raised;
         let now = member.clock(self.origin, self.now);
         self.starts += 1;
@@ -776,7 +776,7 @@ impl Cluster {
     }
 
     /// The operator starts the newest program if the others refuse that of a member. This happens if a member went back to an
-    /// older program while the leader raised the cluster version.
+    /// older release while the leader raised the cluster version.
     fn upgrade_refused(&mut self) {
         let running = self.members.iter().filter_map(|(id, it)| Some((*id, it.process.as_ref()?)));
         let programs: Vec<_> = running.map(|(id, process)| (id, process.program())).collect();

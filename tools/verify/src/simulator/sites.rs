@@ -12,7 +12,7 @@ use fastrand::Rng;
 pub enum Site {
     /// A process proposes each request as one entry.
     OneRequest,
-    /// Memory is short, so that entries wait until their pages were prefetched.
+    /// There is memory pressure, so that entries wait until their pages were prefetched.
     ShortMemory,
     /// A job of the member takes long: a segment, a checkpoint, a snapshot.
     LateJob,

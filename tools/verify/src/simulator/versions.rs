@@ -1,6 +1,6 @@
 //! The program version that a member runs. Operators upgrade members, and downgrade them as long as that is possible.
 //!
-//! An older program would exit on an entry that it does not know. The simulator runs the same code for all versions, so it
+//! An older release would exit on an entry that it does not know. The simulator runs the same code for all versions, so it
 //! reports a violation if a member is sent such an entry.
 
 use fastrand::Rng;

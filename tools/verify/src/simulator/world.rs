@@ -94,7 +94,7 @@ pub(super) struct SimulatedWorld {
     /// The disk does nothing now.
     pub(super) is_stalled: Cell<bool>,
     pub(super) effects: RefCell<Effects>,
-    /// Whether memory is short, and for how long that stays so.
+    /// Whether there is memory pressure, and for how long that stays so.
     memory: Cell<(bool, Instant)>,
     /// The data that all shards read.
     published: RefCell<Rc<Published>>,

@@ -43,7 +43,7 @@
 //! | [`v2`] | are the responses and long polls of the v2 API those of etcd? |
 //! | [`watch`] | do watchers get the same events as from etcd? |
 //!
-//! The server under test is the *subject*: the `urd` in the directory of this program, or `URD_BIN`.
+//! The server under test is the *subject*: the `urd` in the directory of this binary, or `URD_BIN`.
 //! `URD_TEST_SUBJECT=/usr/bin/etcd` makes etcd the subject, to check the tests themselves. In that mode tests of newer
 //! or other features are ignored.
 //!

@@ -21,7 +21,7 @@ pub(crate) struct Cli {
     /// Seed of faults and requests [default: random]
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// The server [default: urd in the directory of this program]
+    /// The server [default: urd in the directory of this binary]
     #[arg(long, value_name = "PATH")]
     pub(crate) urd: Option<PathBuf>,
     /// Instead of faults, a rolling upgrade: the members start with this older release. Each is replaced by --urd, and goes

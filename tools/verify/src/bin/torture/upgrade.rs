@@ -1,5 +1,5 @@
 //! A rolling upgrade instead of faults. Each member stops, starts with the other release's program on the same data, and later
-//! goes back. At least one member always has the older program, so the cluster version stays and every member may go back.
+//! goes back. At least one member always has the older release, so the cluster version stays and every member may go back.
 
 use std::path::Path;
 use std::process::Command;

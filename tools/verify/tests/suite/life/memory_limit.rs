@@ -1,4 +1,4 @@
-//! More data than memory: a member in a memory control group that can hold only a part of its file.
+//! More data than memory: a member in a memory cgroup that can hold only a part of its file.
 //!
 //! The group counts the page cache of the member, so the kernel evicts pages of the checkpoint file all the time.
 //! Without root, or without the memory controller, the test is ignored.
@@ -136,7 +136,7 @@ fn file_bytes(server: &Server) -> u64 {
     crate::harness::store_bytes(server.data_directory())
 }
 
-/// A memory control group of either version, removed when dropped.
+/// A memory cgroup of either version, removed when dropped.
 pub(super) struct Group(PathBuf);
 
 impl Group {

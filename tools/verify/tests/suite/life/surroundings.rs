@@ -120,7 +120,7 @@ fn the_cpu_quota_determines_the_number_of_shards() {
     assert_eq!(shards, 0, "shards beside the log shard's");
 }
 
-/// A control group in one with a quota of one CPU. Both are removed when dropped.
+/// A cgroup in one with a quota of one CPU. Both are removed when dropped.
 struct Group(PathBuf);
 
 impl Group {
