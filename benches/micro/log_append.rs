@@ -38,14 +38,14 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
         if preparing.is_none() {
             preparing = log.prepare().map(|prepare| runtime::spawn_local(prepare.run()));
         }
-        // Waits for the next segment only without room in the current one.
+        // Waits for the next segment only without space in the current one.
         if !log.has_room(ENTRY_BYTES * 2)
             && let Some(prepare) = preparing.take()
         {
             log.prepared(prepare.await).expect("a segment is made");
         }
         let entry = Entry { index, payload: [&payload, &[]] };
-        let write = log.append(None, &[entry]).expect("the log has room");
+        let write = log.append(None, &[entry]).expect("the log has space");
         writes.push_back(runtime::spawn_local(write.done));
         log.trim_prefix(index.saturating_sub(operations / 4));
         if writes.len() == in_flight

@@ -104,7 +104,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "snapshot-catchup-entries", Unsigned, "8192",
         "Applied entries in memory for members that lag (at most 8192). Others get a snapshot."),
     used(Member, "auto-disarm", Bool, "true",
-        "Disarm the NOSPACE alarm once there is room again (false: only on request, as in etcd)."),
+        "Disarm the NOSPACE alarm once there is space again (false: only on request, as in etcd)."),
     used(Member, "compress-values", Bool, "true",
         "Compress values of 1536 bytes and more that clients write through this member."),
     used(Member, "snapshot-count", Unsigned, "100000",

@@ -160,13 +160,13 @@ fn identify(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
-/// Returns the length of the longest beginning of `bytes` that has only whole lines and at most `room` bytes.
-fn whole_lines(bytes: &[u8], room: u64) -> usize {
-    let room = usize::try_from(room).unwrap_or(usize::MAX);
-    if bytes.len() <= room {
+/// Returns the length of the longest beginning of `bytes` that has only whole lines and at most `space` bytes.
+fn whole_lines(bytes: &[u8], space: u64) -> usize {
+    let space = usize::try_from(space).unwrap_or(usize::MAX);
+    if bytes.len() <= space {
         return bytes.len();
     }
-    let begin = bytes.get(..room).unwrap_or(bytes);
+    let begin = bytes.get(..space).unwrap_or(bytes);
     begin.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)
 }
 

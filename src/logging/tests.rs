@@ -198,14 +198,14 @@ fn a_failing_output_does_not_affect_others() {
 #[test]
 fn lines_missing_because_of_a_full_disk_are_counted() {
     struct Disk {
-        room: Arc<Mutex<usize>>,
+        space: Arc<Mutex<usize>>,
         kept: Kept,
     }
     impl Write for Disk {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let mut room = self.room.lock().unwrap();
-            let fitting = bytes.len().min(*room);
-            *room -= fitting;
+            let mut space = self.space.lock().unwrap();
+            let fitting = bytes.len().min(*space);
+            *space -= fitting;
             match fitting {
                 0 => Err(io::ErrorKind::StorageFull.into()),
                 _ => self.kept.write(&bytes[..fitting]),
@@ -215,14 +215,14 @@ fn lines_missing_because_of_a_full_disk_are_counted() {
             Ok(())
         }
     }
-    let (room, kept, other) = (Arc::new(Mutex::new(6)), Kept::default(), Kept::default());
-    let disk = Disk { room: Arc::clone(&room), kept: kept.clone() };
+    let (space, kept, other) = (Arc::new(Mutex::new(6)), Kept::default(), Kept::default());
+    let disk = Disk { space: Arc::clone(&space), kept: kept.clone() };
     let queue = queue(vec![Box::new(disk), Box::new(other.clone())]);
     for line in ["one\n", "two\n", "three\n"] {
         queue.push(line);
         assert!(queue.flush(LONG));
     }
-    *room.lock().unwrap() = usize::MAX;
+    *space.lock().unwrap() = usize::MAX;
     queue.push("four\n");
     assert!(queue.flush(LONG));
     assert_eq!(kept.text(), "one\ntw\nlost 2\nfour\n");

@@ -172,8 +172,8 @@ impl Transport {
     ) -> Poll<io::Result<usize>> {
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             let bytes_max = bytes_max.min(buffer.len());
-            let room = buffer.get_mut(..bytes_max).unwrap_or_default();
-            let received = ready!(Pin::new(stream).poll_read(context, room))?;
+            let space = buffer.get_mut(..bytes_max).unwrap_or_default();
+            let received = ready!(Pin::new(stream).poll_read(context, space))?;
             self.control.on_received(self.connections.tick());
             add(&self.connections.statistics().received_bytes, received as u64);
             take(buffer.get(..received).unwrap_or_default());
@@ -181,17 +181,17 @@ impl Transport {
         })
     }
 
-    /// Reads at most `room` bytes. `take` gets them in one piece.
+    /// Reads at most `space` bytes. `take` gets them in one piece.
     fn poll_read(
         &self,
         context: &mut Context<'_>,
-        room: usize,
+        space: usize,
         take: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
         let inner = &mut *self.inner.borrow_mut();
         if inner.unread_taken < inner.unread.len() {
             let rest = inner.unread.get(inner.unread_taken..).unwrap_or_default();
-            let taken = rest.len().min(room);
+            let taken = rest.len().min(space);
             take(rest.get(..taken).unwrap_or_default());
             inner.unread_taken += taken;
             if inner.unread_taken == inner.unread.len() {
@@ -206,7 +206,7 @@ impl Transport {
         }
         let Inner { stream, unread, receive_left, .. } = inner;
         let received = self.poll_receive(context, stream, *receive_left, |bytes| {
-            let taken = bytes.len().min(room);
+            let taken = bytes.len().min(space);
             take(bytes.get(..taken).unwrap_or_default());
             unread.extend_from_slice(bytes.get(taken..).unwrap_or_default());
             *receive_left -= bytes.len();

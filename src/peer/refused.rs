@@ -29,11 +29,11 @@ impl Logged {
             return now.duration_since(std::mem::replace(last, now)) > FORGET_AFTER;
         }
         texts.retain(|_, last| now.duration_since(*last) <= FORGET_AFTER);
-        let has_room = texts.len() < TEXTS_MAX;
-        if has_room {
+        let has_space = texts.len() < TEXTS_MAX;
+        if has_space {
             texts.insert(text.to_owned(), now);
         }
-        has_room
+        has_space
     }
 
     /// A connection works again: the next error is new.

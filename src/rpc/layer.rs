@@ -129,8 +129,8 @@ impl<L: Layer> ReplyStream for Wrapped<L, dyn ReplyStream> {
         self.inner.begin_message(bytes);
     }
 
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.inner.poll_room(context)
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+        self.inner.poll_capacity(context)
     }
 
     fn send_part(&mut self, part: Bytes) {

@@ -108,7 +108,7 @@ pub trait ReplyStream {
     /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as a whole.
     fn begin_message(&mut self, bytes: u32);
     /// Ready once a part can be sent, with its best size: at least one byte.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
     /// Queues the next part of the message.
     fn send_part(&mut self, part: Bytes);
     /// Ends the stream. Within a message the stream is aborted instead, and the client does not get the status.

@@ -251,29 +251,29 @@ impl Message {
         self.left
     }
 
-    /// Encodes the next part: `room` bytes, or more by up to one short key-value. It may be shorter, or empty, if many
+    /// Encodes the next part: `space` bytes, or more by up to one short key-value. It may be shorter, or empty, if many
     /// records were skipped.
-    pub fn part(&mut self, room: usize) -> Bytes {
-        let mut out = BytesMut::with_capacity(room);
+    pub fn part(&mut self, space: usize) -> Bytes {
+        let mut out = BytesMut::with_capacity(space);
         let (view, mut work) = (&self.view, PART_WORK_BYTES);
-        while out.len() < room
+        while out.len() < space
             && let Some(piece) = self.pieces.front_mut()
         {
             let before = out.len();
             match piece {
                 Piece::Bytes(bytes) => {
-                    out.put_slice(&bytes.split_to(bytes.len().min(room - before)));
+                    out.put_slice(&bytes.split_to(bytes.len().min(space - before)));
                     if bytes.is_empty() {
                         self.pieces.pop_front();
                     }
                 }
                 Piece::Range { left: 0, .. } => drop(self.pieces.pop_front()),
                 Piece::Range { left, .. } if self.long.is_some() => {
-                    self.long.take_if(|long| long.copy(view, room - before, &mut out));
+                    self.long.take_if(|long| long.copy(view, space - before, &mut out));
                     *left -= (out.len() - before) as u64;
                 }
                 Piece::Range { scan, tag, left } => {
-                    let mut sink = Part { out: &mut out, room, tag: *tag, long: &mut self.long };
+                    let mut sink = Part { out: &mut out, space, tag: *tag, long: &mut self.long };
                     let end = scan.step(view.snapshot(), &mut work, &mut sink);
                     *left -= (out.len() - before) as u64;
                     if self.long.is_none() && *left > 0 {
@@ -294,7 +294,7 @@ impl Message {
 /// Accepts key-values until there is no more space, and leaves long values to be copied later.
 struct Part<'a> {
     out: &'a mut BytesMut,
-    room: usize,
+    space: usize,
     tag: u8,
     long: &'a mut Option<LongValue>,
 }
@@ -302,7 +302,7 @@ struct Part<'a> {
 impl Sink for Part<'_> {
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
         let (fields, begin) = (KeyValueFields::of(live, shape), self.out.len());
-        if fields.is_long() && self.out.len() + fields.field_len() > self.room {
+        if fields.is_long() && self.out.len() + fields.field_len() > self.space {
             fields.encode_until_value(self.out);
             self.out[begin] = self.tag;
             *self.long = Some(LongValue { id: live.id, made: 0, decompressed: None });
@@ -310,25 +310,25 @@ impl Sink for Part<'_> {
         }
         let bytes = self.out.push(live, shape);
         self.out[begin] = self.tag;
-        if self.out.len() < self.room { bytes } else { usize::MAX }
+        if self.out.len() < self.space { bytes } else { usize::MAX }
     }
 }
 
 impl LongValue {
-    /// Copies up to `room` bytes. True when the key-value is complete.
-    fn copy(&mut self, view: &View, room: usize, out: &mut BytesMut) -> bool {
+    /// Copies up to `space` bytes. True when the key-value is complete.
+    fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> bool {
         let live = Live::known(view.snapshot(), self.id);
         let fields = KeyValueFields::of(&live, Shape::Whole);
         let (value, made) = (fields.value(), self.made);
         let copy = |value: &[u8], out: &mut BytesMut| {
             let rest = &value[made..];
-            let taken = &rest[..rest.len().min(room)];
+            let taken = &rest[..rest.len().min(space)];
             out.put_slice(taken);
             (taken.len(), taken.len() == rest.len())
         };
         let (taken, is_over) = match &self.decompressed {
             Some(value) => copy(value, out),
-            None if made == 0 && value.len() <= room => {
+            None if made == 0 && value.len() <= space => {
                 value.write(out);
                 (value.len(), true)
             }

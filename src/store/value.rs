@@ -115,8 +115,8 @@ impl<'a> Value<'a> {
         }
         let begin = out.len();
         out.resize(begin + self.len(), 0);
-        let (_, room) = out.split_at_mut(begin);
-        compression::decompress(self.stored_bytes(), room).expect(SOUND);
+        let (_, space) = out.split_at_mut(begin);
+        compression::decompress(self.stored_bytes(), space).expect(SOUND);
     }
 
     /// Whether a reader that needs the value in several parts should keep it decompressed. Others are decompressed anew for each

@@ -28,7 +28,7 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
         |number| number as u64,
     );
     let Some(chosen) = &config.cpus else {
-        let limited = || with_room(quota()?, Some(memory_limit::of(config.memory_limit)));
+        let limited = || within_memory(quota()?, Some(memory_limit::of(config.memory_limit)));
         return Ok(assign(config.shards.or_else(limited), &allowed, first));
     };
     if let Some(other) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
@@ -60,9 +60,9 @@ fn quota() -> Option<NonZeroUsize> {
 }
 
 /// Reduces the number of shards if they would need more than a third of the allowed memory.
-fn with_room(shards: NonZeroUsize, memory: Option<u64>) -> Option<NonZeroUsize> {
-    let room = memory.map_or(u64::MAX, |bytes| bytes / (3 * BYTES_PER_SHARD));
-    NonZeroUsize::new(usize::try_from(room).unwrap_or(usize::MAX).clamp(1, shards.get()))
+fn within_memory(shards: NonZeroUsize, memory: Option<u64>) -> Option<NonZeroUsize> {
+    let fitting = memory.map_or(u64::MAX, |bytes| bytes / (3 * BYTES_PER_SHARD));
+    NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))
 }
 
 /// A CPU for each shard, in turn. The log shards are the busiest, so `first` differs between the servers of a machine.
@@ -122,7 +122,7 @@ mod tests {
     fn a_small_container_on_a_large_machine_has_few_shards() {
         let shards = |cpus, mebibytes: Option<u64>| {
             let cpus = NonZeroUsize::new(cpus).unwrap();
-            with_room(cpus, mebibytes.map(|count| count << 20)).map(NonZeroUsize::get)
+            within_memory(cpus, mebibytes.map(|count| count << 20)).map(NonZeroUsize::get)
         };
         assert_eq!(shards(64, None), Some(64));
         assert_eq!(shards(64, Some(256)), Some(7));

@@ -49,7 +49,7 @@ pub enum OpenError {
     #[error(transparent)]
     LostEnd(#[from] LostEnd),
     /// The disk has no space for the first segment.
-    #[error("{file}: no room for a log segment of {bytes} bytes: free some space")]
+    #[error("{file}: no space for a log segment of {bytes} bytes: free some space")]
     Full { file: String, bytes: u32, source: io::Error },
     #[error(transparent)]
     Io(#[from] FileError),
@@ -60,11 +60,11 @@ pub enum OpenError {
 pub enum AppendError {
     /// The disk is full, and the remaining space is kept for appends that must not be refused. Goes
     /// away when a later [`Prepare`](crate::Prepare) succeeds.
-    #[error("the log has no room: the disk is full")]
+    #[error("the log has no space: the disk is full")]
     Full,
     /// The next segment is still being prepared: try again after
     /// [`Log::prepared`](crate::Log::prepared).
-    #[error("the log has no room until the next segment is prepared")]
+    #[error("the log has no space until the next segment is prepared")]
     NotReady,
     /// The write would not fit any segment.
     #[error("a write of {bytes} bytes exceeds the {bytes_max} that fit a segment")]

@@ -260,7 +260,7 @@ impl SegmentHeader {
             );
         }
         if header.bytes <= data_offset(header.block) || !header.bytes.is_multiple_of(header.block) {
-            let expected = "whole blocks, and room for a write".to_owned();
+            let expected = "whole blocks, and space for a write".to_owned();
             return fault(
                 segment_header::BYTES,
                 format!("a segment of {} bytes", header.bytes),

@@ -69,7 +69,7 @@ impl<F> Segment<F> {
         Position { segment: self.header.id, offset: self.end }
     }
 
-    fn room(&self) -> usize {
+    fn free_bytes(&self) -> usize {
         (self.header.bytes - self.end) as usize
     }
 
@@ -298,7 +298,7 @@ impl<D: Disk> Log<D> {
     /// [`ENTRY_BYTES`]: crate::ENTRY_BYTES
     pub fn append_bytes_max(&self) -> usize {
         let block = self.disk.block_bytes();
-        let room = (self.options.segment_bytes - format::data_offset(block)) as usize;
+        let free = (self.options.segment_bytes - format::data_offset(block)) as usize;
         let kept = options::reserve_bytes(self.options.segment_bytes, block);
         // The first write of a segment has this besides its entries.
         let extra = Batch {
@@ -306,7 +306,7 @@ impl<D: Disk> Log<D> {
             restart: Some(0),
             ..Batch::default()
         };
-        room - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
+        free - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
     }
 
     /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`]. That includes a write
@@ -334,7 +334,7 @@ impl<D: Disk> Log<D> {
         !self.failed.get()
             && !self.space.has_waiting_writes()
             && bytes <= self.append_bytes_max()
-            && self.room_for(bytes, Use::Entries).is_ok()
+            && self.space_for(bytes, Use::Entries).is_ok()
     }
 
     /// Encodes one durable batch: a hard state, entries with consecutive indexes, or both.
@@ -381,7 +381,7 @@ impl<D: Disk> Log<D> {
         let batch = Batch { start: None, hard_state, restart, entries };
         let is_kept_for = bytes <= format::frame_bytes(KEPT_ENTRY_BYTES);
         let purpose = if is_kept_for { Use::Kept } else { Use::Entries };
-        if self.room_for(batch.bytes(), purpose)? == Room::InNext {
+        if self.space_for(batch.bytes(), purpose)? == Room::InNext {
             self.roll();
         }
         Ok(self.encode(waiting, hard_state, entries))
@@ -397,7 +397,7 @@ impl<D: Disk> Log<D> {
         if !is_wanted || self.failed.get() {
             return None;
         }
-        if self.room_for(Batch::default().bytes(), Use::Entries).ok()? == Room::InNext {
+        if self.space_for(Batch::default().bytes(), Use::Entries).ok()? == Room::InNext {
             self.roll();
         }
         Some(self.encode(Waiting::Task, None, &[]))
@@ -509,7 +509,7 @@ impl<D: Disk> Log<D> {
         }
         // Without space there is no sync marker, and the next opening detects a little less.
         let last = Batch { restart: self.pending_restart(), ..Batch::default() };
-        if self.room_for(last.bytes(), Use::Kept) == Ok(Room::Here) {
+        if self.space_for(last.bytes(), Use::Kept) == Ok(Room::Here) {
             let is_awaited = self.space.is_awaited.replace(false);
             match self.encode(Waiting::Task, None, &[]).done.await {
                 Ok(completed) => drop(self.window.complete(completed.number)),
@@ -571,18 +571,18 @@ impl<D: Disk> Log<D> {
         self.restart_pending.then(|| self.index.last())
     }
 
-    fn room_for(&self, bytes: usize, purpose: Use) -> Result<Room, AppendError> {
+    fn space_for(&self, bytes: usize, purpose: Use) -> Result<Room, AppendError> {
         let tail = self.tail();
         let padded = format::padded(bytes, tail.header.block);
-        let room = tail.room();
+        let free = tail.free_bytes();
         if !self.files.ready.is_empty() {
-            return Ok(if padded <= room { Room::Here } else { Room::InNext });
+            return Ok(if padded <= free { Room::Here } else { Room::InNext });
         }
         let kept = match purpose {
             Use::Entries => options::reserve_bytes(tail.header.bytes, tail.header.block),
             Use::Kept => 0,
         };
-        match padded + kept <= room {
+        match padded + kept <= free {
             true => Ok(Room::Here),
             false if self.files.full => Err(AppendError::Full),
             false => Err(AppendError::NotReady),
@@ -651,7 +651,7 @@ impl<D: Disk> Log<D> {
             "invariant: no two writes share a block"
         );
         let bytes = format::padded(batch.bytes(), tail.header.block);
-        assert!(bytes <= tail.room(), "invariant: a write is laid out only where it fits");
+        assert!(bytes <= tail.free_bytes(), "invariant: a write is laid out only where it fits");
         let mut buffer = self.disk.buffer(bytes);
         let index = &mut self.index;
         self.chain = batch.encode(buffer.as_mut(), seat, |nth, location| {

@@ -259,7 +259,7 @@ fn a_disk_becomes_full() {
     let ballast = mount.path.join("ballast");
     LocalExecutor::default().run(async move {
         let (mut log, _) = open(&path, RING).await;
-        std::fs::write(&ballast, vec![1; 8 << 20]).expect("room for the ballast");
+        std::fs::write(&ballast, vec![1; 8 << 20]).expect("space for the ballast");
         let payload = payload(0, 9000);
         let mut index = 0;
         let refused = loop {
@@ -280,7 +280,7 @@ fn a_disk_becomes_full() {
         assert_eq!(refused, AppendError::Full);
         assert!(!log.has_room(payload.len()));
         for vote in 0..4u8 {
-            let write = log.append(Some(&[vote]), &[]).expect("room for a hard state");
+            let write = log.append(Some(&[vote]), &[]).expect("space for a hard state");
             let _durable = log.completed(write.done.await.expect("writes"));
         }
         log.check().await.expect("sound");

@@ -322,7 +322,7 @@ impl ReplyStream for Answering {
         pipe.begun.reserve(bytes as usize);
     }
 
-    fn poll_room(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+    fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         let is_abandoned = self.pipe.borrow().is_abandoned;
         Poll::Ready(if is_abandoned { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
     }

@@ -137,8 +137,8 @@ async fn measure<N: Tasks>(
 
 /// Waits until the client can take a part, and returns its best size. `None` if the client has gone, or has taken nothing for
 /// [`limits::RESPONSE_STALL_MAX`]: the old files that the response needs use space meanwhile.
-async fn room<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
-    let is_open = async { poll_fn(|context| stream.poll_room(context)).await.ok() };
+async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
+    let is_open = async { poll_fn(|context| stream.poll_capacity(context)).await.ok() };
     let is_stalled = async {
         node.sleep(limits::RESPONSE_STALL_MAX).await;
         let seconds = limits::RESPONSE_STALL_MAX.as_secs();
@@ -160,13 +160,13 @@ async fn send<N: Tasks>(
     stream.begin_message(bytes);
     let mut credit = Credit::default();
     while message.left() > 0 {
-        let Some(wanted) = room(node, stream).await else { break };
+        let Some(wanted) = capacity(node, stream).await else { break };
         let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
         // Other calls of the connection may have used the space.
-        let Some(room) = room(node, stream).await else { break };
-        let room = room.min(granted);
+        let Some(capacity) = capacity(node, stream).await else { break };
+        let capacity = capacity.min(granted);
         let part;
-        (message, part) = node.aside(lend(message, move |message| message.part(room))).await;
+        (message, part) = node.aside(lend(message, move |message| message.part(capacity))).await;
         if !part.is_empty() {
             stream.send_part(part);
         }

@@ -104,7 +104,7 @@ async fn send<N: Tasks>(
     let mut next = Box::pin(make_next(export));
     while let (export, Some(message)) = next.await {
         next = Box::pin(make_next(export));
-        if let Some(status) = wait_for_room(node, stream).await? {
+        if let Some(status) = wait_for_capacity(node, stream).await? {
             return Ok(status);
         }
         node.state().turns.next(share).await;
@@ -114,7 +114,7 @@ async fn send<N: Tasks>(
 }
 
 /// Waits until the client has read the previous piece. Returns a status if the call must end.
-async fn wait_for_room<N: Tasks>(
+async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
 ) -> Result<Option<Status>, Cancelled> {

@@ -69,11 +69,11 @@ impl Builder {
             load_ahead(&self.filter[hash.block(self.filter.len())..], 1);
             self.hashes.push(hash);
         }
-        let room = leaf_end(footer.end as usize) - footer.end as usize;
+        let space = leaf_end(footer.end as usize) - footer.end as usize;
         // The next cell is expected to be about as long as this one.
         let next = (node.bytes() - before + 16).min(PADDING_MAX);
-        if node.bytes() + next > room {
-            node.pad(room.max(node.bytes()));
+        if node.bytes() + next > space {
+            node.pad(space.max(node.bytes()));
             self.end_node(0, out);
         }
     }

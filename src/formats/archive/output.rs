@@ -41,7 +41,7 @@ impl Draft {
         if bytes > 0 {
             match rustix::fs::fallocate(draft.file.get_ref(), FallocateFlags::KEEP_SIZE, 0, bytes) {
                 Err(errno) if errno == Errno::NOSPC || errno == Errno::DQUOT => {
-                    return Err(Error::io("reserve room for", &draft.path)(errno.into()));
+                    return Err(Error::io("reserve space for", &draft.path)(errno.into()));
                 }
                 _ => {}
             }

@@ -1,6 +1,6 @@
 //! The queue from the log shard to the archiver's thread. It is bounded in bytes, and the log shard never waits for it.
 //!
-//! An entry without room is dropped. The archiver notices the gap in the indexes.
+//! An entry without space is dropped. The archiver notices the gap in the indexes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};

@@ -178,7 +178,7 @@ impl Requests {
         Self { shared: Rc::default(), control: Rc::clone(control) }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         let messages = &self.shared.borrow().messages;
         messages.len() < WAITING_REQUESTS_MAX
             && messages.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX
@@ -195,7 +195,7 @@ impl Requests {
 
 impl Pieces for Requests {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let was_full = !self.has_room();
+        let was_full = !self.has_space();
         let mut waiting = self.shared.borrow_mut();
         if let Some(message) = waiting.messages.pop_front() {
             if was_full {
@@ -254,7 +254,7 @@ impl Socket<'_> {
 
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
         let stream = &mut Stream::new(&self.transport, context);
-        while self.requests.has_room() {
+        while self.requests.has_space() {
             let message = self.protocol.read(stream);
             let received = std::mem::take(&mut stream.received);
             // Pings may come between the frames of a message.

@@ -97,11 +97,11 @@ impl Calls {
     }
 
     /// Whether the connection may pass another request to the service.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         let session = self.session.borrow();
         self.handed.get() < self.connections.options().streams_max as usize
             && self.held.get() <= session.bounds.allowance.held
-            && session.has_room()
+            && session.has_capacity()
     }
 
     /// Counts the bytes that the connection holds: responses that the client has not taken, and all requests. Requests that
@@ -116,7 +116,7 @@ impl Calls {
 
     /// Wakes the streams that wait for capacity, if there is some. The connection's task calls this after each send.
     pub(super) fn wake_waiting(&self) {
-        if self.waiting.get() && self.session.borrow().has_room() {
+        if self.waiting.get() && self.session.borrow().has_capacity() {
             self.waiting.set(false);
             self.session.borrow_mut().wake_all();
         }
@@ -479,9 +479,9 @@ impl ReplyStream for GrpcStream {
         calls.wake();
     }
 
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         let Slot { calls, key, .. } = &self.slot;
-        calls.session().poll_room(*key, context)
+        calls.session().poll_capacity(*key, context)
     }
 
     fn send_part(&mut self, part: Bytes) {

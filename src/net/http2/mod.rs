@@ -9,7 +9,7 @@
 //! writes its frames to the send buffer, which is sent at the end of the poll. Responses that are ready later wake the task
 //! once for all of them.
 //!
-//! A connection with too much work in progress ([`Calls::has_room`]) passes no new requests to the service, but still
+//! A connection with too much work in progress ([`Calls::has_capacity`]) passes no new requests to the service, but still
 //! exchanges frames. A poll is bounded in bytes and requests, so that the shard's other connections are served, too.
 //!
 //! The codec is our own: it dominates the cost of a small request. With the `h2` crate a put took half as much CPU again
@@ -170,14 +170,16 @@ impl<S: Service> Connection<S> {
         self.prepare();
         self.unpark();
         let received = self.receive(context);
-        let stopped = !self.calls.session().sender.has_room();
+        let stopped = !self.calls.session().sender.has_capacity();
         self.limit_body_times();
         let sent = self.send(context);
         match (received, sent) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
             (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(&self.control),
             // The poll has stopped reading because the connection is at its limits, so no event of the socket will wake the task.
-            _ if stopped && self.calls.session().sender.has_room() => context.waker().wake_by_ref(),
+            _ if stopped && self.calls.session().sender.has_capacity() => {
+                context.waker().wake_by_ref()
+            }
             (Ok(false), Ok(false)) => {}
         }
         if self.is_shut_down() {
@@ -185,7 +187,7 @@ impl<S: Service> Connection<S> {
         }
         self.calls.count_memory();
         self.calls.wake_waiting();
-        if !self.parked.is_empty() && self.calls.has_room() {
+        if !self.parked.is_empty() && self.calls.has_capacity() {
             context.waker().wake_by_ref();
         }
         if is_alone && self.has_sent {
@@ -235,7 +237,7 @@ impl<S: Service> Connection<S> {
     fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let unread = std::mem::take(&mut self.unread);
         self.take(&unread)?;
-        while self.unread.is_empty() && self.calls.session().sender.has_room() {
+        while self.unread.is_empty() && self.calls.session().sender.has_capacity() {
             let transport = Rc::clone(&self.transport);
             let mut taken = Ok(());
             match transport.poll_look(context, |bytes| taken = self.take(bytes)) {
@@ -348,7 +350,7 @@ impl<S: Service> Connection<S> {
     }
 
     fn whole(&mut self, key: usize) {
-        if self.parked.is_empty() && self.calls.has_room() {
+        if self.parked.is_empty() && self.calls.has_capacity() {
             self.start(key);
         } else {
             let stream = self.calls.session().streams.get(key).map(|stream| stream.id);
@@ -359,7 +361,7 @@ impl<S: Service> Connection<S> {
 
     /// Passes parked requests to the service while there is capacity.
     fn unpark(&mut self) {
-        while self.requests < POLL_REQUESTS && self.calls.has_room() {
+        while self.requests < POLL_REQUESTS && self.calls.has_capacity() {
             let Some((key, stream)) = self.parked.pop_front() else { break };
             // The deadline of a parked call may have passed.
             if self.calls.awaits_response(key, stream) {

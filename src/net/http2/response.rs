@@ -141,7 +141,7 @@ impl Session {
     }
 
     /// Bytes that the stream can send now. If there are none, the stream is woken when it can send.
-    pub(super) fn poll_room(
+    pub(super) fn poll_capacity(
         &mut self,
         key: usize,
         context: &Context<'_>,
@@ -149,11 +149,11 @@ impl Session {
         if !self.awaits_response(key) {
             return Poll::Ready(Err(Cancelled));
         }
-        let room = self.sender.room();
+        let capacity = self.sender.capacity();
         let Some(stream) = self.streams.get_mut(key) else { return Poll::Ready(Err(Cancelled)) };
         let window = usize::try_from(stream.response.window).unwrap_or(0);
-        if stream.response.pending.is_empty() && room.min(window) > 0 {
-            return Poll::Ready(Ok(room.min(window)));
+        if stream.response.pending.is_empty() && capacity.min(window) > 0 {
+            return Poll::Ready(Ok(capacity.min(window)));
         }
         stream.wait(context);
         // With an empty window, the stream waits for a window update, and not for the other streams.
@@ -212,7 +212,7 @@ impl Session {
     }
 
     /// Whether the queued responses are few enough for another one.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.queued <= self.bounds.allowance.queued
     }
 
@@ -227,10 +227,10 @@ impl Session {
         key: usize,
         context: &Context<'_>,
     ) -> Poll<Result<(), Cancelled>> {
-        let has_room = self.has_room();
+        let has_capacity = self.has_capacity();
         let Some(stream) = self.responding(key) else { return Poll::Ready(Err(Cancelled)) };
         // One byte of window is enough: the rest of the message is queued.
-        if stream.response.pending.is_empty() && stream.response.window > 0 && has_room {
+        if stream.response.pending.is_empty() && stream.response.window > 0 && has_capacity {
             return Poll::Ready(Ok(()));
         }
         stream.wait(context);

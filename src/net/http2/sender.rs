@@ -110,17 +110,17 @@ impl Sender {
     }
 
     /// Whether the buffer has space before it must be sent.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.out.len() - self.sent < self.bytes_max
     }
 
     /// Whether data can be written now.
     pub(super) fn is_open(&self) -> bool {
-        self.window > 0 && self.has_room()
+        self.window > 0 && self.has_capacity()
     }
 
     /// Bytes of data that all streams together can write now.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         let unsent = self.out.len() - self.sent;
         let window = usize::try_from(self.window).unwrap_or(0);
         self.bytes_max.saturating_sub(unsent).min(window)

@@ -477,9 +477,10 @@ fn a_message_in_parts_is_sent_at_the_callers_pace() {
             let made = Rc::clone(&made);
             runtime::spawn_local(async move {
                 while made.borrow()[call] < MESSAGE_BYTES {
-                    let room = std::future::poll_fn(|context| stream.poll_room(context)).await;
+                    let capacity =
+                        std::future::poll_fn(|context| stream.poll_capacity(context)).await;
                     let rest = MESSAGE_BYTES - made.borrow()[call];
-                    let part = vec![call as u8; room.unwrap().min(rest).min(10_000)];
+                    let part = vec![call as u8; capacity.unwrap().min(rest).min(10_000)];
                     made.borrow_mut()[call] += part.len();
                     stream.send_part(part.into());
                     futures_lite::future::yield_now().await;

@@ -235,7 +235,7 @@ fn a_reset_stream_counts_until_the_service_has_dropped_its_call() {
             write(&mut raw, &raw_frame(RESET, 0, stream, &[0, 0, 0, 8])).await;
         }
         until(|| server.toy.held.borrow().len() == 10).await;
-        // An open stream waits until a response makes room for it. Waiting streams that were reset are dropped.
+        // An open stream waits until a response frees capacity for it. Waiting streams that were reset are dropped.
         write(&mut raw, &call(101, RANGE, b"")).await;
         runtime::sleep(Duration::from_millis(20)).await;
         assert_eq!(server.toy.taken.get(), 10);

@@ -244,9 +244,9 @@ impl<S: AsyncRead + Unpin> tokio::io::AsyncRead for ClientIo<S> {
         buffer: &mut tokio::io::ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut bytes = [0; 8192];
-        let room = buffer.remaining().min(bytes.len());
+        let space = buffer.remaining().min(bytes.len());
         let stream = Pin::new(&mut self.0);
-        AsyncRead::poll_read(stream, context, &mut bytes[..room])
+        AsyncRead::poll_read(stream, context, &mut bytes[..space])
             .map_ok(|received| buffer.put_slice(&bytes[..received]))
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw, Requests, Responses};
 
-use super::proxy::{Proxy, copied, has_room};
+use super::proxy::{Proxy, copied, has_capacity};
 use crate::rpc::{Method, ReplyStream, Status};
 
 /// Passes on a streaming call. `message` is the request, if the call does not stream its requests.
@@ -33,7 +33,7 @@ pub(super) async fn stream(
     }
     let mut drained = pin!(proxy.drained());
     loop {
-        if !has_room(&mut *stream).await {
+        if !has_capacity(&mut *stream).await {
             return;
         }
         let next = poll_fn(|context| match drained.as_mut().poll(context) {

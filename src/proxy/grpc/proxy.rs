@@ -172,6 +172,6 @@ pub(super) fn is_transient(status: &Status) -> bool {
 }
 
 /// Waits until the stream can send another message. Returns false if its caller has cancelled it.
-pub(super) async fn has_room(stream: &mut dyn ReplyStream) -> bool {
+pub(super) async fn has_capacity(stream: &mut dyn ReplyStream) -> bool {
     poll_fn(|context| stream.poll_ready(context)).await.is_ok()
 }

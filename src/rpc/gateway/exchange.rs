@@ -320,7 +320,7 @@ impl ReplyStream for GatewayStream {
             Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
     }
 
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         self.poll_ready(context).map_ok(|()| WAITING_BYTES_MAX)
     }
 

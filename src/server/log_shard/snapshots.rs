@@ -43,7 +43,7 @@ const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
 /// The part of [`limits::CATCH_UP_BYTES_MAX`] that may be used up at the end of a transfer: the entries that follow the snapshot
 /// are sent from there, too, and the time that a transfer takes varies.
-const ROOM_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
+const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
 pub struct Receiver {
@@ -66,7 +66,7 @@ impl Pace {
     fn pause(&mut self, took: Duration, sent: f64, (last, bytes): (Index, usize)) -> Duration {
         let is_idle = std::mem::replace(&mut self.last, last) == last;
         let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
-        let is_urgent = used as f64 > sent * ROOM_BYTES as f64;
+        let is_urgent = used as f64 > sent * SPARE_BYTES as f64;
         if is_idle || is_urgent { Duration::ZERO } else { (took * PAUSES).min(SENDER_PAUSE_MAX) }
     }
 }
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), Duration::ZERO, "nobody writes");
         assert_eq!(pace.pause(took * 100, 0.1, (Index(6), usual)), SENDER_PAUSE_MAX);
         // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
-        let tenth = usual + ROOM_BYTES / 10;
+        let tenth = usual + SPARE_BYTES / 10;
         assert_eq!(pace.pause(took, 0.2, (Index(7), tenth)), took * PAUSES);
         assert_eq!(pace.pause(took, 0.05, (Index(8), tenth)), Duration::ZERO);
         let all = limits::CATCH_UP_BYTES_MAX;

@@ -22,7 +22,7 @@ pub enum Error {
         free / MEGABYTE,
         needed.div_ceil(MEGABYTE)
     )]
-    NoRoom { path: PathBuf, free: u64, needed: u64 },
+    NoSpace { path: PathBuf, free: u64, needed: u64 },
     #[error(
         "cannot take over the data of etcd: its database {path} is missing. Give the --data-dir that etcd had. To begin \
          without data, remove the directory `member` and etcd's log in {log}"

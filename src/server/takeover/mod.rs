@@ -141,7 +141,7 @@ impl<'a> TakeOver<'a> {
     }
 
     fn build(&self, stop: &Stop) -> Result<(), Error> {
-        let room = self.room()?;
+        let usable = self.usable_bytes()?;
         let source = Source::open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
             let (file, offset) = (&torn.file, torn.offset);
@@ -157,14 +157,14 @@ impl<'a> TakeOver<'a> {
         let member = NewMember::begin(Target { data_dir, wal_dir: None, identity })?;
         let mut store = member.build(|relieve| {
             let built = restore::build(&source.database, 0, |engine| {
-                if engine.statistics().bytes > room {
+                if engine.statistics().bytes > usable {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { relieve(engine) }
             });
             built.map_err(|error| match error {
                 etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
-                    self.no_room()
+                    self.no_space()
                 }
                 error => import::Error::database(&source.path, error).into(),
             })
@@ -200,13 +200,13 @@ impl<'a> TakeOver<'a> {
     }
 
     /// Bytes that the checkpoint may take. Its size is not known before it is built: etcd's file may be mostly free pages.
-    fn room(&self) -> Result<u64, Error> {
+    fn usable_bytes(&self) -> Result<u64, Error> {
         let log = self.config.wal_dir.as_deref().filter(|log| log.exists());
         let needed = u64::from(limits::SEGMENT_BYTES) + SPARE_BYTES;
         if let Some(log) = log.filter(|log| free_bytes(log) < needed) {
-            return Err(Error::NoRoom { path: log.to_owned(), free: free_bytes(log), needed });
+            return Err(Error::NoSpace { path: log.to_owned(), free: free_bytes(log), needed });
         }
-        free_bytes(self.files.member()).checked_sub(self.reserve()).ok_or_else(|| self.no_room())
+        free_bytes(self.files.member()).checked_sub(self.reserve()).ok_or_else(|| self.no_space())
     }
 
     /// Bytes that must stay free in the data directory.
@@ -216,13 +216,13 @@ impl<'a> TakeOver<'a> {
         SPARE_BYTES + if is_log_apart { 0 } else { limits::SEGMENT_BYTES.into() }
     }
 
-    fn no_room(&self) -> Error {
+    fn no_space(&self) -> Error {
         // The incomplete checkpoint does not count.
         self.files.remove_building().ok();
         let path = self.files.member().to_owned();
         let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
         // Many small keys take more space than in etcd.
-        Error::NoRoom { path, free, needed: needed.max(free + self.reserve()) }
+        Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
     }
 }
 

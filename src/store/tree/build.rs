@@ -117,7 +117,7 @@ impl Build {
         value: &[u8],
         counted: bool,
     ) -> Result<(), Unsorted> {
-        // A leaf is ended only to make room for the next record.
+        // A leaf is ended only to make space for the next record.
         let is_first = part.leaf.count() == 0;
         if !is_first && part.last.as_slice() >= key {
             return Err(Unsorted);

@@ -272,7 +272,7 @@ impl Node {
         }
     }
 
-    /// Makes room for a cell of `len` bytes before cell `index` and returns it.
+    /// Makes space for a cell of `len` bytes before cell `index` and returns it.
     fn insert_cell(&mut self, index: usize, len: usize) -> &mut [u8] {
         assert!(
             self.gap().len() >= len + SLOT_BYTES,

@@ -1,6 +1,6 @@
 //! The load of one thread. Each connection is a task that has all its clients.
 //!
-//! A client is one of these: an open call, a request that waits for room on its connection, or (with `--rate`) an entry
+//! A client is one of these: an open call, a request that waits for capacity on its connection, or (with `--rate`) an entry
 //! in the thread's list of idle clients. So one wake-up, one receive and one send serve all clients whose responses
 //! arrived together.
 //!
@@ -445,7 +445,7 @@ impl Load {
             return;
         }
         let mut workload = self.workload.borrow_mut();
-        while connection.room() > 0 {
+        while connection.capacity() > 0 {
             let Some(request) = queue.pop_front() else { return };
             connection.start(workload.message(request.number), Keep::Nothing, request);
         }

@@ -174,7 +174,7 @@ fn damage_to_a_sync_marker_loses_nothing() {
 
 /// On a full disk, the remaining space is kept for hard states.
 #[test]
-fn a_log_without_room_writes_no_sync_marker() {
+fn a_log_without_space_writes_no_sync_marker() {
     let disk = MemoryDisk::new(BLOCK);
     let (mut log, _) = open(&disk);
     let payload = [0; 700];
@@ -195,7 +195,7 @@ fn a_log_without_room_writes_no_sync_marker() {
         markers += 1;
     }
     assert!(markers <= 1);
-    let write = log.append(Some(b"a vote"), &[]).expect("room is kept");
+    let write = log.append(Some(b"a vote"), &[]).expect("space is kept");
     finish(&mut log, write);
     check(&log);
 }

@@ -40,7 +40,7 @@ fn a_full_disk_refuses_entries_and_still_takes_hard_states() {
     assert!(!log.has_room(700) && !log.has_room(0));
     for vote in 0..4 {
         let write = log.append(Some(&[vote; HARD_STATE_BYTES_MAX / 3]), &[]);
-        finish(&mut log, write.expect("room for a hard state"));
+        finish(&mut log, write.expect("space for a hard state"));
     }
     check(&log);
     // The refused entries are not there.
@@ -48,7 +48,7 @@ fn a_full_disk_refuses_entries_and_still_takes_hard_states() {
     // An incomplete segment does not keep the disk full.
     assert!(!disk.names().iter().any(|name| name.ends_with(".fill")));
 
-    // Trimming makes room without growing the files.
+    // Trimming frees space without growing the files.
     log.trim_prefix(last - 20);
     prepare(&mut log);
     assert!(log.has_room(700));
@@ -120,7 +120,7 @@ fn a_member_starts_on_a_full_disk() {
     disk.set_capacity(3 * (64 << 10) + (16 << 10));
     let (mut log, recovered) = block_on(Log::open(disk.clone(), larger)).expect("opens");
     assert_eq!(recovered.last, last);
-    let write = log.append(Some(b"a vote"), &[]).expect("room for a hard state");
+    let write = log.append(Some(b"a vote"), &[]).expect("space for a hard state");
     finish(&mut log, write);
     check(&log);
     drop(log);

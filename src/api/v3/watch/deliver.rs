@@ -44,7 +44,7 @@ struct Reading {
     /// Groups with events.
     changed: Vec<u32>,
     /// Bytes that may still be encoded.
-    room: usize,
+    space: usize,
     /// Buffer for the groups of one change, reused between changes.
     found: Vec<u32>,
 }
@@ -67,9 +67,11 @@ impl Reading {
                 work += 1;
                 continue;
             }
-            let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.room);
+            let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.space);
             match events.push(view, change, group.options, bytes_max) {
-                Some(bytes) => (work, self.room) = (work + bytes, self.room.saturating_sub(bytes)),
+                Some(bytes) => {
+                    (work, self.space) = (work + bytes, self.space.saturating_sub(bytes))
+                }
                 None => **events = Events { has_overflowed: true, ..Events::default() },
             }
         }
@@ -118,7 +120,7 @@ impl Hub {
             return;
         }
         let (begin, sizes) = (self.next, self.sizes());
-        let mut reading = Reading { room: sizes.shared, ..Reading::default() };
+        let mut reading = Reading { space: sizes.shared, ..Reading::default() };
         let (mut work, mut last) = (0, begin);
         let end = view.revision().next();
         let stop = walk_changes(view, Position::first_of(begin), end, |change| {
@@ -192,16 +194,16 @@ impl Hub {
                 self.delivery = Some(delivery);
                 return false;
             }
-            let room = STEP_WATCHERS - work;
+            let space = STEP_WATCHERS - work;
             if let Some(group) = self.groups.get(*group) {
-                group.synced.next(delivery.last, room, &mut members);
+                group.synced.next(delivery.last, space, &mut members);
             }
             for of_stream in members.chunk_by(|one, next| one.stream == next.stream) {
                 self.queue(of_stream, events.as_ref(), delivery.begin);
             }
             work += members.len().max(1);
             delivery.last = members.last().copied();
-            if members.len() < room {
+            if members.len() < space {
                 delivery.groups.pop_front();
                 delivery.last = None;
             }

@@ -138,14 +138,14 @@ impl Large {
                 return ControlFlow::Continue(());
             }
             EventField::with(&view, change, self.options.prev_kv, |event| {
-                let (room, skipped) = (bytes_max - part.len(), std::mem::take(&mut sent));
-                if skipped == 0 && event.bytes() <= room {
+                let (space, skipped) = (bytes_max - part.len(), std::mem::take(&mut sent));
+                if skipped == 0 && event.bytes() <= space {
                     event.encode(&mut part);
                     return ControlFlow::Continue(());
                 }
                 let mut rest = BytesMut::new();
                 event.encode(&mut rest);
-                let taken = room.min(rest.len() - skipped);
+                let taken = space.min(rest.len() - skipped);
                 part.extend_from_slice(&rest[skipped..skipped + taken]);
                 if skipped + taken == rest.len() {
                     return ControlFlow::Continue(());

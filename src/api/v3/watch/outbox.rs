@@ -217,8 +217,8 @@ impl Outbox {
 impl Batch {
     /// Encodes responses until there are enough bytes. Returns the number of their events.
     fn write(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
-        let room = FRAMES_BYTES.saturating_sub(frames.bytes());
-        frames.reserve(room.min(self.left() * (HEAD_BYTES + self.part.events.len())));
+        let space = FRAMES_BYTES.saturating_sub(frames.bytes());
+        frames.reserve(space.min(self.left() * (HEAD_BYTES + self.part.events.len())));
         // All responses have the same header.
         let header = Some(ResponseHeader { revision: self.revision.0, ..header });
         let begin = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();

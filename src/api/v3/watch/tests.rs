@@ -306,7 +306,7 @@ fn a_slow_stream_has_a_bounded_outbox_and_gets_all_events() {
 }
 
 #[test]
-fn a_watcher_gets_all_events_with_room_for_one_response() {
+fn a_watcher_gets_all_events_with_space_for_one_response() {
     let mut world = World::new();
     world.hub.bound_outboxes(1);
     let stream = world.hub.open();

@@ -252,7 +252,7 @@ fn streams_above_the_limit_are_refused() {
     assert!(feed(&mut session, &call(9, b"x")).unwrap().is_empty());
     let refused = ErrorCode::REFUSED_STREAM.0.to_be_bytes().to_vec();
     assert_eq!(sent(&mut session), [(kind::RST_STREAM, 0, 9, refused)]);
-    // A reset makes room for a new stream, unless the service still has too many calls.
+    // A reset allows a new stream, unless the service still has too many calls.
     for nth in 0..4 {
         assert!(session.take_request(nth).unwrap().1.is_ok());
         session.streams[nth].call.handed = true;

@@ -165,9 +165,9 @@ impl Hub {
         let feed = &mut feeds[place];
         let before = feed.bytes();
         let bytes_max = if self.bytes > ALL_BYTES_MAX { 0 } else { WINDOW_BYTES_MAX };
-        let has_room = feed.push(batch, bytes_max, |key| watchers[key].batch);
+        let has_space = feed.push(batch, bytes_max, |key| watchers[key].batch);
         self.bytes = self.bytes + feed.bytes() - before;
-        if !has_room {
+        if !has_space {
             // All watchers lag. The feed continues from here when one of them has read the window.
             self.stop(place);
             let paused = &mut self.feeds[place];

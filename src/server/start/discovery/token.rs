@@ -78,7 +78,7 @@ impl Registration {
     async fn run(self) -> Result<InitialCluster, TokenError> {
         let size = self.size().await?;
         let (members, _) = self.members().await?;
-        self.check_room(&members, size)?;
+        self.check_not_full(&members, size)?;
         let request = pb::PutRequest {
             key: self.key.clone().into(),
             value: self.record.clone().into(),
@@ -88,7 +88,7 @@ impl Registration {
         tracing::info!(key = self.key, record = self.record, "registered at the discovery cluster");
         loop {
             let (members, revision) = self.members().await?;
-            self.check_room(&members, size)?;
+            self.check_not_full(&members, size)?;
             let own = members.iter().find(|member| member.key == self.key.as_bytes());
             let own = own.map(|own| text(&own.value)).unwrap_or_default();
             if own != self.record {
@@ -130,7 +130,7 @@ impl Registration {
     }
 
     /// Fails if the cluster is complete without this member.
-    fn check_room(&self, members: &[KeyValue], size: usize) -> Result<(), TokenError> {
+    fn check_not_full(&self, members: &[KeyValue], size: usize) -> Result<(), TokenError> {
         match members.get(..size) {
             Some(first) if first.iter().all(|member| member.key != self.key.as_bytes()) => {
                 let members = first.iter().map(|member| text(&member.value)).collect::<Vec<_>>();

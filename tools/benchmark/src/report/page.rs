@@ -177,7 +177,7 @@ fn latencies(runs: &[&Run]) -> String {
     row(plots.collect())
 }
 
-/// Plots beside each other, if there is room.
+/// Plots beside each other, if there is space.
 fn row(plots: Vec<String>) -> String {
     match plots.len() {
         0 => String::new(),

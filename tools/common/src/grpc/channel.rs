@@ -356,7 +356,7 @@ impl Shared {
         let is_renewing =
             matches!(self.login.replace_with(LoginState::settled), LoginState::Renewing);
         let mut waiting = self.waiting.borrow_mut();
-        while connection.room() > 0 && !is_renewing {
+        while connection.capacity() > 0 && !is_renewing {
             let Some(call) = waiting.pop_front() else { break };
             let (path, keep) = (call.path, call.keep);
             let mut state = call.state.borrow_mut();

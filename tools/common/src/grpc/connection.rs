@@ -9,7 +9,7 @@
 //!
 //! 1. [`Connection::new`].
 //! 2. Send [`output`](Connection::output). Pass received bytes to [`receive`](Connection::receive).
-//! 3. While there is [`room`](Connection::room), call [`start`](Connection::start) or
+//! 3. While there is [`capacity`](Connection::capacity), call [`start`](Connection::start) or
 //!    [`open_stream`](Connection::open_stream).
 //! 4. Collect [`take_messages`](Connection::take_messages), then [`take_finished`](Connection::take_finished).
 //! 5. After an error, or if it is [`draining`](Connection::draining) and has no open calls, make a new connection.
@@ -181,7 +181,7 @@ impl<T> Connection<T> {
     }
 
     /// The number of calls that may start now.
-    pub fn room(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         if !self.peer.known || self.draining {
             return 0;
         }
@@ -214,7 +214,7 @@ impl<T> Connection<T> {
     }
 
     /// Starts a call of the first path of the `RequestHead`. `message` begins with gRPC's 5-byte prefix. There must be
-    /// [room](Self::room).
+    /// [capacity](Self::capacity).
     pub fn start(&mut self, message: &[u8], keep: Keep, context: T) {
         self.start_at(0, message, keep, context);
     }
@@ -238,7 +238,7 @@ impl<T> Connection<T> {
     }
 
     /// Opens a stream of path number `path`, on which [`send`](Self::send) may be called any number of times. There
-    /// must be [room](Self::room).
+    /// must be [capacity](Self::capacity).
     pub fn open_stream(&mut self, path: usize, context: T) -> u32 {
         let stream = self.begin(path, Keep::Each, context);
         let upload = Upload { stream, bytes: Vec::new(), sent: 0, credit: 0, ends: false };
@@ -255,7 +255,7 @@ impl<T> Connection<T> {
     }
 
     fn begin(&mut self, path: usize, keep: Keep, context: T) -> u32 {
-        assert!(self.room() > 0, "no room for a call");
+        assert!(self.capacity() > 0, "no capacity for a call");
         let stream = self.stream_next;
         self.stream_next += 2;
         // Ids are not reused. A connection without free ids drains and is replaced.

@@ -75,7 +75,7 @@ async fn converse<Q: Message, R: Message + Default>(
     request: &Q,
 ) -> Result<R, UnaryError> {
     let (mut transport, mut connection) = dial.connect().await?;
-    if connection.room() == 0 {
+    if connection.capacity() == 0 {
         return Err(CallError::Unprocessed.into());
     }
     connection.start(&framed(request), Keep::Message, ());

@@ -117,11 +117,11 @@ impl StreamWindow {
         if self.used >= windows.size / 4 {
             update = std::mem::take(&mut self.used);
         }
-        let room = windows.size.saturating_sub(self.used) + self.extra;
-        if missing > room.into() {
-            // Opens the window by all missing bytes, even if there is room left, as Go's gRPC does.
-            let room_max = (WINDOW_MAX as u32).saturating_sub(windows.size + self.extra);
-            let more = u32::try_from(missing).unwrap_or(u32::MAX).min(room_max);
+        let space = windows.size.saturating_sub(self.used) + self.extra;
+        if missing > space.into() {
+            // Opens the window by all missing bytes, even if there is space left, as Go's gRPC does.
+            let space_max = (WINDOW_MAX as u32).saturating_sub(windows.size + self.extra);
+            let more = u32::try_from(missing).unwrap_or(u32::MAX).min(space_max);
             self.extra += more;
             update += more;
         }

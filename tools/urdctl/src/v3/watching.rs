@@ -94,7 +94,7 @@ impl Watching {
     async fn open(&mut self) -> Result<(), Failure> {
         let (sender, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let request = RequestUnion::CreateRequest(self.request.clone());
-        // The channel is new and has room.
+        // The channel is new and has space.
         sender.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
         match self.client.stream(&WATCH, ReceiverStream::new(receiver), true).await {
             Ok(answers) => {

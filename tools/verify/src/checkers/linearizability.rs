@@ -63,9 +63,11 @@ pub fn refusals_by_quota(operations: &[Operation]) -> Result<(), Violation> {
         operation.answer.is_refused_for_space() && !operation.request.may_grow()
     };
     match operations.iter().position(wrongly) {
-        Some(nth) => {
-            Err(accuse(operations, &[nth], "what takes no room is refused for want of it"))
-        }
+        Some(nth) => Err(accuse(
+            operations,
+            &[nth],
+            "a request that takes no space is refused for lack of space",
+        )),
         None => Ok(()),
     }
 }

@@ -291,7 +291,7 @@ impl ReplyStream for Caller {
         self.received.borrow_mut().messages += 1;
     }
 
-    fn poll_room(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+    fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         Poll::Ready(Ok(1 << 16))
     }
 

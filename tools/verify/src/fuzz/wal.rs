@@ -269,7 +269,7 @@ impl Writer {
                 payload: [&payload[..9], &payload[9..]],
             })
             .collect();
-        let write = self.log.append(hard_state.as_deref(), &entries).expect("room");
+        let write = self.log.append(hard_state.as_deref(), &entries).expect("space");
         let completed = block_on(write.done).expect("a disk that works");
         self.log.completed(completed);
         self.state.1.split_off(&first);

@@ -19,7 +19,7 @@ use super::calls::{Call, CallId, Reply};
 use super::settings::{SECOND, Time};
 use crate::checkers::history::{Answer, ClientRequest, Operation, Response};
 
-/// The client number of the operator, who makes room when the quota is used up.
+/// The client number of the operator, who frees space when the quota is used up.
 pub(super) const OPERATOR: u32 = u32::MAX;
 /// Prefix of all keys.
 const KEY: &str = "k";

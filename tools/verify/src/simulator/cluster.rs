@@ -2,9 +2,9 @@
 
 mod ending;
 mod injection;
+mod operator;
+mod operator_progress;
 mod repairs;
-mod room;
-mod room_progress;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use urd_proto::etcdserverpb::Member as Record;
 use urd_store::View;
 use urd_store::lease::LeaseChange;
 
-use self::room_progress::Room;
+use self::operator_progress::Operator;
 use super::access::{self, Judge};
 use super::admin::{self, Admin};
 use super::calls::{Call, CallId, Reply};
@@ -139,7 +139,7 @@ pub(super) struct Cluster {
     truth: Truth,
     judge: Judge,
     admin: Admin,
-    room: Room,
+    operator: Operator,
     sites: Rc<Sites>,
     jobs: u64,
     /// Faults so far.
@@ -173,7 +173,7 @@ impl Cluster {
             truth: Truth::default(),
             judge: Judge::new(),
             admin: Admin::new(settings.members),
-            room: Room::default(),
+            operator: Operator::default(),
             sites: Rc::new(Sites::new(&settings.sites, settings.seed)),
             jobs: 0,
             counts: Counts::new(),
@@ -418,7 +418,7 @@ impl Cluster {
 
     /// Sends the responses of a member's shards to their clients.
     fn hear_results(&mut self, results: Results) {
-        self.room.alarms += results.alarms;
+        self.operator.alarms += results.alarms;
         self.truth.v2_answered.extend(results.v2);
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
@@ -588,9 +588,9 @@ impl Cluster {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
-            // The log reserves room for some elections. A process that needs more ends, because its disk is full, or too slow
+            // The log reserves space for some elections. A process that needs more ends, because its disk is full, or too slow
             // to prepare the next of these small segments.
-            End::Fatal(reason) if reason.contains("the log has no room") => {
+            End::Fatal(reason) if reason.contains("the log has no space") => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
@@ -727,7 +727,7 @@ impl Cluster {
 
     fn hear(&mut self, call: CallId, reply: Option<Reply>) -> Result<(), String> {
         match self.clients.hear(call, self.now, reply)? {
-            Some(Heard { client: OPERATOR, is_done }) => self.room.heard(call, is_done),
+            Some(Heard { client: OPERATOR, is_done }) => self.operator.heard(call, is_done),
             Some(Heard { client, .. }) => {
                 let pause = self.rng.u64(0..2 * self.settings.think);
                 self.after(pause, Event::Ask { client });
@@ -757,7 +757,7 @@ impl Cluster {
             self.upgrade_refused();
             self.mend_stopped_cluster();
         }
-        self.make_room();
+        self.free_space();
         self.after(self.settings.tick, Event::Admin);
         let leaders: Vec<u64> = self.members.keys().copied().collect();
         leaders.into_iter().try_for_each(|id| self.work(id))

@@ -218,7 +218,7 @@ impl Process {
             self.shards.change_users(&published, &command);
         }
         for command in self.requests.traffic.tick(self.world().now.get()) {
-            match self.shards.has_no_room(&published, &command) {
+            match self.shards.has_no_space(&published, &command) {
                 true => _ = self.shards.raise_alarm(&published, Owner::Nobody),
                 false => self.shards.enqueue(Owner::V2, &command),
             }

@@ -103,7 +103,7 @@ impl Shards {
                 let renew = LeaseRequest::Renew(LeaseId(lease));
                 shard.requests.push_back(Request::Leases(vec![(key, renew)]));
             }
-            Call::Write(command) if self.has_no_room(published, &command) => {
+            Call::Write(command) if self.has_no_space(published, &command) => {
                 if self.settings.canary == Some(Canary::CarryOutRefused) {
                     self.propose(nth, Owner::Nobody, None, &command);
                 }
@@ -171,7 +171,7 @@ impl Shards {
     }
 
     /// Whether the quota forbids a command, as the services check it.
-    pub(super) fn has_no_room(&self, published: &Published, command: &Command) -> bool {
+    pub(super) fn has_no_space(&self, published: &Published, command: &Command) -> bool {
         let quota_bytes = self.settings.space.quota_bytes;
         quota::exceeds(quota_bytes, published.sizes.bytes_in_use, quota::cost(command))
     }

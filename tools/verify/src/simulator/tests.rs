@@ -51,7 +51,7 @@ fn nothing_is_violated_by_what_once_went_wrong_in_etcd() {
 
 /// In a single seed the cluster may have no leader while the quota is used up.
 #[test]
-fn a_quota_is_used_up_and_room_is_made() {
+fn a_quota_is_used_up_and_space_is_freed() {
     let scenario = scenarios::Scenario::find("the-quota-is-used-up").expect("it is there");
     let mut space = [0; 3];
     for seed in 0..4 {

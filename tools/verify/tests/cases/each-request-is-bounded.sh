@@ -7,7 +7,7 @@ python3 - "$C" "$pid" <<'PY' || wrong "$(last_words)"
 import base64, gzip, http.client, json, random, socket, sys, threading, time
 
 PORT, PID = int(sys.argv[1]), sys.argv[2]
-# The limit, and room for the code's own data in a build without optimization.
+# The limit, and space for the code's own data in a build without optimization.
 CAP_MIB = 96
 MB = 1_000_000
 # It is stored compressed, to a twentieth.

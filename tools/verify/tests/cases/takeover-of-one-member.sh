@@ -1,6 +1,6 @@
 #!/bin/bash
 # The program of a member with --wal-dir is exchanged, and later exchanged back. Ids, members, revisions, leases, users, alarms and
-# v2's keys stay. While etcd runs, or without room, Urd refuses and changes nothing. ETCD names another binary of etcd.
+# v2's keys stay. While etcd runs, or without space, Urd refuses and changes nothing. ETCD names another binary of etcd.
 . "$(dirname "$0")/preamble.sh"
 ETCD=$(command -v "${ETCD:-etcd}") URDUTL=${URD%/*}/urdutl
 FLAGS=("${FIRST[@]}" --wal-dir "$T/log" --snapshot-count 8 --strict-reconfig-check=false)
@@ -45,8 +45,8 @@ mkdir "$T/small"
 export SIZE=$(($(du -sk --apparent-size "$T/data/member" | cut -f 1) + 8000))k
 unshare --mount bash -c 'mount -t tmpfs -o "size=$SIZE" none "$0" && cp -a --sparse=never "$0/../data/member" "$0" &&
     ! timeout 60 "$@" --data-dir "$0" && ls -A "$0/member"' "$T/small" "$URD" --name m "${URLS[@]}" "${FLAGS[@]}" >"$T/left" 2>"$T/refusal"
-grep -q 'not enough free space' "$T/refusal" || wrong "without room: $(last_words "$T/refusal")"
-[ "$(cat "$T/left")" = snap ] && files | cmp -s - "$T/files" || wrong "the refusal without room has changed files"
+grep -q 'not enough free space' "$T/refusal" || wrong "without space: $(last_words "$T/refusal")"
+[ "$(cat "$T/left")" = snap ] && files | cmp -s - "$T/files" || wrong "the refusal without space has changed files"
 
 run "$ETCD" --name other --data-dir "$T/other" --wal-dir "$T/other-log" "${URLS[@]}" --initial-cluster-token other \
     --initial-advertise-peer-urls "http://127.0.0.1:$P" --initial-cluster "other=http://127.0.0.1:$P"

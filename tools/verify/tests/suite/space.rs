@@ -302,9 +302,9 @@ async fn a_raised_nospace_refuses_the_same_requests() {
     assert_eq!(refused, 5, "{received:#?}");
 }
 
-/// The alarm stays while the space is used up. Once there is room, nobody has to disarm it.
+/// The alarm stays while the space is used up. Once there is space, nobody has to disarm it.
 #[tokio::test]
-async fn the_alarm_ends_by_itself_once_there_is_room() {
+async fn the_alarm_ends_by_itself_once_there_is_space() {
     if only_urd("etcd needs `alarm disarm`") {
         return;
     }

@@ -27,7 +27,7 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
     while large.unmeasured.is_some() {
         let mut is_measured = false;
         while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
-            room(node, stream).await?;
+            capacity(node, stream).await?;
             state.turns.next(share).await;
             (is_measured, large) = node.aside(move || (large.measure(), large)).await;
         }
@@ -49,7 +49,7 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
         stream.begin_message(bytes.expect("invariant: the size of the response is limited"));
         stream.send_part(head);
         while large.left > 0 {
-            let wanted = room(node, stream).await?.min(limits::RANGE_SLICE_BYTES);
+            let wanted = capacity(node, stream).await?.min(limits::RANGE_SLICE_BYTES);
             let bytes = state.turns.next_part(share, &mut credit, wanted.max(PART_BYTES_MIN)).await;
             let part;
             let memory = Arc::clone(state.turns.memory());
@@ -67,11 +67,12 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
 }
 
 /// Waits until the client can take a part, and returns its best size. The view keeps old files meanwhile, so the wait is limited.
-async fn room<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
+async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));
     }
-    let is_open = async { poll_fn(|context| stream.poll_room(context)).await.map_err(|_| None) };
+    let is_open =
+        async { poll_fn(|context| stream.poll_capacity(context)).await.map_err(|_| None) };
     let is_stalled = async {
         node.sleep(limits::RESPONSE_STALL_MAX).await;
         let seconds = limits::RESPONSE_STALL_MAX.as_secs();

@@ -55,7 +55,7 @@ fn response(stream: u32, payload: &[u8]) -> Vec<u8> {
 fn open(pairs: &[(u16, u32)]) -> Connection<u32> {
     let mut connection =
         Connection::new(RequestHead::new("localhost:1", &[PATH, OTHER_PATH]).unwrap());
-    assert_eq!(connection.room(), 0, "nothing starts before the peer's settings");
+    assert_eq!(connection.capacity(), 0, "nothing starts before the peer's settings");
     receive(&mut connection, &settings(pairs));
     connection.output().clear();
     connection
@@ -234,14 +234,14 @@ fn one_ping_at_a_time_measures_the_link() {
 }
 
 #[test]
-fn room_depends_on_the_peers_settings() {
+fn capacity_depends_on_the_peers_settings() {
     let mut connection = open(&[(setting::MAX_CONCURRENT_STREAMS, 2)]);
-    assert_eq!(connection.room(), 2);
+    assert_eq!(connection.capacity(), 2);
     connection.start(&message(b""), Keep::Nothing, 1);
     connection.start(&message(b""), Keep::Nothing, 2);
-    assert_eq!(connection.room(), 0);
+    assert_eq!(connection.capacity(), 0);
     receive(&mut connection, &response(1, b""));
-    assert_eq!(connection.room(), 1);
+    assert_eq!(connection.capacity(), 1);
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn connection_drains_after_goaway() {
     };
     receive(&mut connection, &goaway(3, 0));
     assert!(connection.draining());
-    assert_eq!(connection.room(), 0);
+    assert_eq!(connection.capacity(), 0);
     assert_eq!(finished(&mut connection), [(3, Err(CallError::Unprocessed))]);
     receive(&mut connection, &response(3, b"x"));
     assert_eq!(finished(&mut connection), [(2, good(b"x"))]);

@@ -208,7 +208,7 @@ fn print(seeds: u64, report: &Report, took: Duration) {
     println!("messages: {lost} lost, {doubled} doubled, {late} late");
     let [refused, alarms, made] = report.space;
     println!(
-        "space: {refused} requests refused, {alarms} alarms raised by members, room was made {made} times"
+        "space: {refused} requests refused, {alarms} alarms raised by members, space was freed {made} times"
     );
     let [changes, puts, deletions, reads] = report.access;
     println!(

@@ -20,7 +20,7 @@ use crate::cli::Cli;
 
 /// Prefix of the network namespaces' names.
 const KIND: &str = "urd-torture-";
-/// Room for the log's segments (64 MiB each, made in advance), a checkpoint, and the remains of a full disk. The files
+/// Space for the log's segments (64 MiB each, made in advance), a checkpoint, and the remains of a full disk. The files
 /// are sparse.
 const DISK_BYTES: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

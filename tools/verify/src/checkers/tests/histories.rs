@@ -194,7 +194,7 @@ fn wrong_refusals_by_a_quota_are_found() {
     let check = |request| refusals_by_quota(&[refused(request)]);
     assert!(check(ClientRequest::Put(PutRequest::default())).is_ok());
     let violation = check(ClientRequest::DeleteRange(DeleteRangeRequest::default())).unwrap_err();
-    assert!(violation.text.contains("what takes no room"), "{violation}");
+    assert!(violation.text.contains("takes no space"), "{violation}");
 }
 
 #[test]

@@ -100,7 +100,7 @@ impl Member {
         let bytes = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
         if !message.entries.is_empty() && !self.driver.has_room(message.entries.len(), bytes.sum())
         {
-            outcome.once("no-room");
+            outcome.once("no-space");
             return Ok(());
         }
         let is_for_leader = matches!(

@@ -39,10 +39,10 @@ impl Cluster {
         let end = self.now + RECOVERY;
         while self.now < end {
             let (call, what) = self.clients.try_put(self.now);
-            self.room.begin_put(call);
+            self.operator.begin_put(call);
             self.send_call(call, what);
             self.run_until(self.now + self.settings.patience + MILLISECOND)?;
-            if self.room.was_put() {
+            if self.operator.was_put() {
                 return Ok(());
             }
         }
@@ -196,7 +196,7 @@ impl Cluster {
             events_watched,
             faults: self.counts.clone(),
             sites: self.sites.counts(),
-            space: [self.clients.refused_for_space, self.room.alarms, self.room.made],
+            space: [self.clients.refused_for_space, self.operator.alarms, self.operator.made],
             messages: [lost, doubled, late],
             starts: self.starts,
             states_taken: self.states_taken,

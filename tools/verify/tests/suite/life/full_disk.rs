@@ -63,12 +63,12 @@ async fn a_disk_is_reported_full_only_while_it_is() {
     wait_for_segment(&data, 3);
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let refused = client.defragment(pb::DefragmentRequest {}).await;
-    assert_eq!(refused.expect_err("a defragmentation without room").message(), FULL);
+    assert_eq!(refused.expect_err("a defragmentation without space").message(), FULL);
     assert_told(&server, true);
     let status = client.status(pb::StatusRequest::default()).await.expect("status");
     assert!(status.errors.iter().any(|error| error == FULL), "{status:?}");
     disk::free(disk.path()).expect("remove the ballast");
-    wait_for("the disk to have room", READY_TIMEOUT, || {
+    wait_for("the disk to have space", READY_TIMEOUT, || {
         (http::metric(&server.endpoint(), "urd_disk_full") == 0.0).then_some(())
     });
     assert_told(&server, false);
@@ -122,7 +122,7 @@ async fn a_leader_with_a_full_disk_transfers_the_leadership() {
     // This member cannot learn the outcome of a put, as its log has no space for the entry.
     let refused =
         cluster.client(&name).await.put(put_request("key", &incompressible(VALUE_BYTES))).await;
-    assert_eq!(refused.expect_err("a put without room").message(), FULL);
+    assert_eq!(refused.expect_err("a put without space").message(), FULL);
 }
 
 /// Calls `before_it` with the data directory before the disk is filled.
@@ -154,9 +154,9 @@ async fn fill_and_restart(before_it: impl FnOnce(&Path)) {
     server.restart();
     let mut client = Client::connect(&server.endpoint()).await;
     client
-        .put(put_request("after", b"there is room again"))
+        .put(put_request("after", b"there is space again"))
         .await
-        .expect("a put with room on the disk");
+        .expect("a put with space on the disk");
     assert_told(&server, false);
     assert_all_there(&mut client, acknowledged).await;
 }

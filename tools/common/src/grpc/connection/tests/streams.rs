@@ -115,12 +115,12 @@ fn receive_window_of_a_long_stream_is_opened_again() {
     receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS, stream, &headers_ok()));
     let payload = message(&[0; PAYLOAD_BYTES_MAX - MESSAGE_HEAD_BYTES]);
     let data = frame(kind::DATA, 0, stream, &payload);
-    let mut room = 65_535;
+    let mut space = 65_535;
     for nth in 0..100 {
-        assert!(room >= payload.len(), "{room} left before message {nth}");
+        assert!(space >= payload.len(), "{space} left before message {nth}");
         receive(&mut connection, &data);
         connection.take_messages(&mut Vec::new());
-        room = room - payload.len() + topped_up(&mut connection, stream);
+        space = space - payload.len() + topped_up(&mut connection, stream);
     }
 }
 
@@ -131,17 +131,17 @@ fn a_large_message_opens_the_window_for_all_of_it() {
     sent(&mut connection);
     receive(&mut connection, &frame(kind::HEADERS, flag::END_HEADERS, stream, &headers_ok()));
     let message = message(&vec![0; 1_000_000]);
-    let mut room = 65_535;
+    let mut space = 65_535;
     for (nth, piece) in message.chunks(PAYLOAD_BYTES_MAX).enumerate() {
-        room -= piece.len();
+        space -= piece.len();
         receive(&mut connection, &frame(kind::DATA, 0, stream, piece));
-        room += topped_up(&mut connection, stream);
-        assert!(nth > 0 || room > 1_000_000, "{room}");
+        space += topped_up(&mut connection, stream);
+        assert!(nth > 0 || space > 1_000_000, "{space}");
     }
     let mut messages = Vec::new();
     connection.take_messages(&mut messages);
     assert_eq!(messages[0].message.len(), 1_000_000);
-    assert!((49_000..=65_535).contains(&room), "{room}");
+    assert!((49_000..=65_535).contains(&space), "{space}");
 }
 
 /// Bytes by which WINDOW_UPDATE frames opened the window of a stream.

@@ -1,23 +1,23 @@
-//! The operator makes room when the quota is used up, as etcd's documentation recommends: delete, compact, defragment, disarm.
+//! The operator frees space when the quota is used up, as etcd's documentation recommends: delete, compact, defragment, disarm.
 //! With `--auto-disarm` members must disarm the alarm themselves.
 
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Cluster;
-use super::room_progress::Step;
+use super::operator_progress::Step;
 use crate::simulator::calls::{Call, CallId};
 
-/// After so many looks without room, the operator starts again.
+/// After so many looks without space, the operator starts again.
 const LOOKS_MAX: u32 = 100;
 
 impl Cluster {
     /// Looks for alarms, and takes the next step.
-    pub(super) fn make_room(&mut self) {
+    pub(super) fn free_space(&mut self) {
         let Some(alarms) = self.alarms() else { return };
         if alarms.is_empty() {
-            self.room.made += u64::from(self.room.step != Step::Idle);
-            self.room.step = Step::Idle;
+            self.operator.made += u64::from(self.operator.step != Step::Idle);
+            self.operator.step = Step::Idle;
             return;
         }
         if self.now < self.alarms_until && !self.is_calm {
@@ -26,7 +26,7 @@ impl Cluster {
         if !self.settings.space.is_bounded() {
             return self.disarm(&alarms);
         }
-        match self.room.step {
+        match self.operator.step {
             Step::Idle => {
                 let delete = self.clients.delete_all(self.now);
                 self.operate(Step::Deleting, delete);
@@ -37,12 +37,12 @@ impl Cluster {
             }
             Step::Compacted => {
                 self.tidy();
-                self.room.step = Step::Waiting(0);
+                self.operator.step = Step::Waiting(0);
             }
-            Step::Waiting(LOOKS_MAX) => self.room.step = Step::Idle,
+            Step::Waiting(LOOKS_MAX) => self.operator.step = Step::Idle,
             Step::Waiting(looks) => {
-                self.room.step = Step::Waiting(looks + 1);
-                if self.has_room() && !self.settings.space.auto_disarm {
+                self.operator.step = Step::Waiting(looks + 1);
+                if self.has_space() && !self.settings.space.auto_disarm {
                     self.disarm(&alarms);
                 }
             }
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     fn operate(&mut self, step: Step, (call, what): (CallId, Call)) {
-        self.room.step = step;
+        self.operator.step = step;
         self.send_call(call, what);
     }
 
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// Whether every running member uses less than three quarters of its quota.
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         let quota = self.settings.space.quota_bytes.unsigned_abs();
         let mut processes = self.members.values().filter_map(|it| it.process.as_ref());
         processes.all(|process| process.bytes_in_use() * 4 < quota * 3)

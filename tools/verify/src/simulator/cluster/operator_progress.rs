@@ -16,7 +16,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct Operator {
     pub(super) step: Step,
     /// The last trial put, and whether it succeeded.
     put: Option<(CallId, bool)>,
@@ -26,7 +26,7 @@ pub(super) struct Room {
     pub(super) made: u64,
 }
 
-impl Room {
+impl Operator {
     /// The operator has received a response, or has stopped waiting for it.
     pub(super) fn heard(&mut self, call: CallId, is_done: bool) {
         if let Some((put, was_done)) = &mut self.put
