@@ -15,7 +15,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
-    pub place: Place,
+    pub place: Destination,
     /// `--archive-interval`.
     pub interval: Duration,
     /// `--archive-retention`; zero means no limit.
@@ -23,7 +23,7 @@ pub struct Archive {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Destination {
     /// `--archive-dir`.
     Directory(PathBuf),
     /// `--archive-url` and `--archive-recipient`.
@@ -31,7 +31,7 @@ pub enum Place {
 }
 
 /// Writes the directory or the URL, in the form that `urdutl` accepts.
-impl fmt::Display for Place {
+impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => path.display().fmt(f),
@@ -100,9 +100,9 @@ pub(super) fn build(
                         .to_owned(),
                 );
             }
-            Place::Bucket(address, recipients)
+            Destination::Bucket(address, recipients)
         }
-        (None, Some(directory)) => Place::Directory(directory),
+        (None, Some(directory)) => Destination::Directory(directory),
         (None, None) => {
             for name in ["archive-interval", "archive-retention"] {
                 settings.warn_without(name, "archive-dir", warnings);

@@ -175,7 +175,7 @@ impl Config {
                  in the log several times"
             ));
         }
-        let data_dir = super::archive::Place::Directory(self.data_dir.clone());
+        let data_dir = super::archive::Destination::Directory(self.data_dir.clone());
         if self.archive.as_ref().is_some_and(|archive| archive.place == data_dir) {
             return invalid(
                 "--archive-dir must not be --data-dir: use a directory on another disk",

@@ -28,7 +28,7 @@ pub struct Engine {
 
 /// Where the next change of a key goes. It is valid until the next change of any key, or the next publication.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct InsertionPoint {
     position: usize,
     /// The key's newest change, if it is live.
     previous: Option<ChangeId>,
@@ -71,17 +71,24 @@ impl Engine {
 
     /// Finds the place of a key's next change, and its newest version if it is live.
     #[inline]
-    pub fn place(&self, key: &[u8]) -> (Place, Option<Entry<'_>>) {
+    pub fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Entry<'_>>) {
         let (entry, position) = self.data.keys.find(key, ChangeId::MAX);
         let entry = entry.filter(|entry| entry.is_live);
         let (previous, after) = (entry.map(|entry| entry.id), self.data.history.last());
-        (Place { position, previous, after }, entry)
+        (InsertionPoint { position, previous, after }, entry)
     }
 
     /// Adds a version of the key of `place`. `id` must be after all changes, and after the compacted revision. The index gets a
     /// copy of `head`, which should be short.
     #[inline]
-    pub fn put(&mut self, place: Place, id: ChangeId, key: &[u8], head: &[u8], value: &[u8]) {
+    pub fn put(
+        &mut self,
+        place: InsertionPoint,
+        id: ChangeId,
+        key: &[u8],
+        head: &[u8],
+        value: &[u8],
+    ) {
         self.append(
             place,
             &Change { id, key, is_live: true, previous: place.previous, head, value },
@@ -89,13 +96,13 @@ impl Engine {
     }
 
     /// Adds a deletion of the key of `place`, which need not be live.
-    pub fn delete(&mut self, place: Place, id: ChangeId, key: &[u8]) {
+    pub fn delete(&mut self, place: InsertionPoint, id: ChangeId, key: &[u8]) {
         let previous = place.previous;
         self.append(place, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
     }
 
     #[inline]
-    fn append(&mut self, place: Place, change: &Change<'_>) {
+    fn append(&mut self, place: InsertionPoint, change: &Change<'_>) {
         let Reader { keys, history, .. } = &mut self.data;
         assert_eq!(
             place.after,

@@ -60,7 +60,7 @@ pub use blob::allow_rechecks;
 pub use change::ChangeId;
 pub use damage::{Damage, Observer, observe};
 pub use directory::{CHECKPOINT_FILE, Failure, is_tree, remove, remove_files, replace};
-pub use engine::{Engine, Place};
+pub use engine::{Engine, InsertionPoint};
 pub use history::{Change, Changes, Replaced};
 pub use index::{Count, Cursor, Direction, Found, Keys};
 pub use job::{Done, Job, Kind};

@@ -205,8 +205,8 @@ pub struct SlowCalls {
     log: Arc<SlowLog>,
     /// A service is sending a response, and will add details.
     has_details: Cell<bool>,
-    is_noted: Cell<bool>,
-    noted: RefCell<Option<SlowCall>>,
+    is_pending: Cell<bool>,
+    pending: RefCell<Option<SlowCall>>,
 }
 
 impl SlowCalls {
@@ -214,8 +214,8 @@ impl SlowCalls {
         Self {
             log,
             has_details: Cell::new(false),
-            is_noted: Cell::new(false),
-            noted: RefCell::default(),
+            is_pending: Cell::new(false),
+            pending: RefCell::default(),
         }
     }
 
@@ -229,8 +229,8 @@ impl SlowCalls {
         let took = Duration::from_micros((call.took.as_nanos() as u64 + 500) / 1000);
         let call = SlowCall { took, ..call };
         if self.has_details.get() {
-            self.is_noted.set(true);
-            self.noted.replace(Some(call));
+            self.is_pending.set(true);
+            self.pending.replace(Some(call));
         } else {
             self.warn(&call, Details::default);
         }
@@ -254,15 +254,15 @@ impl SlowCalls {
         self.has_details.set(true);
         answer();
         self.has_details.set(false);
-        if self.is_noted.get() {
-            self.warn_of_noted(took, details);
+        if self.is_pending.get() {
+            self.warn_of_pending(took, details);
         }
     }
 
     #[cold]
-    fn warn_of_noted(&self, took: Option<Duration>, details: impl Fn() -> Details) {
-        self.is_noted.set(false);
-        if let Some(call) = self.noted.take() {
+    fn warn_of_pending(&self, took: Option<Duration>, details: impl Fn() -> Details) {
+        self.is_pending.set(false);
+        if let Some(call) = self.pending.take() {
             self.warn(&SlowCall { took: took.unwrap_or(call.took), ..call }, details);
         }
     }

@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{Engine, Place, Reader};
+use urd_engine::{Engine, InsertionPoint, Reader};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::change_id::ChangeId;
@@ -120,7 +120,7 @@ impl<'a> Writer<'a> {
 
     /// The place of a key's next change, and its newest version if it is live.
     #[inline]
-    fn place(&self, key: &[u8]) -> (Place, Option<Record<'_>>) {
+    fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Record<'_>>) {
         let (place, entry) = self.engine.place(key);
         (place, entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record))
     }
@@ -129,7 +129,7 @@ impl<'a> Writer<'a> {
     #[inline]
     fn write(
         &mut self,
-        (place, lease_before): (Place, i64),
+        (place, lease_before): (InsertionPoint, i64),
         at: ChangeId,
         key: &[u8],
         record: Option<&Record<'_>>,
@@ -211,7 +211,7 @@ impl<'a> Writer<'a> {
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,
-    (place, at): (Place, ChangeId),
+    (place, at): (InsertionPoint, ChangeId),
     key: &[u8],
     record: Option<&Record<'_>>,
     head: &mut Vec<u8>,

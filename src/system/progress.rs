@@ -21,8 +21,8 @@ impl Progress {
 
     /// Records that a shard was running at `now`.
     pub fn record_shard(&self, shard: usize, now: Instant) {
-        if let Some(noted) = self.shards.get(shard) {
-            noted.store(self.milliseconds(now), Ordering::Relaxed);
+        if let Some(time) = self.shards.get(shard) {
+            time.store(self.milliseconds(now), Ordering::Relaxed);
         }
     }
 
@@ -35,8 +35,8 @@ impl Progress {
     /// Whether each shard ran within the last `period`, and no write to the log has taken longer
     /// than that.
     pub fn is_steady(&self, now: Instant, period: Duration) -> bool {
-        let noted = self.shards.iter().chain([&self.write]);
-        let oldest = noted.map(|noted| noted.load(Ordering::Relaxed)).min();
+        let times = self.shards.iter().chain([&self.write]);
+        let oldest = times.map(|time| time.load(Ordering::Relaxed)).min();
         let age = self.milliseconds(now).saturating_sub(oldest.unwrap_or_default());
         u128::from(age) <= period.as_millis()
     }

@@ -24,7 +24,7 @@ use crate::disk::{Disk, File, Listed, ReadDisk};
 use crate::error::{Damage, FileError, LostEnd, OpenError, failed};
 use crate::format::{self, HeaderFault, Position, SegmentHeader, SegmentId};
 use crate::index::{Index, Location};
-use crate::scan::{self, Event, Place, SegmentScan, SyncMarker};
+use crate::scan::{self, Event, RunEnd, SegmentScan, SyncMarker};
 use crate::segment::{self, Keep, Name};
 
 /// Everything found in the files.
@@ -51,8 +51,8 @@ impl Scan {
         self.chain.last().map_or(Position::default(), SegmentScan::end_position)
     }
 
-    fn place(&self) -> Place {
-        self.chain.last().map_or(Place::Blank, |tail| tail.place)
+    fn place(&self) -> RunEnd {
+        self.chain.last().map_or(RunEnd::Blank, |tail| tail.place)
     }
 
     /// Adds the next segment to the chain, or to the later or unused ones. That does not depend on the segments after it. It may
@@ -161,7 +161,7 @@ type Set<T> = &'static [T];
 
 /// A row of the decision table: the cases it covers, the verdict, and why it is right.
 pub(crate) struct Row {
-    pub(crate) place: Set<Place>,
+    pub(crate) place: Set<RunEnd>,
     pub(crate) next: Set<Next>,
     pub(crate) later: Set<Later>,
     pub(crate) verdict: Verdict,
@@ -169,11 +169,11 @@ pub(crate) struct Row {
 }
 
 /// Traces that a crash can leave at the end of the chain.
-const EXPLICABLE: Set<Place> = &[Place::Blank, Place::Leftover, Place::Torn];
+const EXPLICABLE: Set<RunEnd> = &[RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn];
 /// The decision table. Exactly one row covers each case, which a test checks.
 pub(crate) const TABLE: &[Row] = &[
     Row {
-        place: &[Place::Contradiction],
+        place: &[RunEnd::Contradiction],
         next: &[Next::Absent, Next::Headless, Next::Follows, Next::Astray],
         later: &[Later::Nothing, Later::Within, Later::Beyond],
         verdict: Verdict::Contradiction,
@@ -194,21 +194,21 @@ pub(crate) const TABLE: &[Row] = &[
         why: "the log was durable here when a later write was made",
     },
     Row {
-        place: &[Place::Blank, Place::Leftover],
+        place: &[RunEnd::Blank, RunEnd::Leftover],
         next: &[Next::Absent],
         later: &[Later::Nothing],
         verdict: Verdict::End,
         why: "there is no write of this segment here, and no later write",
     },
     Row {
-        place: &[Place::Blank, Place::Leftover],
+        place: &[RunEnd::Blank, RunEnd::Leftover],
         next: &[Next::Absent],
         later: &[Later::Within],
         verdict: Verdict::Cut,
         why: "a write in flight was lost and a later one was not; neither was acknowledged",
     },
     Row {
-        place: &[Place::Torn],
+        place: &[RunEnd::Torn],
         next: &[Next::Absent],
         later: &[Later::Nothing, Later::Within],
         verdict: Verdict::Cut,
@@ -233,7 +233,7 @@ pub(crate) const TABLE: &[Row] = &[
 /// The input of recovery's decision table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
-    pub(crate) place: Place,
+    pub(crate) place: RunEnd,
     pub(crate) next: Next,
     pub(crate) later: Later,
 }

@@ -2,7 +2,7 @@
 //! changes nothing.
 //!
 //! A segment is read in two passes over disjoint parts. The *run* is the sequence of sound writes
-//! from the segment's start. It stops at a [`Place`] without such a write. After it, every block is
+//! from the segment's start. It stops at the first place without such a write ([`RunEnd`]). After it, every block is
 //! searched for heads of writes of this segment. Each head is a sync marker: it names the position up
 //! to which the log was durable when the write was encoded. With the furthest of them `recover` tells
 //! damage from a torn tail.
@@ -20,7 +20,7 @@ use crate::format::{
 
 /// The contents of a segment at the offset of its next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum RunEnd {
     /// Zeros, or no space for another write.
     Blank,
     /// Bytes that are not of this segment, but of the file's earlier use under another id.
@@ -32,13 +32,13 @@ pub(crate) enum Place {
     Contradiction,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for RunEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Place::Blank => "nothing",
-            Place::Leftover => "a leftover",
-            Place::Torn => "an incomplete or damaged write",
-            Place::Contradiction => "a write that contradicts the ones before it",
+            RunEnd::Blank => "nothing",
+            RunEnd::Leftover => "a leftover",
+            RunEnd::Torn => "an incomplete or damaged write",
+            RunEnd::Contradiction => "a write that contradicts the ones before it",
         })
     }
 }
@@ -91,7 +91,7 @@ pub(crate) struct SegmentScan {
     /// The sound writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
     /// The content at the end of the run, and its fault.
-    pub(crate) place: Place,
+    pub(crate) place: RunEnd,
     pub(crate) fault: String,
     /// The furthest sync marker among the writes of `run`.
     pub(crate) marker_in_run: Option<SyncMarker>,
@@ -143,7 +143,7 @@ impl SegmentScan {
         if nth + 1 < self.run.len() {
             self.run.truncate(nth + 1);
             self.events.truncate(self.run.last().map_or(0, |write| write.events));
-            self.place = Place::Leftover;
+            self.place = RunEnd::Leftover;
             self.fault = "writes that arrived after their process was gone".to_owned();
         }
         true
@@ -157,7 +157,7 @@ pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
         link: None,
         events: Vec::new(),
         run: Vec::new(),
-        place: Place::Blank,
+        place: RunEnd::Blank,
         fault: String::new(),
         marker_in_run: None,
         marker_after: None,
@@ -233,14 +233,14 @@ pub(crate) fn head_at(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead>
     WriteHead::decode(&frame).ok()
 }
 
-type Verdict<T> = Result<T, (Place, String)>;
+type Verdict<T> = Result<T, (RunEnd, String)>;
 
-fn torn(fault: Fault) -> (Place, String) {
-    (Place::Torn, fault.to_string())
+fn torn(fault: Fault) -> (RunEnd, String) {
+    (RunEnd::Torn, fault.to_string())
 }
 
-fn contradiction(fault: Fault) -> (Place, String) {
-    (Place::Contradiction, fault.to_string())
+fn contradiction(fault: Fault) -> (RunEnd, String) {
+    (RunEnd::Contradiction, fault.to_string())
 }
 
 /// The write at the start of `rest`, if it follows the run.
@@ -248,7 +248,7 @@ fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
     let header = &run.header;
     let frame = first_frame(rest, header)?;
     if frame.segment != header.id {
-        return Err((Place::Leftover, Fault::Segment { found: frame.segment }.to_string()));
+        return Err((RunEnd::Leftover, Fault::Segment { found: frame.segment }.to_string()));
     }
     let head = WriteHead::decode(&frame).map_err(torn)?;
     if !run.run.is_empty() && frame.previous != run.crc() {
@@ -270,7 +270,7 @@ fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
 fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>> {
     let block = rest.get(..header.block as usize).unwrap_or_default();
     if block.iter().all(|byte| *byte == 0) {
-        return Err((Place::Blank, "zeros, or the end of the segment".to_owned()));
+        return Err((RunEnd::Blank, "zeros, or the end of the segment".to_owned()));
     }
     Frame::decode(rest, header.salt).map_err(|fault| {
         if format::names_segment(rest, header.id) {
@@ -278,7 +278,7 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>>
         }
         // The file's earlier use had another salt, so its frames fail here, and this may be the middle
         // of an old payload. In any case no write of this segment begins here.
-        (Place::Leftover, "bytes that are not of this segment".to_owned())
+        (RunEnd::Leftover, "bytes that are not of this segment".to_owned())
     })
 }
 

@@ -13,12 +13,12 @@ use super::last;
 
 /// The archive as it was listed when it was opened.
 pub struct Source {
-    place: Place,
+    backend: Backend,
     /// The newest file of a member that has stopped.
     pub(super) last: Option<Piece>,
 }
 
-enum Place {
+enum Backend {
     Directory(PathBuf, Catalogue),
     Bucket(Box<Listing>, Vec<Box<dyn Identity + Send + Sync>>),
 }
@@ -31,32 +31,35 @@ impl Source {
             let invalid =
                 |reason| Error::io("use", Path::new("the URL"))(std::io::Error::other(reason));
             let listing = Listing::of(&Address::parse(url).map_err(invalid)?)?;
-            return Ok(Self { place: Place::Bucket(Box::new(listing), identities), last: None });
+            return Ok(Self {
+                backend: Backend::Bucket(Box::new(listing), identities),
+                last: None,
+            });
         }
         // Read first: the listing then has the file that it names, even if the member stops meanwhile.
         let last = last::read(place);
         let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
-        Ok(Self { place: Place::Directory(place.to_owned(), catalogue), last })
+        Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last })
     }
 
     pub fn catalogue(&self) -> &Catalogue {
-        match &self.place {
-            Place::Directory(_, catalogue) => catalogue,
-            Place::Bucket(listing, _) => &listing.catalogue,
+        match &self.backend {
+            Backend::Directory(_, catalogue) => catalogue,
+            Backend::Bucket(listing, _) => &listing.catalogue,
         }
     }
 
     pub(super) fn directory(&self) -> Option<&Path> {
-        match &self.place {
-            Place::Directory(path, _) => Some(path),
-            Place::Bucket(..) => None,
+        match &self.backend {
+            Backend::Directory(path, _) => Some(path),
+            Backend::Bucket(..) => None,
         }
     }
 
     pub(super) fn read(&self, piece: &Piece) -> Result<(PathBuf, Box<dyn Input>), Error> {
-        match &self.place {
-            Place::Directory(directory, _) => read_file(directory, piece),
-            Place::Bucket(listing, identities) => listing.open(piece, identities),
+        match &self.backend {
+            Backend::Directory(directory, _) => read_file(directory, piece),
+            Backend::Bucket(listing, identities) => listing.open(piece, identities),
         }
     }
 }

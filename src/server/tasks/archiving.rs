@@ -13,7 +13,7 @@ use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
 
 use crate::config::Config;
-use crate::config::archive::{Archive, Place};
+use crate::config::archive::{Archive, Destination};
 use crate::server::error::RunError;
 use crate::server::shard::Shared;
 use crate::system::SystemError;
@@ -48,7 +48,7 @@ pub fn start(
     let takes_over = config.restore.as_ref().is_some_and(|it| it.place == place.to_string());
     let shared = Arc::clone(shared);
     let started = match place {
-        Place::Directory(directory) => {
+        Destination::Directory(directory) => {
             let owner = Owner { cluster, member };
             let opened = open(&directory, owner, stop)?;
             let view = move || shared.published.load().view.clone();
@@ -60,7 +60,7 @@ pub fn start(
                 view,
             )
         }
-        Place::Bucket(address, recipients) => {
+        Destination::Bucket(address, recipients) => {
             let progress = config.state_dir().join(UPLOADED);
             let settings = bucket::Settings {
                 address,

@@ -16,7 +16,7 @@ use urd_formats::archive::{Error, Source, Time};
 use urd_store::storage;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_place::{Place, open};
+use crate::archive_location::{Location, open};
 use crate::failure::{Failure, complain};
 use crate::output::Format;
 use crate::target::Target;
@@ -37,7 +37,7 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    place: Place,
+    location: Location,
 }
 
 /// Create a member's data directory from an archive, as of any revision or time
@@ -90,7 +90,7 @@ impl Listed {
 
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
-        Command::List(args) => list(&args.place.open()?, format, out),
+        Command::List(args) => list(&args.location.open()?, format, out),
         Command::Log(args) => archive_log::run(args, format, out),
         Command::Verify(args) => archive_verify::run(args, out),
     }

@@ -23,7 +23,7 @@ use urd_formats::archive::{Source, Time};
 use urd_store::Version;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_place::Place;
+use crate::archive_location::Location;
 use crate::failure::{Failure, complain};
 use crate::output::Format;
 
@@ -35,7 +35,7 @@ use crate::output::Format;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    location: Location,
     /// Print only the changes of this key [default: all keys]
     key: Option<OsString>,
     /// Print the changes of all keys that begin with KEY
@@ -59,12 +59,12 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let (window, archive) = (args.window()?, args.place.open()?);
+    let (window, archive) = (args.window()?, args.location.open()?);
     let spans = archive.catalogue().spans();
     if spans.is_empty() {
         return Err(Failure::Unusable(format!(
             "{}: {}",
-            args.place.archive.display(),
+            args.location.archive.display(),
             NotArchived::Nothing
         )));
     }

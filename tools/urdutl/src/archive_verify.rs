@@ -15,8 +15,8 @@ use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::disk::plain::PlainDisk;
 
+use crate::archive_location::Location;
 use crate::archive_log::{create_scratch, unusable};
-use crate::archive_place::Place;
 use crate::failure::Failure;
 use crate::member::check_store;
 
@@ -30,7 +30,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    location: Location,
     /// Client URLs of the cluster [default: no comparison]
     #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = endpoint)]
     endpoints: Vec<Url>,
@@ -57,7 +57,7 @@ fn endpoint(text: &str) -> Result<Url, String> {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let (source, client) = (args.place.open()?, args.connect()?);
+    let (source, client) = (args.location.open()?, args.connect()?);
     // Request the cluster's hash first, since the cluster may compact the archive's newest revision during the restore.
     let newest = source.catalogue().spans().pop().map(|span| span.end().revision.0);
     let theirs =

@@ -15,7 +15,7 @@ use urd_store::{storage, tree};
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::{Failure, complain};
-use crate::member::{Member, Place, check_store};
+use crate::member::{Directories, Member, check_store};
 
 /// `accepts_loss`: also opens a checkpoint without its log, with a warning.
 pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
@@ -27,8 +27,8 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let directory = directory.unwrap_or(Path::new("."));
     let data_dir = directory.join("../..");
     let is_of_member = file.is_symlink() && state_dir(&data_dir).exists();
-    let place = Place { data_dir, wal_dir: None };
-    let member = is_of_member.then(|| Member::open(&place)).transpose()?;
+    let directories = Directories { data_dir, wal_dir: None };
+    let member = is_of_member.then(|| Member::open(&directories)).transpose()?;
     let has_log = |member: &Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
         Some(member) if has_log(member) => member.replayed()?,

@@ -11,7 +11,7 @@ use urd_store::Store;
 use urd_store::tree::Stamp;
 
 use crate::failure::Failure;
-use crate::member::{Log, Member, Place, check_store, replay, verified};
+use crate::member::{Directories, Log, Member, check_store, replay, verified};
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///
@@ -21,15 +21,15 @@ use crate::member::{Log, Member, Place, check_store, replay, verified};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.place)?;
+    let member = Member::open(&args.directories)?;
     let mut faults = Faults::default();
     let identity = faults.record(member.identity())?;
     if let Some(None) = identity {
-        let directory = args.place.data_dir.display();
+        let directory = args.directories.data_dir.display();
         faults.add(format!("{directory}: no identity.json, without which no server starts here"));
     }
     let checkpoint = faults.record(member.checkpoint())?;

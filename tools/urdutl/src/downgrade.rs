@@ -9,7 +9,7 @@ use urd_store::storage;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::Failure;
-use crate::member::{Member, Place, check_store};
+use crate::member::{Directories, Member, check_store};
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///
@@ -18,11 +18,11 @@ use crate::member::{Member, Place, check_store};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let Place { data_dir, wal_dir } = &args.place;
+    let Directories { data_dir, wal_dir } = &args.directories;
     let place = data_dir.display();
     let member = Member::of(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
     if member.identity()?.is_none() {

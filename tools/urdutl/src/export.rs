@@ -9,7 +9,7 @@ use urd_store::members;
 
 use crate::failure::Failure;
 use crate::import::cluster_of_one;
-use crate::member::{Member, Place, check_store};
+use crate::member::{Directories, Member, check_store};
 use crate::target::Target;
 
 /// Create a data directory for etcd 3.4 to 3.7
@@ -22,7 +22,7 @@ use crate::target::Target;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
     /// The data directory to create, for etcd's --data-dir
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
@@ -44,7 +44,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.place)?;
+    let member = Member::open(&args.directories)?;
     let mut store = member.replayed()?;
     check_store(&store)?;
     let own = member.identity()?.map_or(0, |identity| identity.member_id);

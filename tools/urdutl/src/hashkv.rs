@@ -8,7 +8,7 @@ use urd_formats::etcd::restore;
 
 use crate::backup;
 use crate::failure::Failure;
-use crate::member::{Member, Place, check_store};
+use crate::member::{Directories, Member, check_store};
 use crate::output::{self, Format, Row};
 
 /// Print HashKV of a backup, or of checkpoint and log as a server returns it after its start
@@ -47,7 +47,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     }
     let format = format.of_document()?;
     let data_dir = args.data_dir.clone().expect("invariant: clap requires it without a file");
-    let member = Member::open(&Place { data_dir, wal_dir: args.wal_dir.clone() })?;
+    let member = Member::open(&Directories { data_dir, wal_dir: args.wal_dir.clone() })?;
     let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
     check_store(&store)?;
     let found = store.view().hash_kv(args.rev)?;

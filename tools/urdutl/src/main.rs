@@ -10,8 +10,8 @@
 //! when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
+mod archive_location;
 mod archive_log;
-mod archive_place;
 mod archive_verify;
 mod backup;
 mod check;

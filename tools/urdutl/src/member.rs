@@ -22,7 +22,7 @@ use crate::failure::{Failure, complain};
 
 // The member to read. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct Directories {
     /// The data directory, as the server's --data-dir
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
@@ -46,8 +46,11 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn open(place: &Place) -> Result<Member, Failure> {
-        Ok(Member::of(DataDir::open_read_only(&place.data_dir)?, place.wal_dir.as_deref()))
+    pub(crate) fn open(directories: &Directories) -> Result<Member, Failure> {
+        Ok(Member::of(
+            DataDir::open_read_only(&directories.data_dir)?,
+            directories.wal_dir.as_deref(),
+        ))
     }
 
     pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> Member {

@@ -8,7 +8,7 @@ use urd::server::takeover::back::{self, Error, Options, Revert};
 use urd_member::raft::{Fatal, replay};
 
 use crate::failure::{Failure, complain};
-use crate::member::{Member, Place};
+use crate::member::{Directories, Member};
 
 const REMOVING_V2: &str =
     "To remove such keys, start Urd once, stop it, and revert with --without-v2";
@@ -20,7 +20,7 @@ const REMOVING_V2: &str =
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
     /// Omit the v2 keys: etcd 3.6 does not start with them
     #[arg(long)]
     without_v2: bool,
@@ -30,7 +30,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let (path, wal_dir) = (&args.place.data_dir, args.place.wal_dir.as_deref());
+    let (path, wal_dir) = (&args.directories.data_dir, args.directories.wal_dir.as_deref());
     let (data_dir, place) = (DataDir::open_existing(path)?, path.display());
     if data_dir.state_dir() != config::state_dir(path) {
         let text = format!("{place} is from an earlier release: start this release on it once");

@@ -12,18 +12,18 @@ use urd_store::command::raised_version;
 use urd_store::{Statistics, Store, View};
 
 use crate::failure::Failure;
-use crate::member::{Log, Member, Place};
+use crate::member::{Directories, Log, Member};
 use crate::output::{self, Format};
 
 /// Print the numbers that checkpoint and log record, without verifying all pages
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
 }
 
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.place)?;
+    let member = Member::open(&args.directories)?;
     let identity = member.identity()?.as_ref().map(Identity::of);
     let engine = member.checkpoint()?;
     let sizes = engine.statistics();

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use urd_store::{Version, for_each_version};
 
 use crate::failure::Failure;
-use crate::member::{Member, Place};
+use crate::member::{Directories, Member};
 use crate::show;
 
 /// Print the store's numbers, then each version of each key, the newest version first
@@ -16,7 +16,7 @@ use crate::show;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
     /// Print only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: OsString,
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.place)?;
+    let member = Member::open(&args.directories)?;
     let store = if args.replay { member.replayed()? } else { member.store()? };
     let view = store.view();
     if !args.keys_only {

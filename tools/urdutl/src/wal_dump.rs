@@ -7,7 +7,7 @@ use urd_member::raft::entry::decode_hard_state;
 use urd_member::raft::replay;
 
 use crate::failure::Failure;
-use crate::member::{Member, Place};
+use crate::member::{Directories, Member};
 use crate::show;
 
 /// Print the log: the hard state, then each entry with its index, term and requests
@@ -16,7 +16,7 @@ use crate::show;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    directories: Directories,
     /// Begin with this entry, or the first existing one after it
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     from: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let log = Member::open(&args.place)?.log()?;
+    let log = Member::open(&args.directories)?.log()?;
     match log.hard_state() {
         Some(bytes) => {
             let state = decode_hard_state(bytes).map_err(Failure::damaged)?;

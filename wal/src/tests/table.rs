@@ -7,11 +7,11 @@ use crate::OpenError;
 use crate::disk::memory::Fault;
 use crate::format::{Encoder, Kind, Position, SegmentHeader, SegmentId, Stamp, Start, WriteHead};
 use crate::recover::{self, Case, Later, Next, TABLE, Verdict};
-use crate::scan::Place;
+use crate::scan::RunEnd;
 
 /// Up to the end of the segment.
 const WRITE_BYTES: usize = SEGMENT_BYTES as usize - END;
-const PLACES: [Place; 4] = [Place::Blank, Place::Leftover, Place::Torn, Place::Contradiction];
+const PLACES: [RunEnd; 4] = [RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn, RunEnd::Contradiction];
 const NEXTS: [Next; 4] = [Next::Absent, Next::Headless, Next::Follows, Next::Astray];
 const LATERS: [Later; 3] = [Later::Nothing, Later::Within, Later::Beyond];
 
@@ -72,7 +72,7 @@ fn the_table_is_the_one_in_format_md() {
 struct Scenario {
     name: &'static str,
     disk: MemoryDisk,
-    case: (Place, Next, Later),
+    case: (RunEnd, Next, Later),
     verdict: Verdict,
     /// The last entry after the opening, if it succeeds.
     last: u64,
@@ -117,7 +117,7 @@ fn scenarios() -> Vec<Scenario> {
     let mut add = |name, disk: &MemoryDisk, case, verdict, last| {
         scenarios.push(Scenario { name, disk: disk.copy(), case, verdict, last });
     };
-    let (place, next, later) = (Place::Blank, Next::Absent, Later::Nothing);
+    let (place, next, later) = (RunEnd::Blank, Next::Absent, Later::Nothing);
 
     let (disk, _log) = begun();
     add("a process that died at rest", &disk, (place, next, later), Verdict::End, 5);
@@ -130,7 +130,7 @@ fn scenarios() -> Vec<Scenario> {
         append(&mut log, index, index + 1, 0, 1500);
         log.trim_prefix(index);
     }
-    let case = (Place::Leftover, next, later);
+    let case = (RunEnd::Leftover, next, later);
     add("the same in a recycled segment", &disk, case, Verdict::End, 39);
 
     let (disk, mut log) = begun();
@@ -143,7 +143,7 @@ fn scenarios() -> Vec<Scenario> {
     let mut bytes = disk.bytes(FIRST);
     bytes[END + 512..END + 1024].fill(0);
     disk.put(FIRST, bytes.clone());
-    let case = (Place::Torn, next, Later::Within);
+    let case = (RunEnd::Torn, next, Later::Within);
     add("the first of two in flight was torn", &disk, case, Verdict::Cut, 5);
     bytes[END..END + 512].copy_from_slice(&[0; 512]);
     bytes[END + 16] = 1;
@@ -155,7 +155,7 @@ fn scenarios() -> Vec<Scenario> {
     let mut bytes = disk.bytes(FIRST);
     bytes[END + 40] ^= 1;
     disk.put(FIRST, bytes);
-    let case = (Place::Torn, next, later);
+    let case = (RunEnd::Torn, next, later);
     add("a single write in flight was torn", &disk, case, Verdict::Cut, 5);
 
     let (disk, mut log) = begun();
@@ -178,7 +178,7 @@ fn scenarios() -> Vec<Scenario> {
     add("and the first one was trimmed", &copy, case, Verdict::End, 7);
     let copy = disk.copy();
     copy.corrupt(FIRST, END - 2000, 1);
-    let case = (Place::Torn, Next::Astray, Later::Beyond);
+    let case = (RunEnd::Torn, Next::Astray, Later::Beyond);
     add("a bit flipped in an earlier segment", &copy, case, Verdict::Damaged, 0);
     let copy = disk.copy();
     copy.corrupt(SECOND, 4096 + 60, 1);

@@ -146,8 +146,8 @@ impl Hub {
 
     /// Continues reading the last revision of a delivery, if it is only partly read.
     fn read_rest(&mut self, delivery: &mut Delivery) {
-        let Some((mut reading, position, resting)) = delivery.unread.take() else { return };
-        let (view, mut work) = (resting.clone(), 0);
+        let Some((mut reading, position, saved_view)) = delivery.unread.take() else { return };
+        let (view, mut work) = (saved_view.clone(), 0);
         let stop = walk_changes(&view, position, self.next, |change| {
             if work >= STEP_BYTES {
                 return ControlFlow::Break(());
@@ -156,7 +156,7 @@ impl Hub {
             ControlFlow::Continue(())
         });
         match stop {
-            Some(position) => delivery.unread = Some((reading, position, resting)),
+            Some(position) => delivery.unread = Some((reading, position, saved_view)),
             None => delivery.groups = self.take_events(reading),
         }
     }

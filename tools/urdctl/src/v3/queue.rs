@@ -19,7 +19,7 @@ use super::watching::Watching;
 use crate::failure::Failure;
 
 /// This session's key in the queue.
-struct Place {
+struct Waiter {
     client: Rc<Client>,
     prefix: Bytes,
     key: Bytes,
@@ -42,25 +42,25 @@ pub(crate) async fn hold_first_place(
 ) -> Result<(), Failure> {
     let mut interrupts = Interrupts::new()?;
     let session = Session::start(Rc::clone(&client), ttl).await?;
-    let place = Place::enter(client, &session, name, value).await?;
-    let result = match interrupts.unless(place.wait()).await {
+    let waiter = Waiter::enter(client, &session, name, value).await?;
+    let result = match interrupts.unless(waiter.wait()).await {
         None => Err(Failure::error("context canceled")),
         Some(Err(failure)) => Err(failure),
         Some(Ok(own)) => hold(own, &session, &mut interrupts).await,
     };
-    let left = place.leave().await;
+    let left = waiter.leave().await;
     session.end().await;
     result.and(left)
 }
 
-impl Place {
+impl Waiter {
     /// Adds a key at the end of the queue.
     async fn enter(
         client: Rc<Client>,
         session: &Session,
         name: &[u8],
         value: Bytes,
-    ) -> Result<Place, Failure> {
+    ) -> Result<Waiter, Failure> {
         let prefix = prefix_of(name);
         let key: Bytes = [&prefix[..], format!("{:x}", session.lease).as_bytes()].concat().into();
         let put =
@@ -73,7 +73,7 @@ impl Place {
         };
         let response = client.call(&TXN, &request).await?;
         let revision = response.header.unwrap_or_default().revision;
-        Ok(Place { client, prefix, key, revision })
+        Ok(Waiter { client, prefix, key, revision })
     }
 
     /// Waits until this key is the first. Returns the response with it.

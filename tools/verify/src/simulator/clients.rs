@@ -54,7 +54,7 @@ enum What {
 
 /// A client has received a response, or has stopped waiting for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Heard {
+pub(super) struct CallEnd {
     pub(super) client: u32,
     /// Whether the request was applied.
     pub(super) is_done: bool,
@@ -148,12 +148,12 @@ impl Clients {
     }
 
     /// A response has arrived, or `None` if it will not. Returns the client, unless it had stopped waiting.
-    pub(super) fn hear(
+    pub(super) fn end_call(
         &mut self,
         id: CallId,
         now: Time,
         reply: Option<Reply>,
-    ) -> Result<Option<Heard>, String> {
+    ) -> Result<Option<CallEnd>, String> {
         let Some(UnderWay { client, begun, what }) = self.under_way.remove(&id) else {
             return Ok(None);
         };
@@ -177,7 +177,7 @@ impl Clients {
                 self.history.push(operation);
             }
         }
-        Ok(Some(Heard { client, is_done }))
+        Ok(Some(CallEnd { client, is_done }))
     }
 
     /// A lease was renewed by a request that began at `begun`.
@@ -370,7 +370,7 @@ fn check_lease(lease: i64, held: &Held) -> Result<(), String> {
     let tolerated = held.ttl / 20;
     if !held.is_revoked && expired + tolerated < held.lives_until {
         return Err(format!(
-            "lease {lease} was found expired at {expired} us, and its holder was told that it lives until {} us",
+            "lease {lease} was found expired at {expired} us, and its holder was promised that it lives until {} us",
             held.lives_until
         ));
     }
@@ -405,7 +405,7 @@ fn answer_of(reply: Option<Reply>) -> Result<Answer, String> {
             Applied::Compaction(response) => Response::Compaction(response),
             Applied::LeaseGrant(response) => Response::LeaseGrant(response),
             Applied::LeaseRevoke(response) => Response::LeaseRevoke(response),
-            other => return Err(format!("a client heard {other:?}")),
+            other => return Err(format!("a client received {other:?}")),
         }),
     })
 }

@@ -25,7 +25,7 @@ use self::operator_progress::Operator;
 use super::access::{self, Judge};
 use super::admin::{self, Admin};
 use super::calls::{Call, CallId, Reply};
-use super::clients::{Clients, Heard, OPERATOR};
+use super::clients::{CallEnd, Clients, OPERATOR};
 use super::faults::{Counts, Fault};
 use super::job::Job;
 use super::member::{Loss, Member, Start};
@@ -101,7 +101,7 @@ enum Event {
         what: Call,
     },
     /// A response arrives at its client, or `None` if it was lost.
-    Hear {
+    Reply {
         call: CallId,
         reply: Option<Reply>,
     },
@@ -246,7 +246,7 @@ impl Cluster {
                 Ok(())
             }
             Event::Call { member, call, what } => self.call(member, call, what),
-            Event::Hear { call, reply } => self.hear(call, reply),
+            Event::Reply { call, reply } => self.end_call(call, reply),
             Event::Fault => self.fault(),
             Event::Mend { member, life } => {
                 self.mend(member, life);
@@ -319,7 +319,7 @@ impl Cluster {
         let (effects, results) = process.take_effects();
         self.judge_access(id, entries, &effects, &results)?;
         self.carry_out(id, effects)?;
-        self.hear_results(results);
+        self.schedule_results(results);
         match passed {
             Ok(next) => {
                 let soon = next.is_now.then_some(self.settings.disk_delay / 10 + 1);
@@ -417,13 +417,13 @@ impl Cluster {
     }
 
     /// Sends the responses of a member's shards to their clients.
-    fn hear_results(&mut self, results: Results) {
+    fn schedule_results(&mut self, results: Results) {
         self.operator.alarms += results.alarms;
         self.truth.v2_answered.extend(results.v2);
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
-            let is_lost = self.rng.u32(0..200) < self.settings.links.unheard;
-            self.after(delay, Event::Hear { call, reply: (!is_lost).then_some(reply) });
+            let is_lost = self.rng.u32(0..200) < self.settings.links.lost_replies;
+            self.after(delay, Event::Reply { call, reply: (!is_lost).then_some(reply) });
         }
     }
 
@@ -706,7 +706,7 @@ impl Cluster {
         let nth = self.rng.usize(..up.len());
         let delay = self.rng.u64(20..500);
         self.after(delay, Event::Call { member: up[nth], call, what });
-        self.after(self.settings.patience, Event::Hear { call, reply: None });
+        self.after(self.settings.patience, Event::Reply { call, reply: None });
     }
 
     fn call(&mut self, member: u64, call: CallId, what: Call) -> Result<(), String> {
@@ -721,14 +721,14 @@ impl Cluster {
                 process.call(call, user, what);
                 self.work(member)
             }
-            None => self.hear(call, Some(Reply::Refused("not connected".to_owned()))),
+            None => self.end_call(call, Some(Reply::Refused("not connected".to_owned()))),
         }
     }
 
-    fn hear(&mut self, call: CallId, reply: Option<Reply>) -> Result<(), String> {
-        match self.clients.hear(call, self.now, reply)? {
-            Some(Heard { client: OPERATOR, is_done }) => self.operator.heard(call, is_done),
-            Some(Heard { client, .. }) => {
+    fn end_call(&mut self, call: CallId, reply: Option<Reply>) -> Result<(), String> {
+        match self.clients.end_call(call, self.now, reply)? {
+            Some(CallEnd { client: OPERATOR, is_done }) => self.operator.end_call(call, is_done),
+            Some(CallEnd { client, .. }) => {
                 let pause = self.rng.u64(0..2 * self.settings.think);
                 self.after(pause, Event::Ask { client });
             }

@@ -24,7 +24,7 @@ pub(super) fn cross(message: &Message, bytewise: bool) -> Result<Message, String
     let frame = probe::frame(probe::MESSAGE, &bytes).ok_or_else(|| refused(&"no frame"))?;
     let piece = if bytewise { 1 } else { frame.len() };
     match probe::receive_chunks(frame.chunks(piece), from, to) {
-        (mut heard, None) => match heard.pop() {
+        (mut received, None) => match received.pop() {
             Some(Received::Message(message)) => Ok(message),
             other => Err(refused(&format!("{other:?}"))),
         },

@@ -52,7 +52,7 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("14685-a-crash-in-a-defragmentation", |settings| {
         (settings.faults.defragment, settings.faults.power_at, settings.faults.kill) = (10, 5, 5);
     }),
-    Scenario::new("15220-progress-is-told-ahead-of-events", |settings| {
+    Scenario::new("15220-progress-is-reported-ahead-of-events", |settings| {
         busy(settings);
         settings.watchers = 6;
     }),
@@ -60,7 +60,7 @@ pub const ALL: &[Scenario] = &[
         (settings.watchers, settings.window_entries) = (6, 1);
         (settings.faults.isolate, settings.faults.split) = (10, 5);
     }),
-    Scenario::new("17247-a-transaction-is-told-of-twice", |settings| {
+    Scenario::new("17247-a-transaction-is-reported-twice", |settings| {
         busy(settings);
         (settings.watchers, settings.batch_max) = (6, 100);
         settings.faults.transfer = 5;
@@ -144,7 +144,7 @@ pub const ALL: &[Scenario] = &[
         settings.tick = 100 * MILLISECOND;
         (settings.election_ticks, settings.patience) = (10, 70 * settings.tick);
         (settings.faults.stall, settings.faults.interval) = (1, 20 * settings.tick);
-        (settings.links.unheard, settings.duration) = (0, 300 * settings.tick);
+        (settings.links.lost_replies, settings.duration) = (0, 300 * settings.tick);
         // With a small window followers get snapshots, and do not learn the outcome of requests that these contain.
         settings.window_entries = 1000;
     }),

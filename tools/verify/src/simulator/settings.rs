@@ -63,7 +63,7 @@ pub struct Links {
     /// Whether messages may overtake each other.
     pub reorder: bool,
     /// Responses to clients that are lost with their connection, of two hundred.
-    pub unheard: u32,
+    pub lost_replies: u32,
 }
 
 /// Relative frequency of each fault; 0 for never.
@@ -345,7 +345,7 @@ impl Links {
             late: if is_bad { rng.u32(0..30) } else { 0 },
             late_max: tick * rng.u64(1..30),
             reorder: rng.bool(),
-            unheard: 1,
+            lost_replies: 1,
         }
     }
 }

@@ -52,14 +52,14 @@ impl Truth {
         }
         let mut events: BTreeMap<i64, Vec<Event>> = BTreeMap::new();
         for_each_change(view, Revision(next)..view.revision().next(), usize::MAX, |change| {
-            let told = event(view, change, true);
-            events.entry(change.revision().0).or_default().push(told);
+            events.entry(change.revision().0).or_default().push(event(view, change, true));
             0
         });
         for revision in next..=view.revision().0 {
-            let told = events.remove(&revision);
-            let told = told.ok_or_else(|| format!("nothing happened at revision {revision}"))?;
-            self.events.push((revision, told));
+            let of_revision = events.remove(&revision);
+            let of_revision =
+                of_revision.ok_or_else(|| format!("nothing happened at revision {revision}"))?;
+            self.events.push((revision, of_revision));
         }
         Ok(())
     }

@@ -32,8 +32,8 @@ pub(super) struct Watcher {
     request: WatchCreateRequest,
     open: Option<Open>,
     /// The newest revision that it has received.
-    told: i64,
-    /// Whether its next stream resumes after `told`.
+    last_revision: i64,
+    /// Whether its next stream resumes after `last_revision`.
     resumes: bool,
     /// It reads its stream from then on.
     reads_from: Time,
@@ -134,13 +134,13 @@ impl Watcher {
             ..WatchCreateRequest::default()
         };
         let user = access::user_of(nth);
-        Self { user, request, open: None, told: 0, resumes: false, reads_from: 0 }
+        Self { user, request, open: None, last_revision: 0, resumes: false, reads_from: 0 }
     }
 
     fn open(&mut self, member: u64, life: u64, process: &mut Process, rng: &mut Rng) {
-        let resumed_from = self.resumes.then_some(self.told);
+        let resumed_from = self.resumes.then_some(self.last_revision);
         let start_revision = match resumed_from {
-            Some(told) => told + 1,
+            Some(last_revision) => last_revision + 1,
             None => self.request.start_revision * rng.i64(0..2),
         };
         let fragment = process.splits_responses && rng.bool();
@@ -182,7 +182,7 @@ impl Watcher {
             }
             let Some(message) = messages.pop_front() else { break };
             let response = WatchResponse::decode(message)
-                .map_err(|error| format!("a watcher hears what is no response: {error}"))?;
+                .map_err(|error| format!("a watcher received an invalid response: {error}"))?;
             is_over |= response.canceled;
             if !response.events.is_empty() {
                 process.judge(Judged {
@@ -195,9 +195,10 @@ impl Watcher {
             }
             let newest = response.events.iter().map(revision_of).max();
             // The next fragment may have more events of the last revision.
-            if let Some(told) = newest.map(|newest| newest - i64::from(response.fragment)) {
-                self.told = self.told.max(told);
-                self.resumes |= self.told > 0;
+            if let Some(last_revision) = newest.map(|newest| newest - i64::from(response.fragment))
+            {
+                self.last_revision = self.last_revision.max(last_revision);
+                self.resumes |= self.last_revision > 0;
             }
             if response.canceled && response.compact_revision > 0 {
                 // Its revision was compacted. It starts again from the oldest one, as clients do.

@@ -321,8 +321,8 @@ impl World for SimulatedWorld {
 
     /// A peer counts as connected for two election timeouts after its last message.
     fn connection(&self, member: MemberId) -> Option<Connection> {
-        let (version, heard) = *self.peers.borrow().get(&member.0)?;
-        let silence = self.now.get().duration_since(heard);
+        let (version, last_message) = *self.peers.borrow().get(&member.0)?;
+        let silence = self.now.get().duration_since(last_message);
         let ticks = 2 * self.settings.election_ticks as u64;
         let is_connected = silence < Duration::from_micros(ticks * self.settings.tick);
         let age = Duration::from_secs(10);

@@ -28,7 +28,7 @@ pub(super) struct Operator {
 
 impl Operator {
     /// The operator has received a response, or has stopped waiting for it.
-    pub(super) fn heard(&mut self, call: CallId, is_done: bool) {
+    pub(super) fn end_call(&mut self, call: CallId, is_done: bool) {
         if let Some((put, was_done)) = &mut self.put
             && *put == call
         {

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 
 // A doc comment would become the help text of every command.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
     #[arg(value_name = "DIR|URL")]
     pub(crate) archive: PathBuf,
@@ -18,7 +18,7 @@ pub(crate) struct Place {
     pub(crate) identity: Option<PathBuf>,
 }
 
-impl Place {
+impl Location {
     pub(crate) fn open(&self) -> Result<Source, Failure> {
         open(&self.archive, self.identity.as_deref())
     }
