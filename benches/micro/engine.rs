@@ -1,6 +1,6 @@
 //! The engine without a server, on files: puts, gets and lists of random keys of 32 bytes with values of 64.
 //!
-//! Checkpoints, sweeps and merges run on the same thread, so the time of a put includes them.
+//! Checkpoints, compactions and merges run on the same thread, so the time of a put includes them.
 
 use fastrand::Rng;
 use futures_lite::future::block_on;

@@ -15,7 +15,7 @@ use crate::run::Entry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
 
-/// Hashes a change, to compare index and history. `previous` is the version that it replaces, unless it has been swept.
+/// Hashes a change, to compare index and history. `previous` is the version that it replaces, unless that is compacted.
 fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
     std::hash::Hash::hash(
@@ -73,22 +73,23 @@ impl Reader {
         if bytes != self.table_bytes {
             return Err(mismatch("the tables have another size"));
         }
-        let (swept, mut sum, mut folded_key) = (self.history.swept, 0_u64, None);
+        let (compacted_before, mut sum, mut folded_key) =
+            (self.history.compacted_before, 0_u64, None);
         chains(&self.keys, |entry, _, older| {
             let previous = older.filter(|older| older.is_live).map(|older| older.id);
-            if entry.id.revision >= swept {
+            if entry.id.revision >= compacted_before {
                 sum = sum.wrapping_add(hash(&entry, previous));
             } else if folded_key.replace(entry.key) != Some(entry.key) && entry.is_live {
                 sum = sum.wrapping_add(hash(&entry, None));
             }
             older.is_none_or(|older| older.id < entry.id)
         })?;
-        if self.keys.runs.iter().any(|run| run.footer.folded > swept) {
+        if self.keys.runs.iter().any(|run| run.footer.folded > compacted_before) {
             return Err(mismatch("a run lacks changes that are not compacted"));
         }
         let mut kept_bytes = 0;
         for part in self.history.parts() {
-            check_part(part, swept, &mut sum, &mut kept_bytes)?;
+            check_part(part, compacted_before, &mut sum, &mut kept_bytes)?;
         }
         if sum != 0 || kept_bytes != self.history.kept_bytes {
             return Err(mismatch("the index and the history have different changes"));
@@ -117,7 +118,12 @@ fn chains<'a>(
 }
 
 /// Subtracts the hashes of a segment's changes from `sum`, and adds their cost to `kept_bytes`.
-fn check_part(part: &Part, swept: u64, sum: &mut u64, kept_bytes: &mut u64) -> Checked<()> {
+fn check_part(
+    part: &Part,
+    compacted_before: u64,
+    sum: &mut u64,
+    kept_bytes: &mut u64,
+) -> Checked<()> {
     let (blob, records) = (&part.segment.blob, part.segment.records());
     let (mut last, mut dead, mut dead_bytes) = (None, 0, 0);
     for index in 0..records.len() {
@@ -132,9 +138,12 @@ fn check_part(part: &Part, swept: u64, sum: &mut u64, kept_bytes: &mut u64) -> C
         *kept_bytes += cost(record.len(), change.key.len());
         let (key, id, is_live) = (change.key, change.id, change.is_live);
         // The index need not have a deletion at the compacted revision.
-        if is_live || id.revision + 1 != swept {
+        if is_live || id.revision + 1 != compacted_before {
             let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
-            *sum = sum.wrapping_sub(hash(&entry, change.previous.filter(|_| id.revision >= swept)));
+            *sum = sum.wrapping_sub(hash(
+                &entry,
+                change.previous.filter(|_| id.revision >= compacted_before),
+            ));
         }
     }
     if dead + part.kept() != records.len() as u64 || dead_bytes != part.dead_bytes() {

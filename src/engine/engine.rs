@@ -66,7 +66,7 @@ impl Engine {
 
     /// Speeds up the look-ups of these keys, until the next call or publication. `found` may be from any snapshot.
     pub fn adopt(&mut self, found: Found) {
-        self.data.keys.adopt(found, self.data.history.swept);
+        self.data.keys.adopt(found, self.data.history.compacted_before);
     }
 
     /// Finds the place of a key's next change, and its newest version if it is live.
@@ -114,7 +114,7 @@ impl Engine {
             history.push(change) + (key.len() + head.len() + ENTRY_BYTES) as u64;
         let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
         if keys.insert(place.position, &entry) {
-            keys.seal(&mut self.key_merges, history.swept);
+            keys.seal(&mut self.key_merges, history.compacted_before);
         }
     }
 
@@ -191,7 +191,7 @@ impl Engine {
     /// Puts all pending changes into runs and segments.
     pub(crate) fn seal(&mut self) {
         let Reader { keys, tables, history, .. } = &mut self.data;
-        keys.seal(&mut self.key_merges, history.swept);
+        keys.seal(&mut self.key_merges, history.compacted_before);
         tables.seal(&mut self.table_merges, ALL_FOLDED);
         history.seal();
     }

@@ -17,7 +17,7 @@ use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, FileId};
 use crate::directory::{self, Failure};
-use crate::history::{Sweep, Swept};
+use crate::history::{Compacted, Compaction};
 use crate::manifest::Manifest;
 use crate::output::{Output, Role};
 
@@ -40,7 +40,7 @@ pub(crate) enum Work {
         name: &'static str,
         obsolete: Vec<(Role, FileId)>,
     },
-    Sweep(Sweep),
+    Compaction(Compaction),
     Output(Output),
 }
 
@@ -60,7 +60,7 @@ pub struct Done {
     pub(crate) number: u64,
     /// The files that it has completed, even if it has failed later.
     pub(crate) files: Vec<(Output, Blob)>,
-    pub(crate) swept: Option<Swept>,
+    pub(crate) compacted: Option<Compacted>,
     pub(crate) result: Result<(), Failure>,
 }
 
@@ -72,10 +72,12 @@ impl Job {
     /// Runs the job in the engine's directory. Long computations run on the disk's threads.
     pub async fn run<D: Disk>(self, disk: &D) -> Done {
         let Self { kind, number, work, is_canceled } = self;
-        let mut done = Done { kind, number, files: Vec::new(), swept: None, result: Ok(()) };
+        let mut done = Done { kind, number, files: Vec::new(), compacted: None, result: Ok(()) };
         let run = async {
             match work {
-                Work::Sweep(sweep) => done.swept = Some(disk.compute(move || sweep.run()).await?),
+                Work::Compaction(compaction) => {
+                    done.compacted = Some(disk.compute(move || compaction.run()).await?)
+                }
                 Work::Output(output) => {
                     done.files.push(directory::write(disk, output, &is_canceled).await?)
                 }
@@ -99,19 +101,19 @@ impl Job {
         done
     }
 
-    /// Runs a sweep on this thread, for an engine without a directory.
+    /// Runs a compaction on this thread, for an engine without a directory.
     ///
     /// # Panics
     /// If the job is of another kind.
-    pub fn sweep(self) -> Done {
-        let Self { kind, number, work: Work::Sweep(sweep), .. } = self else {
-            panic!("not a sweep")
+    pub fn compact(self) -> Done {
+        let Self { kind, number, work: Work::Compaction(compaction), .. } = self else {
+            panic!("not a compaction")
         };
-        let (swept, result) = match sweep.run() {
-            Ok(swept) => (Some(swept), Ok(())),
+        let (compacted, result) = match compaction.run() {
+            Ok(compacted) => (Some(compacted), Ok(())),
             Err(damage) => (None, Err(damage.into())),
         };
-        Done { kind, number, files: Vec::new(), swept, result }
+        Done { kind, number, files: Vec::new(), compacted, result }
     }
 }
 

@@ -10,7 +10,7 @@
 //! read as a [`Reader`].
 //!
 //! New segments and runs are in memory. All other work is a [`Job`], which [`Engine::next_job`] chooses, the owner runs, and
-//! [`Engine::finish`] takes back: a checkpoint, a merge of runs, a sweep after a compaction, or a rewrite of segments.
+//! [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments.
 //! [`Export`] and [`Import`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the
 //! bytes.
 //!

@@ -28,7 +28,7 @@ pub(crate) struct Manifest {
     pub(crate) files: Vec<Listed>,
     /// Counts the checkpoints of a directory.
     pub(crate) number: u64,
-    swept: u64,
+    compacted_before: u64,
     kept_bytes: u64,
     table_bytes: u64,
 }
@@ -47,8 +47,14 @@ impl Manifest {
         let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, marks)| {
             Some(Listed { role, id: blob.file()?, marks: marks.clone() })
         });
-        let History { swept, kept_bytes, .. } = data.history;
-        Self { files: files.collect(), number: 1, swept, kept_bytes, table_bytes: data.table_bytes }
+        let History { compacted_before, kept_bytes, .. } = data.history;
+        Self {
+            files: files.collect(),
+            number: 1,
+            compacted_before,
+            kept_bytes,
+            table_bytes: data.table_bytes,
+        }
     }
 
     /// Adds the newest file of a role.
@@ -63,7 +69,7 @@ impl Manifest {
         let count = self.files.len() as u64;
         put_numbers(
             &mut body,
-            &[self.number, self.swept, self.kept_bytes, self.table_bytes, count],
+            &[self.number, self.compacted_before, self.kept_bytes, self.table_bytes, count],
         );
         let none = Arc::default();
         for Listed { role, id, marks } in &self.files {
@@ -82,12 +88,12 @@ impl Manifest {
         let body = blob.verified(0..blob.len())?;
         let decode = || {
             let mut input = Input(body.get(12..).filter(|_| format(body) == Some(FORMAT))?);
-            let [number, swept, kept_bytes, table_bytes, count] = input.numbers()?;
+            let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
             let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
-            let is_sound =
-                input.0.is_empty() && number.max(swept).max(kept_bytes).max(table_bytes) < 1 << 63;
+            let is_sound = input.0.is_empty()
+                && number.max(compacted_before).max(kept_bytes).max(table_bytes) < 1 << 63;
             let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
-            is_sound.then_some(Self { files, number, swept, kept_bytes, table_bytes })
+            is_sound.then_some(Self { files, number, compacted_before, kept_bytes, table_bytes })
         };
         // The comparison covers the padding and the fingerprint, too.
         decode()
@@ -123,7 +129,7 @@ impl Manifest {
         Ok(Reader {
             keys: index(keys)?,
             tables: index(tables)?,
-            history: History::of(parts, self.kept_bytes, self.swept),
+            history: History::of(parts, self.kept_bytes, self.compacted_before),
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
         })

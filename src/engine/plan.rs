@@ -1,6 +1,6 @@
 //! The state of the background work.
 //!
-//! Merges of different runs, one rewrite and one checkpoint may run at the same time. A sweep changes the marks of any segment,
+//! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction changes the marks of any segment,
 //! so it runs beside neither a rewrite nor a checkpoint.
 
 use std::sync::Arc;
@@ -52,8 +52,8 @@ pub(crate) struct Plan {
     pub(crate) defragmentation: Option<Defragmentation>,
     /// No merge or rewrite was found, and no job has finished since.
     pub(crate) is_settled: bool,
-    /// Whether a sweep goes before a due checkpoint. The two alternate, so that neither starves.
-    pub(crate) is_sweep_next: bool,
+    /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
+    pub(crate) is_compaction_next: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) leaving_bytes: u64,
     pub(crate) files: u64,

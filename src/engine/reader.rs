@@ -21,7 +21,7 @@ pub(crate) const RECORD_BYTES: u64 = 12;
 pub struct Statistics {
     /// Bytes of the files and of the data in memory. At least `bytes_in_use`.
     pub bytes: u64,
-    /// Bytes of the changes that no swept compaction has made dead, and of the records in the tables.
+    /// Bytes of the changes that no compaction has marked as dead, and of the records in the tables.
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
@@ -104,9 +104,9 @@ impl Reader {
 
     /// The changes that are kept, sorted by key from `from` on, the newest first. Unpublished changes may be missing.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-        let (swept, mut folded_key) = (self.history.swept, None);
+        let (compacted_before, mut folded_key) = (self.history.compacted_before, None);
         merged(&self.keys, from).filter(move |entry| {
-            entry.id.revision >= swept
+            entry.id.revision >= compacted_before
                 || folded_key.replace(entry.key) != Some(entry.key) && entry.is_live
         })
     }
@@ -160,10 +160,10 @@ impl Reader {
 
     /// The revision up to which compactions have removed changes.
     pub fn compacted(&self) -> Option<u64> {
-        self.history.swept.checked_sub(1)
+        self.history.compacted_before.checked_sub(1)
     }
 
-    /// Bytes of the changes that no swept compaction has made dead, and of the records in the tables.
+    /// Bytes of the changes that no compaction has marked as dead, and of the records in the tables.
     pub fn bytes_in_use(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }

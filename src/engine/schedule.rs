@@ -8,7 +8,7 @@ use urd_wal::disk::Disk;
 use crate::blob::{Blob, Checked};
 use crate::directory::{CHECKPOINT_FILE, Failure};
 use crate::engine::{ALL_FOLDED, Engine};
-use crate::history::{Part, Rewrite, Segment, Sweep, worth_rewriting};
+use crate::history::{Compaction, Part, Rewrite, Segment, worth_rewriting};
 use crate::index::{Index, tier};
 use crate::job::{Done, Job, Kind, Work};
 use crate::manifest::Manifest;
@@ -34,7 +34,7 @@ pub struct Wanted {
 /// The effect of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Finished {
-    /// The changes that a sweep has removed.
+    /// The changes that a compaction has removed.
     pub removed: u64,
     /// Bytes of new files.
     pub written: u64,
@@ -43,7 +43,7 @@ pub struct Finished {
 impl Reader {
     fn index(&self, role: Role) -> (&Index, u64) {
         if role == Role::Keys {
-            (&self.keys, self.history.swept)
+            (&self.keys, self.history.compacted_before)
         } else {
             (&self.tables, ALL_FOLDED)
         }
@@ -120,20 +120,21 @@ impl Engine {
     /// The next job that can begin now. A checkpoint includes all changes so far, so do not call it between two that belong
     /// together.
     pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
-        let sweep = wanted.compacted.filter(|target| *target >= self.data.history.swept);
+        let compaction =
+            wanted.compacted.filter(|target| *target >= self.data.history.compacted_before);
         let plan = &self.plan;
         if !plan.runs(Kind::Checkpoint) && !plan.runs(Kind::Sweep) {
             let is_ordered = matches!(
                 plan.defragmentation,
                 Some(Defragmentation::Flush { .. } | Defragmentation::Commit { .. })
             );
-            let checkpoint = wanted.checkpoint || is_ordered && sweep.is_none();
-            let can_sweep = !plan.runs(Kind::Rewrite) && (plan.is_sweep_next || !checkpoint);
-            if let Some(target) = sweep.filter(|_| can_sweep) {
+            let checkpoint = wanted.checkpoint || is_ordered && compaction.is_none();
+            let can_compact = !plan.runs(Kind::Rewrite) && (plan.is_compaction_next || !checkpoint);
+            if let Some(target) = compaction.filter(|_| can_compact) {
                 self.seal();
-                self.plan.is_sweep_next = false;
-                let sweep = Sweep::new(&mut self.data.history, target);
-                return Some(self.plan.begin(Kind::Sweep, Work::Sweep(sweep)));
+                self.plan.is_compaction_next = false;
+                let compaction = Compaction::new(&mut self.data.history, target);
+                return Some(self.plan.begin(Kind::Sweep, Work::Compaction(compaction)));
             }
             if checkpoint {
                 return Some(self.begin_checkpoint());
@@ -143,11 +144,12 @@ impl Engine {
             return None;
         }
         // Rewrites and merges that free space gain more after the whole compaction.
-        let is_swept = sweep.is_none() && !self.plan.runs(Kind::Sweep);
-        let job =
-            [Role::Keys, Role::Tables].into_iter().find_map(|role| self.next_merge(role, is_swept));
-        let job = job.or_else(|| if is_swept { self.next_rewrite() } else { None });
-        self.plan.is_settled = job.is_none() && is_swept;
+        let is_compacted = compaction.is_none() && !self.plan.runs(Kind::Sweep);
+        let job = [Role::Keys, Role::Tables]
+            .into_iter()
+            .find_map(|role| self.next_merge(role, is_compacted));
+        let job = job.or_else(|| if is_compacted { self.next_rewrite() } else { None });
+        self.plan.is_settled = job.is_none() && is_compacted;
         if job.is_none()
             && self.plan.running.is_empty()
             && let Some(Defragmentation::Copy { .. }) = self.plan.defragmentation
@@ -161,11 +163,11 @@ impl Engine {
     /// Begins a checkpoint of all changes so far.
     ///
     /// # Panics
-    /// If a checkpoint or a sweep is under way.
+    /// If a checkpoint or a compaction is under way.
     pub fn begin_checkpoint(&mut self) -> Job {
         assert!(
             !self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Sweep),
-            "invariant: a checkpoint begins after the last checkpoint or sweep has finished"
+            "invariant: a checkpoint begins after the last checkpoint or compaction has finished"
         );
         debug_assert_eq!(self.plan.leaving_bytes, 0, "invariant: the last checkpoint has ended");
         self.seal();
@@ -179,7 +181,7 @@ impl Engine {
         let plan = &mut self.plan;
         let outputs = self.data.flush(|| plan.file_number());
         plan.leaving_bytes = std::mem::take(&mut plan.unwritten_bytes);
-        (plan.deleting, plan.is_sweep_next) = (plan.obsolete.len(), true);
+        (plan.deleting, plan.is_compaction_next) = (plan.obsolete.len(), true);
         let (mut manifest, obsolete) = (Manifest::of(&self.data), plan.obsolete.clone());
         manifest.number = plan.checkpoint + 1;
         let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
@@ -194,14 +196,14 @@ impl Engine {
         blob.file().is_some_and(|file| file.number < before)
     }
 
-    fn next_merge(&mut self, role: Role, is_swept: bool) -> Option<Job> {
+    fn next_merge(&mut self, role: Role, is_compacted: bool) -> Option<Job> {
         let (index, folded) = self.data.index(role);
         let files = &index.runs[..index.files()];
         let jobs = self.plan.running.iter().filter(|job| job.role == role);
         let busy = jobs.filter_map(|job| index.position(job.runs.last()?)).max();
         let old = files.iter().rposition(|run| self.is_defragmented(&run.blob));
         let all = old.map(|last| 0..last + 1).filter(|all| can_shrink(&files[all.clone()], folded));
-        let whole = all.or_else(|| self.data.with_garbage(role).filter(|_| is_swept));
+        let whole = all.or_else(|| self.data.with_garbage(role).filter(|_| is_compacted));
         let runs = match (whole, busy) {
             (Some(whole), None) => whole,
             (_, busy) => {
@@ -234,7 +236,7 @@ impl Engine {
     /// # Errors
     /// After [`Failure::Full`] and [`Failure::Canceled`] the engine goes on. After any other error it must not be used.
     pub fn finish(&mut self, done: Done) -> Result<Finished, Failure> {
-        let Done { kind, number, files, swept, result } = done;
+        let Done { kind, number, files, compacted, result } = done;
         let position = self.plan.running.iter().position(|job| job.number == number);
         let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
         assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
@@ -248,11 +250,11 @@ impl Engine {
                 self.install(&output, blob)?;
             }
         }
-        if let Some(swept) = swept.filter(|_| !job.is_stale) {
-            finished.removed = swept.changes;
+        if let Some(compacted) = compacted.filter(|_| !job.is_stale) {
+            finished.removed = compacted.changes;
             // Merges may now remove deletions that the look-ups have not seen.
             self.data.keys.found = None;
-            for part in swept.install(&mut self.data.history) {
+            for part in compacted.install(&mut self.data.history) {
                 self.plan.retire(Role::History, &part.segment.blob);
             }
         }

@@ -172,10 +172,10 @@ impl Store {
     }
 
     /// Removes some superseded changes on this thread, for a store without a directory. True when nothing is left to do.
-    pub fn sweep(&mut self) -> bool {
+    pub fn run_compaction(&mut self) -> bool {
         let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
         if let Some(job) = self.engine.next_job(Wanted { compacted, ..Wanted::default() }) {
-            self.finish_job(job.sweep()).expect("invariant: the data were checked");
+            self.finish_job(job.compact()).expect("invariant: the data were checked");
         }
         self.pending_compaction().is_none()
     }
@@ -194,7 +194,7 @@ impl Store {
         }
     }
 
-    /// Publishes the store, and writes a checkpoint. No other checkpoint, and no sweep, may be under way.
+    /// Publishes the store, and writes a checkpoint. No other checkpoint, and no compaction, may be under way.
     pub async fn write_checkpoint<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
         self.publish_engine();
         let job = self.begin_checkpoint();

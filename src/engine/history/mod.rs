@@ -2,19 +2,19 @@
 //!
 //! The segments in files come first. Each has marks for the records that a compaction has made *dead*.
 
+mod compaction;
 mod replaced;
 mod rewrite;
 mod segment;
-mod sweep;
 
 use std::sync::Arc;
 
+pub(crate) use self::compaction::{Compacted, Compaction};
 pub use self::replaced::Replaced;
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
 pub use self::segment::Change;
 use self::segment::{Pending, SPAN_MAX};
 pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
-pub(crate) use self::sweep::{Sweep, Swept};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
@@ -81,14 +81,14 @@ pub(crate) struct History {
     /// The records that are not dead, and their [`cost`].
     pub(crate) kept: u64,
     pub(crate) kept_bytes: u64,
-    /// The changes before this revision have been swept. 0 before the first compaction.
-    pub(crate) swept: u64,
+    /// Compactions have processed the changes before this revision. 0 before the first compaction.
+    pub(crate) compacted_before: u64,
 }
 
 impl History {
-    pub(crate) fn of(parts: Vec<Part>, kept_bytes: u64, swept: u64) -> Self {
+    pub(crate) fn of(parts: Vec<Part>, kept_bytes: u64, compacted_before: u64) -> Self {
         let kept = parts.iter().map(Part::kept).sum();
-        Self { sealed: Arc::new(parts), kept, kept_bytes, swept, ..Self::default() }
+        Self { sealed: Arc::new(parts), kept, kept_bytes, compacted_before, ..Self::default() }
     }
 
     /// A copy for readers. No record may be pending.
@@ -126,7 +126,7 @@ impl History {
     pub(crate) fn push(&mut self, change: &Change<'_>) -> u64 {
         let id = change.id;
         assert!(self.last() < Some(id), "invariant: {id:?} is after {:?}", self.last());
-        assert!(id.revision >= self.swept, "invariant: {id:?} is after the compaction");
+        assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
         let is_far = id.revision - self.pending.slots.first.revision > SPAN_MAX;
         if is_far || self.pending.data.len() >= PIECE_BYTES {
             self.seal();

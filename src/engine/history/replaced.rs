@@ -31,8 +31,8 @@ impl Replaced {
     /// Reads changes until `budget` bytes are spent. True at the end.
     pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> bool {
         let Some(next) = self.next.take() else { return true };
-        // The versions that swept changes have replaced are dead.
-        let mut changes = history.changes(next.max(ChangeId::first_of(history.swept)));
+        // The versions that were replaced before the compaction are dead.
+        let mut changes = history.changes(next.max(ChangeId::first_of(history.compacted_before)));
         let mut versions = Vec::with_capacity(BATCH);
         while let Some(id) = changes.peek().filter(|id| id.revision <= self.changes_until) {
             if *budget == 0 {
@@ -57,7 +57,8 @@ impl Replaced {
         let (number, index) = insist(history.locate(id));
         let found = history.get(number).map(|(records, ..)| records);
         let found = found.filter(|it| index < it.len() && insist(it.id(index)) == id);
-        let records = found.expect("invariant: a version is kept until its successor is swept");
+        let records =
+            found.expect("invariant: a version is kept until a compaction reaches its successor");
         self.segments.resize_with(self.segments.len().max(number + 1), Vec::new);
         let bits = &mut self.segments[number];
         bits.resize(records.len().div_ceil(64), 0);

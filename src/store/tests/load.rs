@@ -93,7 +93,7 @@ fn a_store_built_from_random_changes_has_the_same_records() {
             // The store has rejected it.
             drop(feed.apply(&command));
             if generator.rng().u8(..9) == 0 {
-                feed.store.sweep();
+                feed.store.run_compaction();
             }
         }
         let view = feed.view();

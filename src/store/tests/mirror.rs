@@ -72,7 +72,7 @@ fn records(view: &View) -> Vec<String> {
 
 fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     for feed in [&mut *source, &mut *copy] {
-        while !feed.store.sweep() {}
+        while !feed.store.run_compaction() {}
     }
     let (source, copy) = (source.view(), copy.view());
     assert_eq!(copy.revision(), source.revision(), "{at}");
@@ -177,7 +177,7 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
                     source.apply(&command).ok();
                 }
                 if generator.rng().bool() {
-                    source.store.sweep();
+                    source.store.run_compaction();
                 }
             }
             let view = source.view();
@@ -229,7 +229,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
             let after = copy.store.mirror().expect("it copies").revision;
             ok(copy.apply(&step(Step::Changes(changes(after, vec![change])))));
             if may_compact {
-                copy.store.sweep();
+                copy.store.run_compaction();
             }
         };
         for key in 0..KEYS {
@@ -241,7 +241,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
         }
         apply(version(100, 0, "last"), true);
         ok(copy.apply(&step(Step::Copied(Copied {}))));
-        while !copy.store.sweep() {}
+        while !copy.store.run_compaction() {}
         let view = copy.view();
         assert_eq!((view.live_keys(), view.snapshot().count(&[], None)), (1, 1), "{slice}");
         let all = view.range(&range("\0", "\0")).expect("a range");

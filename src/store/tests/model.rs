@@ -185,7 +185,7 @@ fn run(seed: u64, compresses: bool) {
         }
         // Background work must not change any result.
         if generator.rng().bool() {
-            feed.store.sweep();
+            feed.store.run_compaction();
         }
         let view = feed.view();
         assert_eq!(view.revision().0, oracle.revision(), "{at}");
@@ -238,7 +238,7 @@ fn the_same_log_gives_the_same_state() {
                 continue;
             }
             assert_eq!(eager.apply(&command), lazy.apply(&command), "seed {seed}, step {step}");
-            while !eager.store.sweep() {}
+            while !eager.store.run_compaction() {}
             eager.store.publish();
         }
         let (eager_view, lazy_view) = (eager.view(), lazy.view());

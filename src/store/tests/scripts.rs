@@ -9,7 +9,7 @@
 //! range KEY [END] [limit=N] [revision=N] [order=O] [target=T] [keys_only] [count_only]
 //!       [min_mod=N] [max_mod=N] [min_create=N] [max_create=N]
 //! txn, then deeper: `if TARGET KEY [END] RELATION VALUE`, `then` and `else`, each with operations
-//! compact N      remove (one sweep)      records      hash [N]
+//! compact N      remove (one job)      records      hash [N]
 //! grant LEASE TTL      revoke LEASE      leases      as of the entry before: expire LEASE...      checkpoint LEASE REMAINING
 //! ```
 //!
@@ -70,7 +70,7 @@ fn answer(feed: &mut Feed, block: &[&str]) -> String {
             Err(error) => format!("error: {error}\n"),
         },
         "remove" => {
-            let is_done = feed.store.sweep();
+            let is_done = feed.store.run_compaction();
             format!("{}\n", if is_done { "done" } else { "more to do" })
         }
         // Without the record of the store's numbers.

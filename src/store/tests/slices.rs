@@ -122,7 +122,7 @@ fn a_scan_reads_its_own_view_despite_later_changes() {
     ok(feed.apply(&Command::DeleteRange(delete("key", "\0"))));
     let revision = feed.view().revision().0;
     ok(feed.apply(&super::compact(revision)));
-    while !feed.store.sweep() {}
+    while !feed.store.run_compaction() {}
     feed.view();
     let tail = loop {
         if let Step::Done(tail) = scan.step(500, &mut out) {
@@ -140,7 +140,7 @@ fn slices_of_any_size_give_the_same_hash() {
     let mut feed = feed();
     let newest = feed.view().revision().0;
     ok(feed.apply(&super::compact(newest / 2)));
-    feed.store.sweep();
+    feed.store.run_compaction();
     let view = feed.view();
     for revision in [newest / 2, newest - 5, newest] {
         let expected = view.hash_kv(revision).expect("readable");

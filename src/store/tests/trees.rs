@@ -18,7 +18,7 @@ fn random_feed(seed: u64, entries: u64) -> Feed {
         // The store may reject it.
         drop(feed.apply(&command));
         if generator.rng().u8(..9) == 0 {
-            feed.store.sweep();
+            feed.store.run_compaction();
         }
     }
     feed.view();
@@ -28,7 +28,7 @@ fn random_feed(seed: u64, entries: u64) -> Feed {
 /// All changes that a compaction keeps, the hash, and the tables.
 fn contents(store: &mut Store) -> impl PartialEq + std::fmt::Debug + use<> {
     assert_eq!(store.check(), []);
-    while !store.sweep() {}
+    while !store.run_compaction() {}
     let view = store.publish();
     let records = view.snapshot().cursor_at(&[]);
     let records: Vec<_> = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();

@@ -54,7 +54,7 @@ fn versions_by_key_the_newest_first() {
     // A deletion at the compacted revision itself would be kept.
     ok(feed.apply(&Command::Put(put("b", "1"))));
     ok(feed.apply(&compact(9)));
-    while !feed.store.sweep() {}
+    while !feed.store.run_compaction() {}
     assert_eq!(list(&feed.view(), b""), ["b 9.0 3 2 1"]);
     let first = for_each_version(&feed.view(), b"", |version| ControlFlow::Break(version.key));
     assert_eq!(first, ControlFlow::Break(b"b".to_vec()));

@@ -530,7 +530,7 @@ fn synced_watchers_are_cancelled_if_a_snapshot_lacks_their_events() {
     }
     let compaction = CompactionRequest { revision: 5, physical: false };
     world.apply(&[Command::Compaction(compaction)]);
-    while !world.store.sweep() {}
+    while !world.store.run_compaction() {}
     world.store.publish();
     let received = world.receive(stream);
     assert!(short(&received).is_empty(), "{received:?}");

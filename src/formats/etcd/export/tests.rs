@@ -135,13 +135,13 @@ fn exports_have_the_changes_that_etcd_keeps() {
             }
             // The changes are removed later.
             if random.bool() {
-                feed.store.sweep();
+                feed.store.run_compaction();
             }
             let view = feed.store.publish();
             let found = database(&view);
             let expected = view.hash_kv(0).expect("a hash").hash;
             assert_eq!(hash_kv(&found, view.compacted()), expected, "seed {seed}");
-            while !feed.store.sweep() {}
+            while !feed.store.run_compaction() {}
             let compacted = database(&feed.store.publish());
             assert_eq!(entries(&found, buckets::KEY), entries(&compacted, buckets::KEY), "{seed}");
         }

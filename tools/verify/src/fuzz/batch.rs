@@ -98,7 +98,7 @@ fn store() -> Store {
 fn apply(store: &mut Store, batch: &Batch) -> Vec<urd_store::Outcome> {
     let outcomes = store.apply(store.applied().next(), store.term(), batch);
     store.publish();
-    while !store.sweep() {}
+    while !store.run_compaction() {}
     store.publish();
     outcomes
 }

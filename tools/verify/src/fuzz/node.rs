@@ -180,7 +180,7 @@ impl Member {
         let (index, term) = (store.applied().next(), store.term());
         let outcomes = store.apply(index, term, &batch);
         store.publish();
-        while !store.sweep() {}
+        while !store.run_compaction() {}
         store.publish();
         *self.published.borrow_mut() = Arc::new(published(&store));
         outcomes

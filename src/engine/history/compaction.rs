@@ -1,6 +1,6 @@
 //! Marks the records that a compaction makes dead.
 //!
-//! A sweep reads the changes from the last compaction to the new one. Each marks the version that it replaces. A deletion before
+//! The job reads the changes from the last compaction to the new one. Each marks the version that it replaces. A deletion before
 //! the compacted revision also marks itself; one at that revision stays, because a watcher may begin there. So the work grows
 //! with the changes, and not with the keys.
 
@@ -12,42 +12,42 @@ use crate::blob::Checked;
 use crate::change::ChangeId;
 use crate::cpu::give_way;
 
-/// A sweep covers about this many changes at most, in whole revisions, so that a checkpoint does not wait long for it.
+/// One job covers about this many changes at most, in whole revisions, so that a checkpoint does not wait long for it.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
 /// Prefetch distance: while a version is marked, the slot of the one this far ahead is prefetched.
 const SLOTS_AHEAD: usize = 8;
 /// Changes between two calls of [`give_way`].
 const STEP: usize = 4096;
 
-pub(crate) struct Sweep {
-    /// The history to sweep. All its segments are sealed.
+pub(crate) struct Compaction {
+    /// The history to compact. All its segments are sealed.
     history: History,
     target: u64,
 }
 
-pub(crate) struct Swept {
+pub(crate) struct Compacted {
     /// The new marks of each segment that has any.
     marks: Vec<Option<Marks>>,
     pub(crate) changes: u64,
     cost: u64,
-    swept: u64,
+    compacted_before: u64,
 }
 
-impl Sweep {
+impl Compaction {
     pub(crate) fn new(history: &mut History, target: u64) -> Self {
-        assert!(target >= history.swept, "invariant: a compaction is swept once");
+        assert!(target >= history.compacted_before, "invariant: a revision is compacted once");
         history.seal();
         history.freeze();
         Self { history: history.share(), target }
     }
 
-    pub(crate) fn run(&self) -> Checked<Swept> {
+    pub(crate) fn run(&self) -> Checked<Compacted> {
         let history = &self.history;
         let target = self.end()?;
         let marks = vec![None; history.sealed.len()];
-        let mut swept = Swept { marks, changes: 0, cost: 0, swept: target + 1 };
+        let mut compacted = Compacted { marks, changes: 0, cost: 0, compacted_before: target + 1 };
         let (first, mut begin) =
-            history.locate(ChangeId::first_of(history.swept.saturating_sub(1)))?;
+            history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
         let mut replaced = Vec::new();
         'changes: for (number, part) in history.sealed.iter().enumerate().skip(first) {
             let records = part.segment.records();
@@ -61,25 +61,26 @@ impl Sweep {
                 }
                 let (change, _) = records.read_next(index)?;
                 if !change.is_live && change.id.revision < target {
-                    swept.mark(history, (number, index), change.key.len())?;
+                    compacted.mark(history, (number, index), change.key.len())?;
                 }
                 if let Some(previous) = change.previous
-                    && change.id.revision >= history.swept
+                    && change.id.revision >= history.compacted_before
                 {
                     replaced.push((previous, change.key.len()));
                 }
                 if replaced.len() == CHANGES_MAX {
-                    swept.mark_all(history, &mut replaced)?;
+                    compacted.mark_all(history, &mut replaced)?;
                 }
             }
         }
-        swept.mark_all(history, &mut replaced)?;
-        Ok(swept)
+        compacted.mark_all(history, &mut replaced)?;
+        Ok(compacted)
     }
 
-    /// The last revision of this sweep.
+    /// The last revision of this job.
     fn end(&self) -> Checked<u64> {
-        let (first, index) = self.history.locate(ChangeId::first_of(self.history.swept))?;
+        let (first, index) =
+            self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
         let mut index = index + CHANGES_MAX;
         for part in &self.history.sealed[first..] {
             let records = part.segment.records();
@@ -92,7 +93,7 @@ impl Sweep {
     }
 }
 
-impl Swept {
+impl Compacted {
     /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They are sorted by revision first,
     /// which saves cache misses and disk seeks.
     fn mark_all(
@@ -107,7 +108,7 @@ impl Swept {
             let place = history.locate(id)?;
             let found = history.sealed[place.0].segment.records();
             let is_there = place.1 < found.len() && found.id(place.1)? == id;
-            assert!(is_there, "invariant: {id:?} is kept until its successor is swept");
+            assert!(is_there, "invariant: {id:?} is kept until a compaction reaches its successor");
             self.mark(history, place, key_bytes)?;
         }
         versions.clear();
@@ -136,17 +137,17 @@ impl Swept {
         Ok(())
     }
 
-    /// Gives the marks to the history, whose first segments must be those of the sweep. Returns the segments that are removed
-    /// because all their records are dead.
+    /// Gives the marks to the history, whose first segments must be those that the job has read. Returns the segments that
+    /// are removed because all their records are dead.
     pub(crate) fn install(self, history: &mut History) -> Vec<Part> {
         let parts = Arc::make_mut(&mut history.sealed);
-        assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a sweep");
+        assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a compaction");
         for (part, marks) in parts.iter_mut().zip(self.marks) {
             part.marks = marks.map(Arc::new).or(part.marks.take());
         }
         history.kept -= self.changes;
         history.kept_bytes -= self.cost;
-        history.swept = self.swept;
+        history.compacted_before = self.compacted_before;
         parts.extract_if(.., |part| part.kept() == 0).collect()
     }
 }
