@@ -25,7 +25,7 @@ pub const REQUEST_BYTES_MAX: usize = 16 * MIB;
 pub const COMPACT_HASH_CHECK_TIME_DEFAULT: Duration = Duration::from_secs(60);
 /// Minimum of `--watch-progress-notify-interval`: etcd's.
 pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Default of `--max-txn-ops`.
+/// Default of `--max-txn-ops`: etcd's. A test of `config` compares it with the table of flags.
 pub const TXN_OPS_DEFAULT: usize = 128;
 /// Keys that the compares of a transaction with writes may read, besides each live key once. 64 bytes of a value count as a key.
 /// All writes wait meanwhile, for some seconds. Members check the limit when they apply an entry, so changing it needs a new

@@ -228,7 +228,7 @@ pub(super) struct IdleOptions {
     /// The response to a ping may take 3 s.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_timeout: Option<String>,
-    /// As for --dial-keepalive-time.
+    /// Whether to ping the cluster while no call is open. The proxy does not read this flag.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     permit_without_stream: Option<String>,
     /// Only members serve profiles.

@@ -1,4 +1,7 @@
 //! Counters of the gRPC calls of one shard. A counter with one writer needs no atomic increment.
+//!
+//! The handling times are not in a [`Histogram`](urd_base::durations::Histogram), because that allows many writers, and would
+//! cost each call six atomic additions.
 
 use std::fmt;
 use std::sync::OnceLock;

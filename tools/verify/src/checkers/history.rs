@@ -163,7 +163,7 @@ impl Response {
         header.as_ref().map_or(0, |header| header.revision)
     }
 
-    /// Whether the response reports changed keys. That of a lease's revocation does not.
+    /// Whether the response reports changed keys. False for `LeaseRevoke`, whose response does not say whether keys were deleted.
     pub fn says_it_wrote(&self) -> bool {
         match self {
             Response::Put(_) => true,
