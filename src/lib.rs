@@ -1,7 +1,19 @@
 //! Urd, a durable key-value store for metadata that speaks etcd's APIs.
 //!
-//! `docs/architecture.md` describes the modules, their dependencies and the path of a request. The binary (`main.rs`) parses
-//! its arguments into a [`config::Config`] and calls [`server::run`].
+//! This crate has the front end, and assembles the other crates into the [`server`] and the two proxies ([`proxy`]). The binary
+//! (`main.rs`) parses its arguments into a [`config::Config`] and calls [`server::run`]. `docs/architecture.md` describes the
+//! modules and the path of a request.
+//!
+//! # What it may know
+//!
+//! The crates in `src`, `wal` and `proto`, and none in `tools`. Its modules import in one direction, which the test `tidy`
+//! checks: [`server`] and [`proxy`] do not know each other, and [`net`] and [`api`] meet only in [`rpc`].
+//!
+//! # What always holds
+//!
+//! - Only the log shard runs the member. Other shards read its published views, and send it messages.
+//! - Every call gets one response. If its handler is dropped, that is the error `INTERNAL`.
+//! - Bytes from clients and other members are checked before use, and bounded before memory is spent.
 
 pub mod api;
 mod audit;

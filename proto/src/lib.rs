@@ -7,6 +7,15 @@
 //! etcd's messages implement [`serde`]'s traits with the JSON forms of etcd's gateway.
 //!
 //! No service code is generated: the server dispatches calls by path (`api`).
+//!
+//! # What it may know
+//!
+//! No other crate of Urd, and no socket or executor.
+//!
+//! # What always holds
+//!
+//! - The bytes to decode come from a peer: every length is checked before it is used.
+//! - `Debug` of the messages of the Auth service leaves out passwords, their hashes and tokens.
 
 pub mod http2;
 mod secrets;

@@ -1,6 +1,14 @@
 //! Data outside of a member: the files of [`etcd`], and the [`archive`].
 //!
-//! It knows the store. Every byte that it reads is untrusted: a damaged file is an error, and never a panic.
+//! # What it may know
+//!
+//! The store, the engine, the disks of `urd_wal`, etcd's messages in `urd_proto`, and `urd_base`. It knows neither the member
+//! nor an executor.
+//!
+//! # What always holds
+//!
+//! - Every byte that it reads is untrusted: a damaged file is an error, and never a panic.
+//! - Archiving never delays a put. If the archive's queue or disk is full, the archive has a gap.
 
 pub mod archive;
 pub mod etcd;

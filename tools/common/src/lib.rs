@@ -1,5 +1,15 @@
 //! Code that the programs in `tools` and `benches` share: command lines, endpoints, TLS and logins as etcdctl has them, a
 //! lean gRPC client, HTTP/1.1 requests, members as child processes and their status, and the load generator's report.
+//!
+//! # What it may know
+//!
+//! `urd_base`, `urd_proto`, `urd_client` and `urd_runtime`. It knows neither the store nor the server, so a tool that uses it
+//! builds neither.
+//!
+//! # What always holds
+//!
+//! - It reaches a member only from outside: as a client, or as the parent of its process.
+//! - A [`process::Child`] is killed when it is dropped, and when a signal interrupts its parent.
 
 pub mod certificates;
 pub mod flags;
