@@ -1,7 +1,7 @@
 //! The state of the background work.
 //!
-//! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction changes the marks of any segment,
-//! so it runs beside neither a rewrite nor a checkpoint.
+//! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction changes the marks of any
+//! segment, so it runs beside neither a rewrite nor a checkpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

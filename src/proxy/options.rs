@@ -228,7 +228,7 @@ pub(super) struct IdleOptions {
     /// The response to a ping may take 3 s.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_timeout: Option<String>,
-    /// Whether to ping the cluster while no call is open. The proxy does not read this flag.
+    /// The proxy pings the cluster after 6 s of silence, with any value of this flag.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     permit_without_stream: Option<String>,
     /// Only members serve profiles.

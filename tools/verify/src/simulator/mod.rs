@@ -15,7 +15,7 @@
 //!   durable and lost them is replaced: that member may lose data, the cluster may not.
 //!
 //! Some seeds draw a small quota. Members refuse writes and raise the alarm by the services' own rules (`urd::api::quota`), the
-//! operator frees space (`cluster/operator`), and in the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
+//! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
 //!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
