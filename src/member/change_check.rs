@@ -23,7 +23,7 @@ pub(super) fn check_change(
     let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
     let own = settings.member;
     let members = driver.published().members();
-    let matched = |member| driver.follower(member).map_or(Index(0), |it| it.matched);
+    let matched = |member| driver.node().follower(member).map_or(Index(0), |it| it.matched);
     let others = members.iter().map(|member| MemberId(member.id)).filter(|id| *id != own);
     let peers: Vec<PeerStatus> = others
         .map(|member| PeerStatus {

@@ -133,11 +133,12 @@ impl DiskSpace {
         world: &impl World,
         driver: &mut MemberDriver<impl Disk>,
     ) {
-        let term = driver.term();
+        let term = driver.node().term();
         if self.is_log_full()
             && self.left_in.is_none_or(|left_in| left_in == term)
-            && !driver.is_transferring()
-            && let Some(successor) = driver.successor(|id| priority_of(world, id))
+            && !driver.node().is_transferring()
+            && let Some(successor) =
+                driver.disks().successor(driver.node(), |id| priority_of(world, id))
         {
             tracing::warn!(%successor, "the disk is full: transferring leadership");
             self.left_in = Some(term);

@@ -153,10 +153,10 @@ impl Leases {
         changes: &[LeaseChange],
     ) {
         let lessor = &mut self.lessor;
-        match (driver.leads(), lessor.leads()) {
+        match (driver.node().leads(), lessor.leads()) {
             (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
             (true, false) => {
-                let (term, view) = (driver.term(), driver.published());
+                let (term, view) = (driver.node().term(), driver.published());
                 // While this cluster mirrors an etcd cluster, etcd expires the leases.
                 let decides = view.mirror().is_none();
                 if decides && lessor.promote(now, term, view) {
@@ -217,7 +217,8 @@ impl Leases {
         world: &impl World,
         driver: &MemberDriver<impl Disk>,
     ) -> bool {
-        let is_deposed = self.lessor.leads() && !(driver.leads() && driver.term() == self.term);
+        let is_deposed =
+            self.lessor.leads() && !(driver.node().leads() && driver.node().term() == self.term);
         if is_deposed {
             self.lessor.demote(world.now());
         }

@@ -156,7 +156,7 @@ impl<W: World> Member<W> {
             settings,
             driver,
         };
-        if member.driver.is_leaving() {
+        if member.driver.node().is_leaving() {
             member.membership.mark_removed();
         }
         Ok(member)
@@ -303,7 +303,7 @@ impl<W: World> Member<W> {
             return None;
         }
         if self.membership.is_removed() {
-            let may_leave = self.membership.is_refused() || !self.driver.is_leaving();
+            let may_leave = self.membership.is_refused() || !self.driver.node().is_leaving();
             let end = if may_leave { End::Removed } else { End::Stopped };
             let is_over = (is_signalled || end == End::Removed) && self.is_disk_idle();
             return is_over.then(|| {
@@ -312,7 +312,7 @@ impl<W: World> Member<W> {
             });
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
-        let has_settled = !driver.leads()
+        let has_settled = !driver.node().leads()
             || upkeep.space.is_write_waiting()
             || stopping.has_saved_leases(driver, leases);
         let is_over = has_settled
@@ -330,13 +330,14 @@ impl<W: World> Member<W> {
     /// Whether a stop has nothing left to wait for. Without a leader no request will get a response, so only the disk counts.
     fn is_idle(&self) -> bool {
         let has_requests = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
-        let is_hopeless = self.driver.leader().is_none() || self.upkeep.space.is_write_waiting();
+        let is_hopeless =
+            self.driver.node().leader().is_none() || self.upkeep.space.is_write_waiting();
         self.is_disk_idle() && (is_hopeless || !has_requests)
     }
 
     fn is_disk_idle(&self) -> bool {
         // Writes that wait for space are abandoned, as in a crash: none of them was acknowledged.
-        (self.driver.writes_in_flight() == 0 || self.upkeep.space.is_write_waiting())
+        (self.driver.writer().writes_in_flight() == 0 || self.upkeep.space.is_write_waiting())
             && !self.upkeep.space.is_preparing()
             && !self.snapshots.is_installing()
     }
@@ -344,13 +345,13 @@ impl<W: World> Member<W> {
     /// Whether the member has a leader, and so can serve clients.
     #[must_use]
     pub fn can_serve(&self) -> bool {
-        self.driver.can_read()
+        self.driver.node().can_read()
     }
 
     /// Whether this member leads, and has committed an entry in its term.
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.driver.leads()
+        self.driver.node().leads()
     }
 
     pub fn settings(&self) -> &Settings {

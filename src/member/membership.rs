@@ -18,6 +18,7 @@ use crate::disk_space::DiskSpace;
 use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
 use crate::priority::Priorities;
 use crate::promotion::Promotion;
+use crate::raft::pending;
 use crate::raft::upgrade::Upgrade;
 use crate::settings::Settings;
 use crate::transfers::Transfers;
@@ -113,29 +114,29 @@ impl Membership {
                 refuse_change(world, &change, Unavailable::Stopped);
             }
         }
-        if self.is_removed || driver.can_propose() && !driver.leads() {
+        if self.is_removed || driver.node().can_propose() && !driver.node().leads() {
             for (_, ticket, _) in std::mem::take(&mut self.of_peers) {
                 respond_to_change(world, ticket, Err(Unavailable::NoLeader));
             }
         }
-        if !driver.can_propose() {
+        if !driver.node().can_propose() {
             return self.refuse_hopeless_changes(world, settings, driver);
         }
-        if !driver.leads() {
-            let (term, now) = (driver.term(), world.now());
+        if !driver.node().leads() {
+            let (term, now) = (driver.node().term(), world.now());
             let may_be_sent = |change: &mut Change| change.may_be_sent(term, now);
             while let Some(change) = self.wanted.pop_front_if(may_be_sent) {
                 self.forward(world, driver, change);
             }
             return;
         }
-        while !driver.has_pending_change()
+        while !driver.node().has_pending_change()
             && let Some((_, ticket, context)) = self.of_peers.pop_front()
         {
             let proposed = propose_change_of_peer(world, settings, driver, &context);
             respond_to_change(world, ticket, proposed);
         }
-        while !driver.has_pending_change()
+        while !driver.node().has_pending_change()
             && let Some(change) = self.wanted.pop_front()
         {
             if let Some(waits) = propose_change(world, settings, driver, space, change) {
@@ -151,7 +152,7 @@ impl Membership {
         settings: &Settings,
         driver: &MemberDriver<impl Disk>,
     ) {
-        if driver.leader().is_some() {
+        if driver.node().leader().is_some() {
             return;
         }
         for change in std::mem::take(&mut self.wanted) {
@@ -171,7 +172,7 @@ impl Membership {
         driver: &mut MemberDriver<impl Disk>,
         change: Change,
     ) {
-        let Some(leader) = driver.leader() else {
+        let Some(leader) = driver.node().leader() else {
             return refuse_change(world, &change, Unavailable::NoLeader);
         };
         let proposal = Proposal::of_change(change.shard, change.key);
@@ -202,7 +203,7 @@ impl Membership {
             return refuse_change(world, &change, unavailable);
         }
         let until = world.now() + settings.election_timeout;
-        change.refused = Some((driver.term(), until));
+        change.refused = Some((driver.node().term(), until));
         // The refused change has waited longer than those that were not sent yet.
         self.wanted.push_front(change);
     }
@@ -228,7 +229,7 @@ impl Membership {
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
-        if !driver.leads() {
+        if !driver.node().leads() {
             self.upgrade = Upgrade::new(settings.upgrade_after);
             return;
         }
@@ -288,7 +289,7 @@ fn propose_change_of_peer(
     driver: &mut MemberDriver<impl Disk>,
     context: &Bytes,
 ) -> ChangeResponse {
-    let batch = driver.change_batch(context).ok_or(Unavailable::NoLeader)?;
+    let batch = pending::change_batch(context).ok_or(Unavailable::NoLeader)?;
     check_change(world, settings, driver, &batch)?;
     driver.propose_change(context.clone())
 }
@@ -310,5 +311,5 @@ pub(super) fn unconnected_followers(
 ) -> Vec<MemberId> {
     let members = driver.members().iter().map(|member| MemberId(member.id));
     let is_gone = |id: &MemberId| *id != settings.member && world.connection(*id).is_none();
-    if driver.leads() { members.filter(is_gone).collect() } else { Vec::new() }
+    if driver.node().leads() { members.filter(is_gone).collect() } else { Vec::new() }
 }

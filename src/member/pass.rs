@@ -83,7 +83,7 @@ impl<W: World> Member<W> {
         self.end_former_leadership();
         let Self { world, driver, prefetch, proposals, .. } = self;
         next.is_now |= self.leases.propose(world, driver, prefetch, proposals);
-        if driver.leads() {
+        if driver.node().leads() {
             let now = world.now();
             self.v2_expiry.update_first(driver.published());
             if let Some(batch) = self.v2_expiry.propose(now, world.unix_nanoseconds()) {
@@ -121,7 +121,8 @@ impl<W: World> Member<W> {
     fn respond(&mut self, mut applied: Applied, next: &mut Next) {
         // A client that has a response must find its write on every shard.
         assert!(
-            self.driver.is_applying() || self.driver.published().applied() == self.driver.applied(),
+            self.driver.store().is_applying()
+                || self.driver.published().applied() == self.driver.applied(),
             "invariant: applied entries are published before the responses"
         );
         let timing = self.measure_commit(&applied);
@@ -141,14 +142,14 @@ impl<W: World> Member<W> {
         }
         self.snapshots.orders.send(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report();
-        self.membership.transfers.respond(&self.world, self.driver.leader());
+        self.membership.transfers.respond(&self.world, self.driver.node().leader());
     }
 
     /// Prepares a segment of the log. Between two entries, also installs a snapshot or starts the engine's jobs.
     fn start_background_work(&mut self, next: &mut Next) -> Result<(), Failure> {
         let Self { world, driver, upkeep, .. } = self;
         upkeep.space.prepare_segment(world, driver.log());
-        if driver.is_applying() {
+        if driver.store().is_applying() {
             return Ok(());
         }
         self.snapshots.begin_install(world, driver, &mut upkeep.defragmentation)?;
@@ -170,7 +171,7 @@ impl<W: World> Member<W> {
     fn update_peer_connections(&mut self) {
         self.world.send(self.notices.release_all());
         let view = self.driver.published();
-        self.world.update_connections(view.members(), self.driver.leads());
+        self.world.update_connections(view.members(), self.driver.node().leads());
         if view.is_removed(self.settings.member) {
             self.membership.mark_removed();
         }
@@ -182,13 +183,13 @@ impl<W: World> Member<W> {
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
         );
-        if is_for_leader && self.driver.leader() != Some(self.settings.member) {
+        if is_for_leader && self.driver.node().leader() != Some(self.settings.member) {
             return Ok(());
         }
         let is_forwarded = message.get_msg_type() == MessageType::MsgPropose;
         self.driver.step(message)?;
         if is_forwarded {
-            self.notices.record_forwarded(self.driver.last_index());
+            self.notices.record_forwarded(self.driver.node().last_index());
         }
         Ok(())
     }
@@ -234,10 +235,13 @@ impl<W: World> Member<W> {
     /// Drives raft until it has nothing to do.
     fn drive(&mut self, waiting: Waiting, applied: &mut Applied) -> Result<(), Failure> {
         loop {
-            if self.driver.committed() > self.driver.applied() {
+            if self.driver.node().committed() > self.driver.applied() {
                 self.timings.commit.begin(|| self.world.now());
             }
-            if self.driver.wants_turn() && self.world.now() < self.timings.turns_until {
+            if self.driver.apply_queue().is_turn_over()
+                && self.driver.has_entry_to_apply()
+                && self.world.now() < self.timings.turns_until
+            {
                 self.driver.apply_queue().grant_turn();
             }
             let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
@@ -268,12 +272,12 @@ impl<W: World> Member<W> {
     fn publish(&mut self) {
         let published = Published {
             view: self.driver.publish(),
-            term: self.driver.term(),
-            leader: self.driver.leader(),
-            committed: self.driver.committed(),
+            term: self.driver.node().term(),
+            leader: self.driver.node().leader(),
+            committed: self.driver.node().committed(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
-            slow_disks: self.driver.slow_disks(),
+            slow_disks: self.driver.disks().slow().clone(),
         };
         self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
         self.world.publish(published);
@@ -281,7 +285,7 @@ impl<W: World> Member<W> {
 
     /// Measures how long the applied entries waited to be published. Returns the time of publication, and that duration.
     fn measure_commit(&mut self, applied: &Applied) -> (Instant, Duration) {
-        let may_wait = self.prefetch.holds_entries() || self.driver.is_applying();
+        let may_wait = self.prefetch.holds_entries() || self.driver.store().is_applying();
         let now = self.world.now();
         let took = self.timings.commit.end(now, self.driver.applied(), may_wait);
         if took.is_published {
@@ -298,7 +302,7 @@ impl<W: World> Member<W> {
         }
         for (Proposal { parts, origin }, outcomes) in applied.outcomes {
             let stages = origin.as_ref().map(|origin| {
-                Stages::of(origin, timing, &self.timings.writes, self.driver.is_alone())
+                Stages::of(origin, timing, &self.timings.writes, self.driver.node().is_alone())
             });
             if let Some(stages) = stages {
                 self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
@@ -338,7 +342,7 @@ impl<W: World> Member<W> {
         let now = self.world.now();
         let has_leases =
             !self.prefetch.is_reading_leases() && self.leases.lessor.wants_to_propose(now);
-        if !self.driver.leads() {
+        if !self.driver.node().leads() {
             return has_leases;
         }
         self.v2_expiry.update_first(self.driver.published());
@@ -349,7 +353,7 @@ impl<W: World> Member<W> {
     /// arrives meanwhile loses nothing: a small write has to wait for the one before it anyway.
     fn is_lone_request(&self) -> bool {
         self.proposals.has_one_request()
-            && (self.driver.is_alone() || self.driver.leads())
+            && (self.driver.node().is_alone() || self.driver.node().leads())
             && self.may_wait_for_a_write()
     }
 
@@ -358,12 +362,12 @@ impl<W: World> Member<W> {
     fn is_lone_append(&self) -> bool {
         (1..=LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
             && self.proposals.is_empty()
-            && !self.driver.leads()
+            && !self.driver.node().leads()
             && self.may_wait_for_a_write()
     }
 
     fn may_wait_for_a_write(&self) -> bool {
-        self.driver.writes_in_flight() == 0
+        self.driver.writer().writes_in_flight() == 0
             && !self.prefetch.is_on()
             && !self.timings.has_served_reads
             && self.timings.writes.is_worth_the_thread(self.world.now())

@@ -81,7 +81,8 @@ impl Peers {
         let sizes = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
         let bytes = self.appended_bytes + sizes.sum::<usize>();
         let entries = self.appended_entries + message.entries.len();
-        let (has_room, is_first) = (driver.has_room(entries, bytes), self.appended_entries == 0);
+        let (has_room, is_first) =
+            (driver.writer().has_space(entries, bytes), self.appended_entries == 0);
         if !has_room && is_first && space.has_failed() {
             return Admission::Drop;
         }

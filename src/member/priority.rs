@@ -42,12 +42,12 @@ impl Priorities {
     ) {
         let (own, timeout) = (settings.priority, settings.election_timeout);
         let before = std::mem::take(&mut self.healthy);
-        if !driver.leads() {
+        if !driver.node().leads() {
             return;
         }
         let (reached, next) = &mut self.marks;
         if next.is_none_or(|(_, since)| now >= since + timeout) {
-            *reached = next.replace((driver.committed(), now)).map_or(*reached, |it| it.0);
+            *reached = next.replace((driver.node().committed(), now)).map_or(*reached, |it| it.0);
         }
         let (reached, mut best) = (*reached, None);
         let recent = self.transfers.filter(|(_, last)| now < *last + CALM);
@@ -58,8 +58,8 @@ impl Priorities {
             let Some(priority) = priority_of(world, id).filter(|it| *it > own) else {
                 continue;
             };
-            let follower = driver.follower(id).filter(|it| it.matched >= reached);
-            let Some(follower) = follower.filter(|_| driver.has_fast_disk(id)) else {
+            let follower = driver.node().follower(id).filter(|it| it.matched >= reached);
+            let Some(follower) = follower.filter(|_| driver.disks().is_fast(id)) else {
                 continue;
             };
             let since = before.get(&id).copied().unwrap_or(now);
@@ -71,7 +71,9 @@ impl Priorities {
         }
         // A transfer that fails takes an election timeout.
         let has_paused = recent.is_none_or(|(_, last)| now >= last + 3 * timeout);
-        if let Some((priority, _, to)) = best.filter(|_| has_paused && !driver.is_transferring()) {
+        if let Some((priority, _, to)) =
+            best.filter(|_| has_paused && !driver.node().is_transferring())
+        {
             tracing::info!(%to, priority, "transferring leadership to a member with a higher priority");
             self.transfers = Some((count + 1, now));
             self.healthy.clear();

@@ -38,9 +38,9 @@ impl Promotion {
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
-        if !driver.leads()
-            || driver.has_pending_change()
-            || driver.is_transferring()
+        if !driver.node().leads()
+            || driver.node().has_pending_change()
+            || driver.node().is_transferring()
             || self.retry_at.is_some_and(|at| now < at)
         {
             return;
@@ -75,6 +75,6 @@ fn is_ready(world: &impl World, driver: &MemberDriver<impl Disk>, learner: &Reco
     let id = MemberId(learner.id);
     is_started(learner)
         && world.connection(id).is_some()
-        && driver.follower(id).is_some_and(|follower| follower.is_active)
-        && driver.has_fast_disk(id)
+        && driver.node().follower(id).is_some_and(|follower| follower.is_active)
+        && driver.disks().is_fast(id)
 }

@@ -147,10 +147,10 @@ impl Proposals {
         driver: &mut MemberDriver<impl Disk>,
         upkeep: &Upkeep<impl Disk>,
     ) -> Result<bool, (Unavailable, Vec<Part>)> {
-        let (writes, is_stuck) = (driver.writes_in_flight(), driver.is_disk_stuck());
+        let (writes, is_stuck) = (driver.writer().writes_in_flight(), driver.disks().is_stuck());
         // While writes wait for space, all batches are refused below.
         let is_refused = upkeep.space.is_write_waiting();
-        if !driver.can_propose()
+        if !driver.node().can_propose()
             || !is_refused
                 && (!self.is_worth_a_write(writes, is_stuck)
                     || self.pauses(world.now(), driver, upkeep))
@@ -161,8 +161,8 @@ impl Proposals {
         // A follower sends the batch to the leader and needs no room for it, unless its log is full: then it could not append
         // the entry, and would never know the outcome.
         let is_log_full = upkeep.space.is_log_full();
-        let needs_room = driver.leads() || is_log_full;
-        if needs_room && !driver.has_room(1, queued.batch.byte_len()) {
+        let needs_room = driver.node().leads() || is_log_full;
+        if needs_room && !driver.writer().has_space(1, queued.batch.byte_len()) {
             if is_log_full {
                 return Err((Unavailable::DiskFull, queued.parts));
             }

@@ -108,7 +108,7 @@ impl QuotaWatch {
         let ids = alarms.into_iter().map(|alarm| MemberId(alarm.member_id));
         let due: Vec<MemberId> =
             ids.filter(|member| disarms_for(world, settings, driver, *member)).collect();
-        if due.is_empty() || !driver.can_propose() {
+        if due.is_empty() || !driver.node().can_propose() {
             return None;
         }
         let mut batch = BatchBuilder::default();
@@ -139,7 +139,7 @@ fn disarms_for(
     let view = driver.published();
     let is_unconnected =
         || view.members().get(member).is_some() && world.connection(member).is_none();
-    driver.leads() && (view.is_removed(member) || is_unconnected())
+    driver.node().leads() && (view.is_removed(member) || is_unconnected())
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ impl Reads {
             return;
         }
         self.forward_lease_requests(world, settings, driver, leases);
-        if !driver.can_read() || self.0.is_empty() {
+        if !driver.node().can_read() || self.0.is_empty() {
             return;
         }
         let readers = std::mem::take(&mut self.0);
@@ -66,7 +66,7 @@ impl Reads {
         leases: &mut Leases,
     ) {
         let own = settings.member;
-        let Some(leader) = driver.leader().filter(|leader| *leader != own) else { return };
+        let Some(leader) = driver.node().leader().filter(|leader| *leader != own) else { return };
         for purpose in self.take_lease_requests() {
             match purpose {
                 Purpose::Leases { shard, requests } => {
@@ -102,7 +102,7 @@ pub(super) fn end_read(
         }
         (Purpose::Leases { shard, requests }, Err(unavailable)) => {
             let error = match unavailable {
-                Unavailable::TimedOut => timeout_error(driver.leader().is_some()),
+                Unavailable::TimedOut => timeout_error(driver.node().leader().is_some()),
                 other => other,
             };
             let responses = requests.into_iter().map(|(key, _)| (key, Err(error))).collect();

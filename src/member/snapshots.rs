@@ -69,15 +69,15 @@ impl<D: Disk> Snapshots<D> {
         defragmentation: &mut Defragmentation,
     ) -> Result<(), Failure> {
         if self.arrived.is_some() {
-            driver.engine().cancel(|_| true);
+            driver.store().engine().cancel(|_| true);
         }
         // The end of a write or a job starts another pass.
-        if driver.writes_in_flight() > 0 || driver.engine().has_jobs() {
+        if driver.writer().writes_in_flight() > 0 || driver.store().engine().has_jobs() {
             return Ok(());
         }
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let Arrived { message, incoming } = *arrived;
-        if !driver.wants_snapshot(&message) {
+        if !driver.node().wants_snapshot(&message) {
             // The log already has what the snapshot would bring. raft reports that to the leader.
             if !message.reject {
                 driver.step(message)?;

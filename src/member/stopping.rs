@@ -78,11 +78,12 @@ impl Stopping {
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
     ) -> bool {
-        let Some(successor) = driver.successor(|id| priority_of(world, id)) else { return true };
+        let successor = driver.disks().successor(driver.node(), |id| priority_of(world, id));
+        let Some(successor) = successor else { return true };
         let now = world.now();
         let patience = (2 * settings.election_timeout).min(LEADER_TRANSFER_TIMEOUT);
         let until = *self.transfer_until.get_or_insert(now + patience);
-        if !driver.is_transferring() && now < until {
+        if !driver.node().is_transferring() && now < until {
             tracing::info!(%successor, "transferring leadership");
             driver.transfer_leader(successor);
             self.needs_pass = true;
@@ -103,7 +104,8 @@ impl Stopping {
         }
         let now = world.now();
         let until = *self.checkpoint_until.get_or_insert(now + LAST_CHECKPOINT_TIMEOUT);
-        let is_under_way = upkeep.wants_checkpoint || driver.is_checkpointing();
+        let is_under_way =
+            upkeep.wants_checkpoint || driver.store().engine().runs(Kind::Checkpoint);
         let log_bytes = driver.log_since_checkpoint().bytes;
         if !is_under_way && log_bytes < limits::LAST_CHECKPOINT_LOG_BYTES {
             return true;
@@ -112,7 +114,7 @@ impl Stopping {
             tracing::warn!(
                 "stopping without a new checkpoint: the next start replays more of the log"
             );
-            driver.engine().cancel(|_| true);
+            driver.store().engine().cancel(|_| true);
             self.has_no_checkpoint = true;
             return true;
         }
@@ -120,7 +122,7 @@ impl Stopping {
             return true;
         }
         // Cancel the other jobs, so that the checkpoint gets the disk's whole bandwidth.
-        driver.engine().cancel(|kind| kind != Kind::Checkpoint);
+        driver.store().engine().cancel(|kind| kind != Kind::Checkpoint);
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");
             upkeep.wants_checkpoint = true;

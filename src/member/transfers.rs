@@ -32,11 +32,11 @@ impl Transfers {
         (shard, key): (usize, Key),
         to: MemberId,
     ) {
-        let outcome = if !driver.leads() {
+        let outcome = if !driver.node().leads() {
             Err(Rejected::NotLeader.into())
         } else if to == settings.member {
             Ok(())
-        } else if !driver.follower(to).is_some_and(|follower| follower.is_voter) {
+        } else if !driver.node().follower(to).is_some_and(|follower| follower.is_voter) {
             Err(Rejected::BadTransferee.into())
         } else {
             tracing::info!(%to, "transferring leadership");

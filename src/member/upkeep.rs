@@ -59,7 +59,7 @@ impl<D: Disk> Upkeep<D> {
         if self.defragmentation.begin(now, world, driver) {
             self.merges_from = None;
         }
-        let pending = driver.pending_compaction();
+        let pending = driver.store().pending_compaction();
         let compacted = pending.filter(|target| !world.has_watchers_before(*target));
         loop {
             let (since, sizes) = (driver.log_since_checkpoint(), driver.statistics());
@@ -105,7 +105,7 @@ impl<D: Disk> Upkeep<D> {
             }
             Ok(finished) if kind == Kind::Sweep => {
                 let (first, last) = self.compaction.expect("invariant: the sweep was begun");
-                let is_done = driver.pending_compaction().is_none();
+                let is_done = driver.store().pending_compaction().is_none();
                 self.compaction.take_if(|_| is_done);
                 let (took, ended) =
                     (now.duration_since(last), is_done.then(|| now.duration_since(first)));
@@ -124,7 +124,7 @@ impl<D: Disk> Upkeep<D> {
             }
             Err(failure) => return Err(failure.into()),
         }
-        if !driver.engine().is_defragmenting() {
+        if !driver.store().engine().is_defragmenting() {
             self.defragmentation.end(world, driver, true);
         }
         Ok(())

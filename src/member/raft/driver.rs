@@ -5,56 +5,57 @@ mod checkpoints;
 mod clock;
 mod elections;
 mod incoming;
-mod membership;
 mod node;
 mod proposals;
-mod repairs;
+mod removal;
 mod snapshots;
 mod speeds;
 mod stall;
 mod state;
 mod writes;
 
-use bytes::Bytes;
 use raft::RawNode;
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::Message;
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, Completed, Entries, Log, Recovered, Waiting};
 
 pub use self::checkpoints::LogSize;
-pub use self::elections::Follower;
+pub use self::node::{Follower, Node};
+pub use self::stall::Disks;
 pub use self::state::Prepared;
+pub use self::writes::LogWriter;
 
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, MemberId};
 use urd_base::limits::WINDOW_BYTES_MAX;
-use urd_store::{Store, View};
+use urd_store::members::{Member, Members};
+use urd_store::{Statistics, Store, View};
 
 use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
 use self::clock::Clock;
 use self::elections::ElectionTimeout;
-use self::membership::Removal;
-use self::node::Node;
+use self::node::Stage;
+use self::removal::Removal;
 use self::snapshots::Retention;
-use self::stall::Disks;
 use self::state::AppliedState;
-use self::writes::{Barriers, LogWrites};
+use self::writes::Barriers;
 use super::cluster_changes::ClusterChanges;
 use super::fatal::Fatal;
 use super::options::Options;
 use super::output::{Output, Write};
-use super::pending::Pending;
+use super::pending::{Pending, UnknownOutcome};
 use super::read_index::ReadIndex;
 use super::replay::{self, ApplyObserver};
 use super::window::Window;
-use super::{conf_state, entry, logging};
+use super::{conf_state, logging};
 
 /// Drives raft-rs, writes its entries to the log, and applies them to the store.
-/// `P` is the caller's data for a proposal, `R` for a read.
+///
+/// Its methods order the steps of its parts. Callers query the parts through [`Driver::node`], [`Driver::writer`] and
+/// [`Driver::disks`]. `P` is the caller's data for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {
     node: Node,
-    log: Log<D>,
-    writes: LogWrites,
+    writer: LogWriter<D>,
     disks: Disks,
     state: AppliedState,
     queue: ApplyQueue,
@@ -134,16 +135,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let log_size = LogSize { entries: last.saturating_sub(checkpoint.0), bytes };
         let mut changes = ClusterChanges::default();
         changes.append(&window.after(store.applied().0));
-        let (removal, conf_state) = Removal::at_start(options.member, &store);
-        let (writes, committed) = (LogWrites::new(&hard_state), Index(hard_state.commit));
+        let (stage, conf_state) = removal::at_start(options.member, &store);
+        let (writer, committed) = (LogWriter::new(log, &hard_state), Index(hard_state.commit));
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
-        let node = Node(RawNode::new(&config, window, &logging::logger())?);
-        let queue = ApplyQueue::new((node.raft.raft_log.last_term(), last));
+        let node = Node { raw: RawNode::new(&config, window, &logging::logger())?, stage };
+        let queue = ApplyQueue::new((node.raw.raft.raft_log.last_term(), last));
         let mut driver = Self {
             node,
-            log,
-            writes,
+            writer,
             disks: Disks::default(),
             state: AppliedState::new(store, observer),
             queue,
@@ -152,29 +152,113 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             pending: Pending::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
             changes,
-            removal,
+            removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
             last_leader: 0,
             clock: Clock::new(options),
         };
-        driver.election_timeout.apply(&mut driver.node.raft, false);
+        driver.election_timeout.apply(&mut driver.node.raw.raft, false);
         Ok(driver)
     }
 
-    fn confirm_read(&mut self, state: &raft::ReadState) -> Result<(), Fatal> {
-        if self.reads.is_of_other_cluster(&state.request_ctx, Index(state.index)) {
-            let (leader, committed) = (self.leader().unwrap_or_default(), self.committed().0);
-            return Err(Fatal::Diverged { leader, index: state.index + 1, committed });
+    /// Makes `own`, this member, the only one at a start. Its peer URLs stay those of the table. See
+    /// [`Store::force_new_cluster`].
+    pub fn force_new_cluster(&mut self, own: &Member) -> Result<(), Fatal> {
+        let known = self.members().get(MemberId(own.id)).unwrap_or(own);
+        let own = Member { peer_ur_ls: known.peer_ur_ls.clone(), ..own.clone() };
+        self.state.force_new_cluster(&own);
+        let mut conf = self.node.raw.raft.prs().conf().to_conf_state();
+        while let Some(change) = conf_state::next_change(self.members(), &conf) {
+            conf = self.node.raw.apply_conf_change(&change)?;
         }
-        self.reads.confirm(&state.request_ctx, Index(state.index));
+        self.node.stage = Stage::Member;
         Ok(())
+    }
+
+    /// Starts an election if this member is the only voter: it need not wait for a timeout.
+    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
+        if self.node.is_alone() && !self.node.must_not_campaign(self.applied()) {
+            self.node.raw.campaign()?;
+        }
+        Ok(())
+    }
+
+    /// Advances all timeouts by a tick. Returns proposals whose outcome stays unknown, and reads that need another read
+    /// index.
+    pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
+        if !self.node.has_stopped() && !self.node.must_not_campaign(self.applied()) {
+            self.disks.tick(&mut self.node, &self.writer, &self.clock);
+        }
+        self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
+        let Clock { now, request_timeout, read_timeout } = &mut self.clock;
+        *now += 1;
+        let proposals = self.pending.expire(now.saturating_sub(*request_timeout));
+        (proposals, self.reads.expire(now.saturating_sub(*read_timeout)))
+    }
+
+    /// Handles a message of another member.
+    ///
+    /// # Errors
+    /// The sender and this member cannot be in one group, or this member has lost its log. raft-rs would panic.
+    pub fn step(&mut self, message: Message) -> Result<(), Fatal> {
+        if self.node.has_stopped() {
+            return Ok(());
+        }
+        incoming::check_history(&message, &self.node)?;
+        if incoming::must_ignore(&message, &self.node, &self.writer, self.applied()) {
+            return Ok(());
+        }
+        if let Err(reason) = incoming::check_proposal(&message) {
+            let from = MemberId(message.from);
+            tracing::warn!(%from, "rejected a forwarded proposal: {reason}");
+            return Ok(());
+        }
+        // A learner cannot inform the other voters.
+        if self.node.raw.raft.prs().conf().voters().contains(message.from) {
+            self.removal.record_commit(message.commit);
+        }
+        let stepped = self.node.raw.step(message);
+        self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
+        match stepped {
+            // The sender was removed, or this member has no leader to forward to. The sender's request times out.
+            Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reports to raft-rs that messages to `member` were lost.
+    pub(crate) fn report_unreachable(&mut self, member: MemberId) {
+        if !self.node.has_stopped() {
+            self.node.raw.report_unreachable(member.0);
+        }
+    }
+
+    /// Sets which members have no connection, before a tick.
+    pub(crate) fn set_unconnected(&mut self, members: Vec<MemberId>) {
+        self.disks.speeds.unconnected = members;
+    }
+
+    /// Starts a leadership transfer. raft-rs gives up after an election timeout. [`Node::leader`] shows the result.
+    pub fn transfer_leader(&mut self, to: MemberId) {
+        self.node.raw.transfer_leader(to.0);
+    }
+
+    /// Makes a removed member leave before others know, on request or because one of them rejects it. Returns messages to
+    /// send.
+    pub(crate) fn leave_now(&mut self) -> Vec<Message> {
+        let mut output = Output::<P, R>::default();
+        if self.node.is_leaving() {
+            self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
+        }
+        output.messages
     }
 
     /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. `waiting` is
     /// for the write that it may return.
     pub fn advance(&mut self, waiting: Waiting) -> Result<Option<Output<P, R>>, Fatal> {
-        let has_ready = !self.removal.has_stopped() && self.node.has_ready();
-        if !has_ready && !self.can_apply() && !self.removal.may_leave(&self.node) {
+        let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
+        let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
+        if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(None);
         }
         let mut output = Output::default();
@@ -183,13 +267,19 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         self.apply(&mut output)?;
         if self.removal.may_leave(&self.node) {
-            self.leave(&mut output);
+            self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
         }
-        self.retry_reads_of_former_leader(&mut output);
+        let former = std::mem::replace(&mut self.last_leader, self.node.raw.raft.leader_id);
+        if former != self.last_leader && former != 0 {
+            // Read index requests to the former leader get no response. Proposals continue: the new leader has their
+            // entries, or replaces them.
+            output.failed_reads.extend(self.reads.take_unconfirmed());
+            self.retention.clear();
+        }
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
         self.retention.shrink_window(&mut self.node, &self.state);
         assert!(
-            self.applied() <= self.committed(),
+            self.applied() <= self.node.committed(),
             "invariant: only committed entries are applied"
         );
         Ok(Some(output))
@@ -198,7 +288,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
     fn handle_ready(&mut self, waiting: Waiting, output: &mut Output<P, R>) -> Result<(), Fatal> {
         self.node.drop_former_snapshots();
-        let mut ready = self.node.ready();
+        let mut ready = self.node.raw.ready();
         let messages = ready.take_messages();
         let (snapshot, applied) = (ready.snapshot().get_metadata().index, self.applied());
         assert!(
@@ -210,80 +300,67 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             entries.first().is_none_or(|first| first.index > applied.0),
             "invariant: entries up to {applied} are applied, and never replaced"
         );
-        self.node.mut_store().append(&entries);
+        self.node.raw.mut_store().append(&entries);
         self.changes.append(&entries);
-        let has_vote = ready.hs().is_some_and(|state| self.writes.set_hard_state(state));
-        let committed = self.committed().0;
+        let has_vote = ready.hs().is_some_and(|state| self.writer.set_hard_state(state));
+        let committed = self.node.committed().0;
         let must_write = ready.must_sync()
-            || self.writes.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
-        output.write = self.append(waiting, &entries, must_write)?;
+            || self.writer.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
+        output.write = self.writer.append(waiting, &entries, must_write, self.clock.now)?;
+        if let Some(write) = &output.write {
+            self.since_checkpoint.size.add(entries.len() as u64, write.bytes);
+        }
         debug_assert!(
-            entries.last().is_none_or(|last| last.index == self.log.last_index()),
+            entries.last().is_none_or(|last| last.index == self.writer.log.last_index()),
             "invariant: the log ends with the last entry of raft-rs"
         );
-        let newest = self.writes.newest();
+        let newest = self.writer.newest();
         self.changes.record_commit_write(committed, newest);
         let barriers = Barriers {
-            vote: if has_vote { Some(newest) } else { self.writes.vote_in_flight() },
-            change: self.changes.first_undurable(self.writes.durable()),
+            vote: if has_vote { Some(newest) } else { self.writer.vote_in_flight() },
+            change: self.changes.first_undurable(self.writer.durable()),
         };
         let (held, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.of(message).is_some());
         self.retention.sort_messages(messages, &self.state, output);
         self.queue.extend(ready.take_committed_entries());
-        ready.take_read_states().iter().try_for_each(|state| self.confirm_read(state))?;
+        for state in ready.take_read_states() {
+            let index = Index(state.index);
+            if self.reads.is_of_other_cluster(&state.request_ctx, index) {
+                let leader = self.node.leader().unwrap_or_default();
+                return Err(Fatal::Diverged { leader, index: state.index + 1, committed });
+            }
+            self.reads.confirm(&state.request_ctx, index);
+        }
         let (number, persisted) = (ready.number(), ready.take_persisted_messages());
-        self.node.advance_append_async(ready);
-        if self.writes.is_empty() && output.write.is_none() {
+        self.node.raw.advance_append_async(ready);
+        if self.writer.is_idle() && output.write.is_none() {
             assert!(held.is_empty(), "invariant: held messages wait for a write in flight");
-            self.node.on_persist_ready(number);
+            self.node.raw.on_persist_ready(number);
             self.retention.sort_messages(persisted, &self.state, output);
             return Ok(());
         }
         let (free, persisted) =
             persisted.into_iter().partition(|message| barriers.lets_pass(message));
         self.retention.sort_messages(free, &self.state, output);
-        self.writes.push_ready(number, has_vote, persisted);
+        self.writer.push_ready(number, has_vote, persisted);
         for message in held {
-            self.writes.hold(barriers.of(&message).unwrap_or(newest), message);
+            self.writer.hold(barriers.of(&message).unwrap_or(newest), message);
         }
         Ok(())
     }
 
-    /// Begins a write if there are entries, or if the hard state must be written now.
-    fn append(
-        &mut self,
-        waiting: Waiting,
-        entries: &[Entry],
-        must_write: bool,
-    ) -> Result<Option<Write>, Fatal> {
-        if entries.is_empty() && !must_write {
-            return Ok(None);
-        }
-        let hard_state = self.writes.take_hard_state().map(|it| entry::encode_hard_state(&it));
-        let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
-        let records: Vec<urd_wal::Entry<'_>> = entries
-            .iter()
-            .zip(&heads)
-            .map(|(entry, head)| urd_wal::Entry {
-                index: entry.index,
-                payload: [head, &entry.data],
-            })
-            .collect();
-        let hard_state = hard_state.as_ref().map(|bytes| &bytes[..]);
-        let write = self.log.append_waiting(waiting, hard_state, &records)?;
-        self.writes.begin(write.number, self.clock.now);
-        let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        self.since_checkpoint.size.add(entries.len() as u64, bytes);
-        Ok(Some(Write { bytes, done: Box::pin(write.done) }))
+    /// A write that makes damage to the last entry recognizable, once the log has been idle for a while
+    /// ([`Log::sync_marker`]). To be run like any other write. Call this after each tick.
+    pub(crate) fn write_sync_marker(&mut self) -> Option<Write> {
+        self.writer.write_sync_marker(self.clock.now)
     }
 
     /// A write has completed. Returns the messages that waited for it. Call [`Driver::advance`] next.
     pub fn write_completed(&mut self, completed: Completed) -> Vec<Message> {
-        let durable = self.log.completed(completed);
-        let (ready, messages) = self.writes.complete(durable);
-        if let Some(ready) = ready.filter(|_| !self.removal.has_stopped()) {
-            self.node.on_persist_ready(ready);
+        let (ready, messages) = self.writer.complete(completed);
+        if let Some(ready) = ready.filter(|_| !self.node.has_stopped()) {
+            self.node.raw.on_persist_ready(ready);
             // Report the applied index now: after a snapshot is installed, no further `Ready` may come, and raft-rs is not ticked
             // until it knows that index.
             self.node.report_applied(self.applied());
@@ -291,34 +368,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         messages
     }
 
-    /// Number of `Ready`s and sync markers that are not durable.
-    pub fn writes_in_flight(&self) -> usize {
-        self.writes.len()
-    }
-
-    /// Index, term and batch of the log's entries that are not applied, committed or not.
-    pub fn unapplied(&self) -> Vec<(Index, Term, Bytes)> {
-        let entries = self.node.store().after(self.applied().0).into_iter();
-        entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
-    }
-
-    /// After a change of the leader, read index requests to the former one get no response. Proposals continue: the new
-    /// leader has their entries, or replaces them.
-    fn retry_reads_of_former_leader(&mut self, output: &mut Output<P, R>) {
-        let leader = self.node.raft.leader_id;
-        let former = std::mem::replace(&mut self.last_leader, leader);
-        if former != leader && former != 0 {
-            output.failed_reads.extend(self.reads.take_unconfirmed());
-            self.retention.clear();
-        }
-    }
-
     /// Publishes the applied changes for readers, and returns the newest view.
     pub fn publish(&mut self) -> View {
-        if self.state.publish() && !self.is_alone() {
+        if self.state.publish() && !self.node.is_alone() {
             let (applied, term) = (self.published().applied(), self.published().term());
             let conf_state = conf_state::of_members(self.members());
-            self.node.mut_store().set_snapshot(applied.0, term.0, conf_state);
+            self.node.raw.mut_store().set_snapshot(applied.0, term.0, conf_state);
         }
         self.published().clone()
     }
@@ -333,36 +388,41 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store().applied()
     }
 
-    /// Index of the last entry known to be committed.
-    pub fn committed(&self) -> Index {
-        Index(self.node.raft.raft_log.committed)
-    }
-
-    /// Index of the last entry.
-    pub fn last_index(&self) -> Index {
-        Index(self.node.raft.raft_log.last_index())
-    }
-
-    /// Number of this member's proposals without an outcome.
-    pub(crate) fn pending_proposals(&self) -> usize {
-        self.pending.len()
-    }
-
     /// The log, for the preparation of its segments.
     pub fn log(&mut self) -> &mut Log<D> {
-        &mut self.log
+        &mut self.writer.log
+    }
+
+    /// The store with all applied entries, published or not. Responses must use [`Driver::published`].
+    pub(crate) fn store(&self) -> &Store {
+        self.state.store()
+    }
+
+    /// The applied table of members.
+    pub fn members(&self) -> &Members {
+        self.state.store().members()
+    }
+
+    /// Sizes of the store.
+    pub fn statistics(&self) -> Statistics {
+        self.store().statistics()
+    }
+
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub fn writer(&self) -> &LogWriter<D> {
+        &self.writer
+    }
+
+    pub fn disks(&self) -> &Disks {
+        &self.disks
     }
 
     /// Closes the log with the newest commit index, so that tools know which entries are committed. No write may be in flight.
-    pub async fn close(mut self) -> Result<(), CloseError> {
+    pub async fn close(self) -> Result<(), CloseError> {
         // All entries of a sole member count as committed.
-        let state = self.writes.take_hard_state().filter(|_| !self.is_alone());
-        let state = state.map(|it| entry::encode_hard_state(&it));
-        // On a full disk the log keeps the former commit index, as after a crash.
-        if let Some(Ok(write)) = state.map(|state| self.log.append(Some(&state), &[])) {
-            let completed = write.done.await?;
-            self.log.completed(completed);
-        }
-        self.log.close().await
+        self.writer.close(!self.node.is_alone()).await
     }
 }

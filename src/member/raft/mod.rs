@@ -77,7 +77,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use driver::{Driver, Follower, LogSize, Prepared};
+pub use driver::{Disks, Driver, Follower, LogSize, LogWriter, Node, Prepared};
 pub use fatal::{Fatal, InvalidEntry};
 pub use options::{Flow, Options};
 pub use output::{Output, Write};

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_base::ids::MemberId;
 
@@ -42,6 +43,11 @@ impl ProposalId {
             context.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
         Some(Self { member: MemberId(member), start_id, sequence })
     }
+}
+
+/// The batch in the context of a [registered](super::Driver::register_change) membership change.
+pub(crate) fn change_batch(context: &Bytes) -> Option<Bytes> {
+    (context.len() > ProposalId::BYTES).then(|| context.slice(ProposalId::BYTES..))
 }
 
 /// A proposal whose outcome this member will not learn, with the error for its requests.

@@ -206,7 +206,7 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     member.node.campaign().ok();
 }
 
-/// `Driver::wants_snapshot` predicts raft-rs' decision before the snapshot replaces the store's files, which cannot be undone.
+/// `Node::wants_snapshot` predicts raft-rs' decision before the snapshot replaces the store's files, which cannot be undone.
 #[test]
 fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_configuration() {
     let both = || conf(&[1, 2], &[]);
@@ -251,7 +251,7 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 1);
 }
 
-/// `Driver::can_read` checks for such a leader itself: nothing would tell the caller that the request was dropped.
+/// `Node::can_read` checks for such a leader itself: nothing would tell the caller that the request was dropped.
 #[test]
 fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_term() {
     let mut follower = Member::new(&[1, 2, 3], &[]);

@@ -22,15 +22,15 @@ impl Orders {
         to: MemberId,
         wanted: Wanted,
     ) -> Option<Bytes> {
-        let (view, term) = (driver.published(), driver.term());
+        let (view, term) = (driver.published(), driver.node().term());
         view.members().get(to)?;
         let index = match wanted {
             Wanted::Change(id) => return view.snapshot().record(id).map(Bytes::copy_from_slice),
             Wanted::EntryBefore { index, term } => {
-                return entry_before(|at| driver.read_entry(at), index, term);
+                return entry_before(|at| driver.writer().read_entry(at), index, term);
             }
             Wanted::Snapshot { floor, of_leader } => {
-                let is_wanted = driver.leads() || !of_leader;
+                let is_wanted = driver.node().leads() || !of_leader;
                 Some(view.applied()).filter(|applied| is_wanted && *applied >= floor)?
             }
             Wanted::FreshSnapshot => driver.append_empty_entry()?,
@@ -42,7 +42,7 @@ impl Orders {
 
     /// Sends the offered snapshots whose entries are published.
     pub(crate) fn send<W: World>(&mut self, world: &W, driver: &mut MemberDriver<W::Disk>) {
-        let (applied, term) = (driver.published().applied(), driver.term());
+        let (applied, term) = (driver.published().applied(), driver.node().term());
         let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;
         for (to, offer) in self.0.extract_if(.., is_over) {
             if offer.index <= applied {

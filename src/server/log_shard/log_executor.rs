@@ -95,8 +95,11 @@ impl LogExecutor {
         self.warn_of_flags(&driver);
         self.report(Report::Opened);
 
-        let recorder =
-            EndRecorder::start(&self.config.state_dir(), driver.durable_end(), &self.cpus);
+        let recorder = EndRecorder::start(
+            &self.config.state_dir(),
+            driver.writer().log().durable_end(),
+            &self.cpus,
+        );
         let hasher = Rc::new(Hasher::new(&self.cpus));
         let (transport, peer_ports) =
             self.connect_peers((&inbox, &local), disk.clone(), &frontend, &driver, &hasher);
@@ -195,7 +198,7 @@ impl LogExecutor {
     /// this member has no leader.
     fn warn_of_flags(&self, driver: &MemberDriver) {
         let (flags, own) = (&self.claim.first_flags, self.shared.identity.member);
-        let warnings = if driver.last_index() > FIRST_STATE {
+        let warnings = if driver.node().last_index() > FIRST_STATE {
             flags.warnings(own, &driver.members().to_vec())
         } else {
             Vec::from_iter(flags.warning_without_quorum())

@@ -81,12 +81,12 @@ impl Heartbeat {
         let passed = now.duration_since(std::mem::replace(&mut self.last, now));
         let (driver, shared) = (member.driver(), &world.shared);
         // A leader sends heartbeats with each interval. They are late if two have passed.
-        if passed > 2 * self.interval && driver.leads() && !driver.is_alone() {
+        if passed > 2 * self.interval && driver.node().leads() && !driver.node().is_alone() {
             shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);
         }
-        world.inbox.log_parts.replace(driver.durable_parts());
-        shared.metrics.disk.transfers.store(driver.disk_transfers(), Ordering::Relaxed);
-        let waited = self.interval * driver.write_ticks();
+        world.inbox.log_parts.replace(driver.writer().log().durable_parts());
+        shared.metrics.disk.transfers.store(driver.disks().transfers(), Ordering::Relaxed);
+        let waited = self.interval * driver.disks().write_ticks();
         let begun = (!waited.is_zero()).then(|| now.checked_sub(waited)).flatten();
         shared.progress.record_write(begun);
         if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
@@ -136,8 +136,8 @@ pub async fn run(
             heartbeat.beat(&member);
         }
         let next = member.pass()?;
-        recorder.update(member.driver().durable_end(), has_ticked);
-        inbox.log.set((member.driver().last_index(), member.driver().window_bytes()));
+        recorder.update(member.driver().writer().log().durable_end(), has_ticked);
+        inbox.log.set((member.driver().node().last_index(), member.driver().node().window_bytes()));
         if next.is_now {
             inbox.wake_after_arrivals();
         }
@@ -160,7 +160,7 @@ pub async fn run(
             }
             if let Some(end) = member.stop(is_signalled) {
                 member.world().transport.stop().await;
-                recorder.finish(member.driver().durable_end());
+                recorder.finish(member.driver().writer().log().durable_end());
                 member.into_driver().close().await.map_err(Failure::Close)?;
                 return Ok(end);
             }

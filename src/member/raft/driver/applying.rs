@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use raft::eraftpb::Entry;
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, MemberId, Term};
 use urd_store::Outcome;
 use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
-use super::super::replay;
+use super::super::{conf_state, replay};
+use super::node::Stage;
 use super::state::{AppliedState, Prepared};
 use super::{Driver, Output};
 
@@ -107,6 +108,16 @@ impl ApplyQueue {
         self.grant_turn();
     }
 
+    /// Whether work may be spent on entries now.
+    pub(super) fn has_turn(&self) -> bool {
+        self.turn > 0 && self.work > 0
+    }
+
+    /// Whether this pass has work left, but the caller has to check the clock and grant another turn.
+    pub(crate) fn is_turn_over(&self) -> bool {
+        self.turn == 0 && self.work > 0
+    }
+
     pub(crate) fn grant_turn(&mut self) {
         self.turn = self.turn_max();
     }
@@ -157,36 +168,23 @@ impl ApplyQueue {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Whether [`Driver::advance`] applies nothing only because the caller has to check the clock and grant more work.
-    pub(crate) fn wants_turn(&self) -> bool {
-        self.queue.turn == 0 && self.queue.work > 0 && self.has_entry_to_apply()
-    }
-
     /// An entry of the log that is not applied yet.
     pub(crate) fn unapplied_entry(&self, index: Index) -> Option<&Entry> {
-        self.node.store().get(index.0).filter(|_| index > self.applied())
-    }
-
-    /// Whether an entry is partly applied. Until it is complete, nothing is published and no job of the engine begins.
-    pub(crate) fn is_applying(&self) -> bool {
-        self.state.store().is_applying()
+        self.node.raw.store().get(index.0).filter(|_| index > self.applied())
     }
 
     /// Whether the next committed entry can be applied as soon as there is a work budget for it.
     pub(crate) fn has_entry_to_apply(&self) -> bool {
         let Some(Entry { index, .. }) = self.queue.entries.front() else { return false };
         let index = Index(*index);
-        (index <= self.queue.limit || self.is_applying())
-            && self.changes.may_apply(index, self.writes.durable())
-    }
-
-    pub(super) fn can_apply(&self) -> bool {
-        self.queue.turn > 0 && self.queue.work > 0 && self.has_entry_to_apply()
+        (index <= self.queue.limit || self.store().is_applying())
+            && self.changes.may_apply(index, self.writer.durable())
     }
 
     /// Applies queued entries.
     pub(super) fn apply(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
-        while self.can_apply()
+        while self.queue.has_turn()
+            && self.has_entry_to_apply()
             && let Some(entry) = self.queue.entries.pop_front()
         {
             match self.queue.apply_slice(&mut self.state, &entry)? {
@@ -194,9 +192,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 Poll::Pending => self.queue.entries.push_front(entry),
             }
         }
-        if !self.removal.has_stopped() {
-            self.node.report_applied(self.applied());
-        }
+        self.node.report_applied(self.applied());
         Ok(())
     }
 
@@ -234,6 +230,25 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         match proposal {
             Some(proposal) => output.outcomes.push((proposal, outcomes)),
             None => output.other_outcomes.push(outcomes),
+        }
+        Ok(())
+    }
+
+    /// Adapts raft's configuration after a change of the table of members was applied. If this member was removed, raft-rs
+    /// keeps the former configuration: it cannot lead a group without itself.
+    fn update_configuration(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
+        if self.node.stage != Stage::Member {
+            return Ok(());
+        }
+        if self.members().get(MemberId(self.node.raw.raft.id)).is_none() {
+            self.node.stage = Stage::Removed(self.applied());
+            output.unknown_outcomes.extend(self.pending.fail_all());
+            output.failed_reads.extend(self.reads.take_unconfirmed());
+            return Ok(());
+        }
+        let conf = self.node.raw.raft.prs().conf().to_conf_state();
+        if let Some(change) = conf_state::next_change(self.members(), &conf) {
+            self.node.raw.apply_conf_change(&change)?;
         }
         Ok(())
     }

@@ -1,12 +1,10 @@
 //! Checkpoints, and the part of the log that they replace.
 
 use urd_base::ids::Index;
-use urd_base::limits;
 use urd_engine::{Done, Failure, Finished, Job, Kind, Wanted};
 use urd_wal::Log;
 use urd_wal::disk::Disk;
 
-use super::super::output::Write;
 use super::Driver;
 
 /// Size of a part of the log.
@@ -51,42 +49,14 @@ impl LogSinceCheckpoint {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// A write that makes damage to the last entry recognizable, once the log has been idle for a while
-    /// ([`Log::sync_marker`](urd_wal::Log::sync_marker)). To be run like any other write. Call this after each tick.
-    pub(crate) fn write_sync_marker(&mut self) -> Option<Write> {
-        if self.writes.idle_ticks(self.clock.now) < limits::SYNC_MARKER_TICKS
-            || !self.writes.is_empty()
-        {
-            return None;
-        }
-        let write = self.log.sync_marker()?;
-        self.writes.begin(write.number, self.clock.now);
-        self.writes.push_marker();
-        Some(Write { bytes: 0, done: Box::pin(write.done) })
-    }
-
-    /// The position before which the log is durable.
-    pub fn durable_end(&self) -> urd_wal::Position {
-        self.log.durable_end()
-    }
-
-    /// Where the durable part of each segment ends ([`Log::durable_parts`]).
-    pub fn durable_parts(&self) -> Vec<urd_wal::Position> {
-        self.log.durable_parts()
-    }
-
     /// The part of the log that a restart would replay, if a checkpoint in progress succeeds.
     pub(crate) fn log_since_checkpoint(&self) -> LogSize {
         self.since_checkpoint.size
     }
 
-    pub(crate) fn is_checkpointing(&self) -> bool {
-        self.engine().runs(Kind::Checkpoint)
-    }
-
     /// The next job of the engine. All applied entries must be published.
     pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
-        assert!(!self.is_applying(), "invariant: no job begins within an entry");
+        assert!(!self.store().is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(
             self.published().applied(),
             self.applied(),
@@ -110,7 +80,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             (self.state.finish_job(done), self.since_checkpoint.covered);
         match &finished {
             Ok(_) if is_checkpoint => self.since_checkpoint.trim_log(
-                &mut self.log,
+                &mut self.writer.log,
                 index,
                 self.state.needed_by_observer(),
             ),
@@ -129,5 +99,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let job = self.next_job(Wanted { checkpoint: true, ..Wanted::default() });
         let done = job.expect("invariant: no job is under way").run(disk).await;
         self.finish_job(done).map(drop)
+    }
+
+    /// Sets whether the engine merges all its files.
+    pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
+        self.state.for_jobs().set_defragmenting(is_so);
     }
 }

@@ -1,14 +1,10 @@
-//! The driver's part in elections and leadership transfers.
+//! The election timeout.
 
 use raft::{Raft, StateRole};
-use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
-use urd_wal::disk::Disk;
 
-use super::super::fatal::Fatal;
 use super::super::options::Options;
 use super::super::window::Window;
-use super::Driver;
 
 /// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
 pub(super) struct ElectionTimeout {
@@ -40,81 +36,5 @@ impl ElectionTimeout {
             self.ticks = timeout + least + extra as usize;
         }
         raft.set_randomized_election_timeout(self.ticks);
-    }
-}
-
-/// Another member's log, as the leader knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Follower {
-    /// Last entry known to be the same in the follower's log and the leader's.
-    pub matched: Index,
-    /// Whether the follower responded within an election timeout.
-    pub is_active: bool,
-    /// False for a learner.
-    pub is_voter: bool,
-}
-
-impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Starts an election if this member is the only voter: it need not wait for a timeout.
-    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
-        if self.is_alone() && !self.must_not_campaign() {
-            self.node.campaign()?;
-        }
-        Ok(())
-    }
-
-    /// The current term of raft.
-    pub fn term(&self) -> Term {
-        Term(self.node.raft.term)
-    }
-
-    /// The leader, if one is known.
-    pub fn leader(&self) -> Option<MemberId> {
-        (self.node.raft.leader_id != 0).then_some(MemberId(self.node.raft.leader_id))
-    }
-
-    /// Whether this member is the leader and has committed an entry of its term, so that it can serve clients.
-    pub fn leads(&self) -> bool {
-        self.removal.is_member()
-            && self.node.raft.state == StateRole::Leader
-            && self.node.is_ready_to_serve()
-    }
-
-    /// The leader's knowledge of a member. `None` on other members, and for unknown ids.
-    pub(crate) fn follower(&self, member: MemberId) -> Option<Follower> {
-        let raft = &self.node.raft;
-        if raft.state != StateRole::Leader {
-            return None;
-        }
-        raft.prs().get(member.0).map(|progress| Follower {
-            matched: Index(progress.matched),
-            is_active: progress.recent_active || member.0 == raft.id,
-            is_voter: raft.prs().conf().voters().contains(member.0),
-        })
-    }
-
-    /// Starts a leadership transfer. raft-rs gives up after an election timeout. [`Driver::leader`] shows the result.
-    pub fn transfer_leader(&mut self, to: MemberId) {
-        self.node.transfer_leader(to.0);
-    }
-
-    /// Whether a leadership transfer is in progress.
-    pub(crate) fn is_transferring(&self) -> bool {
-        self.node.is_transferring()
-    }
-
-    /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and
-    /// then with the longest log. One with a slow disk is the last choice.
-    pub(crate) fn successor(&self, priority: impl Fn(MemberId) -> Option<u32>) -> Option<MemberId> {
-        let active = self.node.other_voters().filter(|(_, progress)| progress.recent_active);
-        let active = active.map(|(id, progress)| (MemberId(id), progress.matched));
-        let best =
-            active.max_by_key(|&(id, matched)| (self.has_fast_disk(id), priority(id), matched, id));
-        best.map(|(id, _)| id).filter(|_| self.node.raft.state == StateRole::Leader)
-    }
-
-    /// Whether this member is the only one.
-    pub fn is_alone(&self) -> bool {
-        self.node.is_alone()
     }
 }

@@ -1,45 +1,156 @@
 //! raft-rs' node, with the queries and steps that need nothing else of the driver.
 
-use std::ops::{Deref, DerefMut};
-
+use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
-use urd_base::ids::{Index, MemberId};
+use urd_base::ids::{Index, MemberId, Term};
 
-use crate::raft::fatal::Fatal;
 use crate::raft::window::Window;
 
-/// A [`RawNode`] that reads its entries from the [`Window`].
-pub(super) struct Node(pub(super) RawNode<Window>);
-
-impl Deref for Node {
-    type Target = RawNode<Window>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
-    }
+/// This member in the raft group: its role, its term and its entries. Only the driver changes it.
+pub struct Node {
+    pub(super) raw: RawNode<Window>,
+    pub(super) stage: Stage,
 }
 
-impl DerefMut for Node {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.0
-    }
+/// Whether this member still belongs to the group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Member,
+    /// The removal is applied. The entry at this index, or one before it, contains it.
+    Removed(Index),
+    /// This member has left the group: raft-rs is not used any more.
+    Stopped,
+}
+
+/// Another member's log, as the leader knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Follower {
+    /// Last entry known to be the same in the follower's log and the leader's.
+    pub matched: Index,
+    /// Whether the follower responded within an election timeout.
+    pub is_active: bool,
+    /// False for a learner.
+    pub is_voter: bool,
 }
 
 impl Node {
+    /// The current term of raft.
+    pub fn term(&self) -> Term {
+        Term(self.raw.raft.term)
+    }
+
+    /// The leader, if one is known.
+    pub fn leader(&self) -> Option<MemberId> {
+        (self.raw.raft.leader_id != 0).then_some(MemberId(self.raw.raft.leader_id))
+    }
+
+    /// Index of the last entry known to be committed.
+    pub fn committed(&self) -> Index {
+        Index(self.raw.raft.raft_log.committed)
+    }
+
+    /// Index of the last entry.
+    pub fn last_index(&self) -> Index {
+        Index(self.raw.raft.raft_log.last_index())
+    }
+
+    /// Whether this member is the leader and has committed an entry of its term, so that it can serve clients.
+    pub fn leads(&self) -> bool {
+        self.stage == Stage::Member
+            && self.raw.raft.state == StateRole::Leader
+            && self.is_ready_to_serve()
+    }
+
+    /// Whether a read index can be requested. Without a leader, or before the leader's first commit of its term, raft-rs
+    /// would drop the request silently.
+    pub fn can_read(&self) -> bool {
+        self.stage == Stage::Member && self.raw.raft.leader_id != 0 && self.is_ready_to_serve()
+    }
+
+    /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
+    pub fn can_propose(&self) -> bool {
+        self.can_read() && !self.is_transferring()
+    }
+
+    /// Whether a membership change is in the log, but not applied. Another one must wait.
+    pub(crate) fn has_pending_change(&self) -> bool {
+        self.raw.raft.has_pending_conf()
+    }
+
+    /// Whether this member was removed, but stays in the group until others know.
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(self.stage, Stage::Removed(_))
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.stage == Stage::Stopped
+    }
+
+    /// The leader's knowledge of a member. `None` on other members, and for unknown ids.
+    pub(crate) fn follower(&self, member: MemberId) -> Option<Follower> {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader {
+            return None;
+        }
+        raft.prs().get(member.0).map(|progress| Follower {
+            matched: Index(progress.matched),
+            is_active: progress.recent_active || member.0 == raft.id,
+            is_voter: raft.prs().conf().voters().contains(member.0),
+        })
+    }
+
+    /// Bytes of the entries in memory. They exceed the usual limit while a follower catches up after a snapshot.
+    pub fn window_bytes(&self) -> usize {
+        self.raw.store().bytes()
+    }
+
+    /// Index, term and batch of the log's entries after `applied`, committed or not.
+    pub fn entries_after(&self, applied: Index) -> Vec<(Index, Term, Bytes)> {
+        let entries = self.raw.store().after(applied.0).into_iter();
+        entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
+    }
+
+    /// Whether raft-rs will accept the snapshot that `message` announces. No other message may be passed to the driver
+    /// between this call and [`Driver::install_snapshot`](super::Driver::install_snapshot).
+    pub fn wants_snapshot(&self, message: &Message) -> bool {
+        let raft = &self.raw.raft;
+        let metadata = message.get_snapshot().get_metadata();
+        let conf = metadata.get_conf_state();
+        // A snapshot with `reject` set was meant for a repair.
+        !message.reject
+            && message.term >= raft.term
+            && (raft.state != StateRole::Leader || message.term > raft.term)
+            && metadata.index > raft.raft_log.committed
+            && !raft.raft_log.match_term(metadata.index, metadata.term)
+            && conf.voters.iter().chain(&conf.learners).any(|member| *member == raft.id)
+    }
+
+    /// Whether an election would make raft-rs panic. `applied` is the last entry in the store.
+    ///
+    /// - After the installation of a snapshot, raft-rs may not know yet that it is durable, and would look for entries
+    ///   before it.
+    /// - A sole voter wins the election at once, and all of its entries must be durable then.
+    pub(super) fn must_not_campaign(&self, applied: Index) -> bool {
+        let raft = &self.raw.raft;
+        let is_lagging = raft.raft_log.applied < applied.0;
+        is_lagging || raft.state != StateRole::Leader && self.would_win_undurable()
+    }
+
     /// Whether this member is the only one.
-    pub(super) fn is_alone(&self) -> bool {
-        let (own, prs) = (self.raft.id, self.raft.prs());
+    pub fn is_alone(&self) -> bool {
+        let (own, prs) = (self.raw.raft.id, self.raw.raft.prs());
         prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
     }
 
-    pub(super) fn is_transferring(&self) -> bool {
-        self.raft.lead_transferee.is_some()
+    /// Whether a leadership transfer is in progress.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.raw.raft.lead_transferee.is_some()
     }
 
     /// False on a leader that has not committed an entry of its term.
-    pub(super) fn is_ready_to_serve(&self) -> bool {
-        self.raft.state != StateRole::Leader || self.raft.commit_to_current_term()
+    fn is_ready_to_serve(&self) -> bool {
+        self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }
 
     /// The other voter with the longest log, of those that `may` lead. Prefers one that responded lately.
@@ -51,70 +162,36 @@ impl Node {
     }
 
     pub(super) fn other_voters(&self) -> impl Iterator<Item = (u64, &Progress)> {
-        let (own, prs) = (self.raft.id, self.raft.prs());
+        let (own, prs) = (self.raw.raft.id, self.raw.raft.prs());
         let others = prs.iter().map(|(id, progress)| (*id, progress));
         others.filter(move |(id, _)| *id != own && prs.conf().voters().contains(*id))
     }
 
-    /// Checks whether the leader's log contradicts what is committed or acknowledged here.
-    pub(super) fn check_history(&self, message: &Message) -> Result<(), Fatal> {
-        if message.term < self.raft.term {
-            return Ok(());
-        }
-        let (log, leader) = (&self.raft.raft_log, MemberId(message.from));
-        let (committed, last) = (log.committed, log.last_index());
-        match message.get_msg_type() {
-            MessageType::MsgHeartbeat if message.commit > last.max(committed) => {
-                Err(Fatal::Lost { leader, known: message.commit, last })
-            }
-            MessageType::MsgAppend
-                if log.match_term(message.index, message.log_term)
-                    && message.entries.first().is_some_and(|first| first.index <= committed) =>
-            {
-                let conflict = log.find_conflict(&message.entries);
-                if conflict == 0 || conflict > committed {
-                    return Ok(());
-                }
-                Err(Fatal::Diverged { leader, index: conflict, committed })
-            }
-            MessageType::MsgSnapshot => {
-                // The terms of earlier entries may be unknown here. raft-rs ignores such snapshots.
-                let metadata = message.get_snapshot().get_metadata();
-                let index = metadata.index;
-                if index != committed || log.match_term(index, metadata.term) {
-                    return Ok(());
-                }
-                Err(Fatal::Diverged { leader, index, committed })
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Whether this member is the only voter, and not all of its entries are durable.
     pub(super) fn would_win_undurable(&self) -> bool {
-        let raft = &self.raft;
+        let raft = &self.raw.raft;
         let is_sole_voter = raft.prs().conf().voters().ids().iter().all(|id| id == raft.id);
         is_sole_voter && self.has_undurable_entries()
     }
 
     pub(super) fn has_undurable_entries(&self) -> bool {
-        self.raft.raft_log.persisted < self.raft.raft_log.last_index()
+        self.raw.raft.raft_log.persisted < self.raw.raft.raft_log.last_index()
     }
 
     /// Proposes `entry`. `RawNode::propose` would copy its data.
     pub(super) fn step_proposal(&mut self, entry: Entry) -> raft::Result<()> {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.raft.id;
+        message.from = self.raw.raft.id;
         // Binds the proposal to this term. raft-rs forwards `log_term` unchanged, and reads it only in other messages.
-        message.log_term = self.raft.term;
+        message.log_term = self.raw.raft.term;
         message.set_entries(vec![entry].into());
-        self.raft.step(message)
+        self.raw.raft.step(message)
     }
 
     /// Removes unsent snapshots of a former leadership. raft-rs keeps their announcements, but the view may have changed.
     pub(super) fn drop_former_snapshots(&mut self) {
-        let raft = &mut self.raft;
+        let raft = &mut self.raw.raft;
         let (leads, term) = (raft.state == StateRole::Leader, raft.term);
         raft.msgs.retain(|message| {
             message.get_msg_type() != MessageType::MsgSnapshot || leads && message.term == term
@@ -124,10 +201,22 @@ impl Node {
     /// Reports the applied index to raft-rs, which accepts only what it knows to be committed and durable here. It learns
     /// that late after the installation of a snapshot.
     pub(super) fn report_applied(&mut self, applied: Index) {
-        let log = &self.raft.raft_log;
+        let log = &self.raw.raft.raft_log;
         let applied = applied.0.min(log.committed).min(log.persisted);
-        if applied > log.applied {
-            self.advance_apply_to(applied);
+        if !self.has_stopped() && applied > log.applied {
+            self.raw.advance_apply_to(applied);
         }
+    }
+
+    /// Stops using raft-rs. A leader asks another voter to campaign at once. Returns the messages to send.
+    pub(super) fn leave(&mut self) -> Vec<Message> {
+        self.stage = Stage::Stopped;
+        if self.raw.raft.state == StateRole::Leader
+            && let Some(successor) = self.longest_log(|_, _| true)
+        {
+            self.raw.raft.send_timeout_now(successor.0);
+            return std::mem::take(&mut self.raw.raft.msgs);
+        }
+        Vec::new()
     }
 }

@@ -5,40 +5,16 @@ use protobuf::Message as _;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 use urd_base::error::Unavailable;
-use urd_base::limits;
+use urd_base::ids::Index;
 use urd_base::version::{Feature, Version};
 use urd_store::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use urd_wal::disk::Disk;
 
-use super::super::conf_state;
-use super::super::entry;
-use super::super::pending::ProposalId;
+use super::super::{conf_state, pending};
 use super::Driver;
-
-/// Upper bound of what the log needs for an entry in addition to its data.
-pub(super) const ENTRY_HEAD_BYTES: usize =
-    entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
-
-// The entries of one message must fit in an empty segment. Otherwise the receiver would wait for room forever. A mebibyte
-// covers what the log itself reserves.
-const _: () = assert!(
-    limits::PEER_ENTRIES_PER_MESSAGE_MAX * ENTRY_HEAD_BYTES
-        + limits::PEER_MESSAGE_BYTES_MAX
-        + (1 << 20)
-        <= limits::SEGMENT_BYTES as usize
-);
+use super::node::Stage;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Whether the log has room for entries with `bytes` of data in total. If not, retry after a segment was prepared.
-    pub fn has_room(&self, entries: usize, bytes: usize) -> bool {
-        self.log.has_room(entries * ENTRY_HEAD_BYTES + bytes)
-    }
-
-    /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
-    pub fn can_propose(&self) -> bool {
-        self.can_read() && !self.node.is_transferring()
-    }
-
     /// Proposes a batch as one entry. The log must have room for it. `proposal` is returned with the outcomes
     /// ([`Output::outcomes`](super::Output::outcomes)), when it may be proposed again
     /// ([`Output::not_applied`](super::Output::not_applied)), or when the outcomes stay unknown.
@@ -51,29 +27,25 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
             return Err((Unavailable::NoLeader, proposal));
         }
-        let (now, term) = (self.clock.now, self.node.raft.term);
-        self.pending.insert(id, (now, term), self.binds_proposals(), proposal);
+        let (now, term) = (self.clock.now, self.node.raw.raft.term);
+        // A leader appends its proposal itself. Another leader must understand the term in the message.
+        let is_bound = self.node.raw.raft.state == StateRole::Leader
+            || self.members().version().has(Feature::BoundProposals);
+        self.pending.insert(id, (now, term), is_bound, proposal);
         Ok(())
     }
 
-    /// Whether only the leader of this term may append what this member proposes. A leader appends it itself. Another leader
-    /// must understand the term in the message.
-    fn binds_proposals(&self) -> bool {
-        self.node.raft.state == StateRole::Leader
-            || self.members().version().has(Feature::BoundProposals)
+    /// Number of this member's proposals without an outcome.
+    pub(crate) fn pending_proposals(&self) -> usize {
+        self.pending.len()
     }
 
     /// Registers a membership change, a batch of one command, and returns its context. The leader proposes it with
     /// [`Driver::propose_change`]. `proposal` is returned as for [`Driver::propose`].
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending.next_id();
-        self.pending.insert(id, (self.clock.now, self.node.raft.term), false, proposal);
+        self.pending.insert(id, (self.clock.now, self.node.raw.raft.term), false, proposal);
         [&id.to_bytes(), batch].concat().into()
-    }
-
-    /// The batch in the context of a registered change.
-    pub(crate) fn change_batch(&self, context: &Bytes) -> Option<Bytes> {
-        (context.len() > ProposalId::BYTES).then(|| context.slice(ProposalId::BYTES..))
     }
 
     /// Removes a registered change that will not be proposed.
@@ -90,19 +62,20 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// This member is not the leader or transfers leadership, another change is pending, or the log has no room.
     pub fn propose_change(&mut self, context: Bytes) -> Result<(), Unavailable> {
         let refused = Err(Unavailable::NoLeader);
-        let batch = self.change_batch(&context).and_then(|batch| Batch::decode(batch).ok());
+        let batch = pending::change_batch(&context).and_then(|batch| Batch::decode(batch).ok());
         let Some([command]) = batch.as_ref().map(Batch::commands) else { return refused };
         let Some(change) = conf_state::proposed_change(command) else { return refused };
-        let leads = self.removal.is_member() && self.node.raft.state == StateRole::Leader;
-        if !leads || self.has_pending_change() {
+        let leads =
+            self.node.stage == Stage::Member && self.node.raw.raft.state == StateRole::Leader;
+        if !leads || self.node.has_pending_change() {
             return refused;
         }
-        let is_own = matches!(command, Command::MemberRemove(it) if it.id == self.node.raft.id);
-        if is_own && self.transfers_before_own_removal() {
+        let is_own = matches!(command, Command::MemberRemove(it) if it.id == self.node.raw.raft.id);
+        if is_own && self.removal.transfers_first(&mut self.node, &self.disks) {
             return refused;
         }
         let Ok(data) = change.write_to_bytes() else { return refused };
-        if !self.has_room(1, data.len() + context.len()) {
+        if !self.writer.has_space(1, data.len() + context.len()) {
             return Err(Unavailable::DiskFull);
         }
         let entry = Entry {
@@ -114,17 +87,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
     }
 
-    /// Whether a membership change is in the log, but not applied. Another one must wait.
-    pub(crate) fn has_pending_change(&self) -> bool {
-        self.node.raft.has_pending_conf()
-    }
-
     /// The version that other members must understand: the cluster version. On the leader, an entry that raises it counts as
     /// soon as it is in the log, because the leader sends it to the others. On a follower, it counts once it is applied:
     /// until then, another leader may replace it.
     pub fn required_version(&self) -> Version {
         let applied = self.members().version();
-        match self.node.raft.state {
+        match self.node.raw.raft.state {
             StateRole::Leader => applied.max(self.changes.version()),
             _ => applied,
         }
@@ -135,12 +103,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// # Errors
     /// This member is not the leader, the log has no room, or the cluster has the version already.
     pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), Unavailable> {
-        if !self.leads() || !self.can_propose() || self.required_version() >= to {
+        if !self.node.leads() || !self.node.can_propose() || self.required_version() >= to {
             return Err(Unavailable::NoLeader);
         }
         let mut batch = BatchBuilder::default();
         batch.append_command(&Command::ClusterVersion(ClusterVersion::new(to)));
-        if !self.has_room(1, batch.byte_len()) {
+        if !self.writer.has_space(1, batch.byte_len()) {
             return Err(Unavailable::DiskFull);
         }
         // The entry has no proposal id: no request waits for its outcome.
@@ -148,22 +116,22 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
     }
 
+    /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
+    pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
+        let may = self.node.leads() && self.node.can_propose() && self.writer.has_space(1, 0);
+        (may && self.node.step_proposal(Entry::default()).is_ok()).then(|| self.node.last_index())
+    }
+
     /// Requests one read index for all `readers`.
     ///
     /// # Errors
-    /// [`Driver::can_read`] is false.
+    /// [`Node::can_read`](super::Node::can_read) is false.
     pub fn read_index(&mut self, readers: Vec<R>) -> Result<(), (Unavailable, Vec<R>)> {
-        if !self.can_read() {
+        if !self.node.can_read() {
             return Err((Unavailable::NoLeader, readers));
         }
         let context = self.reads.request(self.clock.now, readers);
-        self.node.read_index(context);
+        self.node.raw.read_index(context);
         Ok(())
-    }
-
-    /// Whether a read index can be requested. Without a leader, or before the leader's first commit of its term, raft-rs
-    /// would drop the request silently.
-    pub fn can_read(&self) -> bool {
-        self.removal.is_member() && self.node.raft.leader_id != 0 && self.node.is_ready_to_serve()
     }
 }

@@ -6,9 +6,10 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, ProgressTracker, SnapshotStatus, StateRole};
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
-use urd_store::Store;
+use urd_store::{Store, View};
 use urd_wal::disk::Disk;
 
+use super::super::conf_state;
 use super::super::fatal::Fatal;
 use super::checkpoints::LogSize;
 use super::node::Node;
@@ -83,9 +84,9 @@ impl Retention {
             true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
             false => (self.entries, limits::WINDOW_BYTES_MAX),
         };
-        self.update(node.raft.prs(), state.published().applied());
+        self.update(node.raw.raft.prs(), state.published().applied());
         let not_needed = self.catching_up.values().copied().fold(applied, Index::min);
-        let window = node.mut_store();
+        let window = node.raw.mut_store();
         window.shrink(not_needed.0, entries, bytes);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
             // The followers are too slow, and will need another snapshot.
@@ -98,60 +99,63 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// The transfer of the snapshot at `index` to `member` has ended.
     pub fn report_snapshot(&mut self, member: MemberId, index: Index, is_installed: bool) {
         // Ignore a delayed report: the member may have acknowledged the snapshot already, and may be getting the next one.
-        let progress = self.node.raft.prs().get(member.0);
+        let progress = self.node.raw.raft.prs().get(member.0);
         let is_awaited = progress.is_some_and(|progress| {
             progress.state == ProgressState::Snapshot && progress.pending_snapshot == index.0
         });
-        if self.removal.has_stopped() || !is_awaited {
+        if self.node.has_stopped() || !is_awaited {
             return;
         }
         let status = if is_installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        self.node.report_snapshot(member.0, status);
+        self.node.raw.report_snapshot(member.0, status);
         if !is_installed {
             self.retention.catching_up.remove(&member);
         }
     }
 
-    /// Bytes of the entries in memory. They exceed the usual limit while a follower catches up after a snapshot.
-    pub fn window_bytes(&self) -> usize {
-        self.node.store().bytes()
+    /// The published view as a snapshot for a [repair](crate::repair). `reject` in its message keeps raft from taking the
+    /// sender for a leader.
+    pub(crate) fn announce_repair(&mut self, to: MemberId) -> (Message, View) {
+        let (view, raft) = (self.published().clone(), &mut self.node.raw.raft);
+        let (from, term) = (raft.id, raft.term);
+        let mut message = Message { from, to: to.0, term, reject: true, ..Message::default() };
+        message.set_msg_type(MessageType::MsgSnapshot);
+        let metadata = message.mut_snapshot().mut_metadata();
+        (metadata.index, metadata.term) = (view.applied().0, view.term().0);
+        metadata.set_conf_state(conf_state::of_members(view.members()));
+        if raft.state == StateRole::Leader
+            && to.0 != from
+            && let Some(progress) = raft.mut_prs().get_mut(to.0)
+        {
+            progress.become_snapshot(view.applied().0);
+            self.retention.keep_after(to, view.applied());
+        }
+        (message, view)
     }
 
     /// Removes all applied entries from memory, so that a test need not fill the window.
     #[cfg(test)]
     pub(in crate::raft) fn remove_applied_entries(&mut self) {
         let applied = self.applied().0;
-        self.node.mut_store().shrink(applied, 0, 0);
-    }
-
-    /// Whether raft-rs will accept the snapshot that `message` announces. No other message may be passed to the driver
-    /// between this call and [`Driver::install_snapshot`].
-    pub fn wants_snapshot(&self, message: &Message) -> bool {
-        let raft = &self.node.raft;
-        let metadata = message.get_snapshot().get_metadata();
-        let conf = metadata.get_conf_state();
-        // A snapshot with `reject` set was meant for a repair.
-        !message.reject
-            && message.term >= raft.term
-            && (raft.state != StateRole::Leader || message.term > raft.term)
-            && metadata.index > raft.raft_log.committed
-            && !raft.raft_log.match_term(metadata.index, metadata.term)
-            && conf.voters.iter().chain(&conf.learners).any(|member| *member == raft.id)
+        self.node.raw.mut_store().shrink(applied, 0, 0);
     }
 
     /// Replaces the store by the snapshot that `message` has announced, which is durable in the checkpoint file. No write,
     /// checkpoint or entry may be in progress.
     pub fn install_snapshot(&mut self, message: Message, store: Store) -> Result<(), Fatal> {
-        assert!(self.writes.is_empty(), "invariant: no write to the log is in flight");
-        assert!(!self.is_applying(), "invariant: no entry is applied in part");
+        assert!(self.writer.is_idle(), "invariant: no write to the log is in flight");
+        assert!(!self.store().is_applying(), "invariant: no entry is applied in part");
         let (applied, term) = (store.applied().0, store.term().0);
         assert!(applied > self.applied().0, "invariant: a snapshot is ahead of the store");
-        debug_assert!(!self.engine().has_jobs(), "invariant: no job uses the replaced files");
+        debug_assert!(
+            !self.store().engine().has_jobs(),
+            "invariant: no job uses the replaced files"
+        );
         // Step the message before the window restarts. Otherwise raft-rs would find that it has the snapshot's entries.
-        self.node.step(message)?;
-        assert!(self.node.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
-        self.node.mut_store().restart((applied, term));
-        self.log.restart(applied);
+        self.node.raw.step(message)?;
+        assert!(self.node.raw.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
+        self.node.raw.mut_store().restart((applied, term));
+        self.writer.log.restart(applied);
         self.state.replace(store);
         self.queue.clear();
         self.pending.unbind_all();

@@ -10,9 +10,7 @@ use std::sync::Arc;
 use raft::{ProgressState, StateRole};
 use urd_base::ids::{MemberId, Term};
 use urd_wal::WriteNumber;
-use urd_wal::disk::Disk;
 
-use super::Driver;
 use super::node::Node;
 
 /// This many ticks without a write cancel one late tick, as one tick with a write in time does.
@@ -85,14 +83,15 @@ pub(super) struct Speeds {
     followers: BTreeMap<u64, Follower>,
     term: Term,
     /// Members without a connection. Nothing is known of their disks.
-    unconnected: Vec<MemberId>,
+    pub(super) unconnected: Vec<MemberId>,
     /// The log's last index at the previous tick.
     last_index: u64,
-    slow: Arc<[MemberId]>,
+    /// Members whose disks are slow: this member, and on the leader others.
+    pub(super) slow: Arc<[MemberId]>,
     /// When this member last transferred leadership because of its disk: the term and the tick.
     left: Option<(Term, u64)>,
     /// How often this member has transferred leadership because of its disk.
-    transfers: u64,
+    pub(super) transfers: u64,
 }
 
 impl Speeds {
@@ -102,8 +101,8 @@ impl Speeds {
 
     /// Updates which disks count as slow. Called at each tick.
     pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
-        let own = node.raft.id;
-        let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
+        let own = node.raw.raft.id;
+        let timeout = u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4);
         let has_written = std::mem::replace(&mut self.durable, durable) != durable;
         let tick = match write_ticks {
             1.. => Tick::Late,
@@ -128,7 +127,7 @@ impl Speeds {
 
     /// Updates which followers' disks count as slow, if this member leads. Returns whether that has changed.
     fn observe_followers(&mut self, node: &Node, timeout: u32) -> bool {
-        let raft = &node.raft;
+        let raft = &node.raw.raft;
         let last_index = std::mem::replace(&mut self.last_index, raft.raft_log.last_index());
         let mut has_changed = false;
         if raft.state != StateRole::Leader || self.term != Term(raft.term) {
@@ -172,7 +171,7 @@ impl Speeds {
 
     /// Transfers leadership to a voter whose disk works, if this leader's disk is slow without being stuck.
     pub(super) fn leave_a_slow_disk(&mut self, node: &mut Node, now: u64) {
-        let timeout = u32::try_from(node.raft.election_timeout()).unwrap_or(u32::MAX / 4);
+        let timeout = u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4);
         if !self.own.is_late(timeout) || node.is_transferring() || !self.may_leave_disk(node, now) {
             return;
         }
@@ -187,38 +186,16 @@ impl Speeds {
     /// Whether the last transfer because of the disk was ten election timeouts ago, or has failed. The pause keeps leadership
     /// from flapping between members whose disks are slow in turn.
     fn may_leave_disk(&self, node: &Node, now: u64) -> bool {
-        let pause = 10 * node.raft.election_timeout() as u64;
+        let pause = 10 * node.raw.raft.election_timeout() as u64;
         let left = self.left;
-        left.is_none_or(|(term, tick)| term == Term(node.raft.term) || now >= tick + pause)
+        left.is_none_or(|(term, tick)| term == Term(node.raw.raft.term) || now >= tick + pause)
     }
 
     pub(super) fn leave_disk_to(&mut self, node: &mut Node, now: u64, successor: MemberId) {
         tracing::warn!(%successor, "transferring leadership: this member's disk is slow");
-        self.left = Some((Term(node.raft.term), now));
+        self.left = Some((Term(node.raw.raft.term), now));
         self.transfers += 1;
-        node.transfer_leader(successor.0);
-    }
-}
-
-impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Members whose disks are slow: this member, and on the leader others.
-    pub(crate) fn slow_disks(&self) -> Arc<[MemberId]> {
-        Arc::clone(&self.disks.speeds.slow)
-    }
-
-    /// How often this member has transferred leadership because of its disk.
-    pub fn disk_transfers(&self) -> u64 {
-        self.disks.speeds.transfers
-    }
-
-    /// Sets which members have no connection, before a tick.
-    pub(crate) fn set_unconnected(&mut self, members: Vec<MemberId>) {
-        self.disks.speeds.unconnected = members;
-    }
-
-    /// Whether the disk of `member` is not known to be slow.
-    pub(crate) fn has_fast_disk(&self, member: MemberId) -> bool {
-        !self.disks.speeds.slow.contains(&member)
+        node.raw.transfer_leader(successor.0);
     }
 }
 

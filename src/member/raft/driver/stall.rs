@@ -7,27 +7,27 @@
 //!
 //! If only the leader's disk stalls, another member should lead, but only one that has acknowledged an entry proposed after
 //! the write got stuck: an earlier acknowledgement may be older than a stall of both disks. So entries are then proposed
-//! without waiting for the stuck write ([`Driver::is_disk_stuck`]), at least an empty one. With the default timeouts, another
+//! without waiting for the stuck write ([`Disks::is_stuck`]), at least an empty one. With the default timeouts, another
 //! member leads within an election timeout after the stall began.
 //!
 //! A disk that is slow without being stuck is for [`speeds`](super::speeds).
 
+use std::sync::Arc;
+
 use raft::StateRole;
 use raft::eraftpb::Entry;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, MemberId};
+use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
-use urd_wal::{Log, WriteNumber};
 
-use super::Driver;
 use super::clock::Clock;
 use super::node::Node;
-use super::proposals::ENTRY_HEAD_BYTES;
 use super::speeds::Speeds;
-use super::writes::LogWrites;
+use super::writes::LogWriter;
 
 /// Measurements of this member's disk and of its followers' disks.
 #[derive(Debug, Default)]
-pub(super) struct Disks {
+pub struct Disks {
     oldest_write: OldestWrite,
     pub(super) speeds: Speeds,
 }
@@ -44,59 +44,77 @@ struct OldestWrite {
     had_successor: bool,
 }
 
-impl<D: Disk, P, R> Driver<D, P, R> {
+impl Disks {
     /// Whether new entries should be proposed without waiting for the oldest write, because it takes so long. Their
     /// acknowledgements show which other disks work.
-    pub(crate) fn is_disk_stuck(&self) -> bool {
-        self.disks.oldest_write.stuck_at.is_some()
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.oldest_write.stuck_at.is_some()
     }
 
     /// Number of whole ticks that the oldest write in flight has taken.
     pub fn write_ticks(&self) -> u32 {
-        u32::try_from(self.disks.oldest_write.ticks).unwrap_or(u32::MAX)
+        u32::try_from(self.oldest_write.ticks).unwrap_or(u32::MAX)
     }
-}
 
-impl Disks {
+    /// Members whose disks are slow: this member, and on the leader others.
+    pub(crate) fn slow(&self) -> &Arc<[MemberId]> {
+        &self.speeds.slow
+    }
+
+    /// Whether the disk of `member` is not known to be slow.
+    pub(crate) fn is_fast(&self, member: MemberId) -> bool {
+        !self.speeds.slow.contains(&member)
+    }
+
+    /// How often this member has transferred leadership because of its disk.
+    pub fn transfers(&self) -> u64 {
+        self.speeds.transfers
+    }
+
+    /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and
+    /// then with the longest log. One with a slow disk is the last choice.
+    pub(crate) fn successor(
+        &self,
+        node: &Node,
+        priority: impl Fn(MemberId) -> Option<u32>,
+    ) -> Option<MemberId> {
+        let active = node.other_voters().filter(|(_, progress)| progress.recent_active);
+        let active = active.map(|(id, progress)| (MemberId(id), progress.matched));
+        let best =
+            active.max_by_key(|&(id, matched)| (self.is_fast(id), priority(id), matched, id));
+        best.map(|(id, _)| id).filter(|_| node.raw.raft.state == StateRole::Leader)
+    }
+
     /// Ticks raft-rs, unless the disk stalls.
-    pub(super) fn tick(
-        &mut self,
-        node: &mut Node,
-        writes: &LogWrites,
-        log: &Log<impl Disk>,
-        clock: &Clock,
-    ) {
-        self.observe_oldest_write(node, writes.oldest(), log);
+    pub(super) fn tick(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>, clock: &Clock) {
+        self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
         if !stalls || node.is_transferring() {
-            node.tick();
-        } else if node.raft.state == StateRole::Leader {
-            node.ping();
+            node.raw.tick();
+        } else if node.raw.raft.state == StateRole::Leader {
+            node.raw.ping();
         }
-        self.speeds.observe(node, writes.durable(), self.oldest_write.ticks);
+        self.speeds.observe(node, writer.durable(), self.oldest_write.ticks);
         self.leave_a_stuck_disk(node, clock.now);
         self.speeds.leave_a_slow_disk(node, clock.now);
     }
 
-    fn observe_oldest_write(
-        &mut self,
-        node: &mut Node,
-        oldest: Option<WriteNumber>,
-        log: &Log<impl Disk>,
-    ) {
+    fn observe_oldest_write(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>) {
+        let oldest = writer.oldest();
         let Some(write) = oldest.filter(|write| *write == self.oldest_write.write) else {
             let write = oldest.unwrap_or_default();
             self.oldest_write = OldestWrite { write, ..OldestWrite::default() };
             return;
         };
         let ticks = self.oldest_write.ticks + 1;
-        let is_stuck = 2 * ticks >= node.raft.election_timeout() as u64;
+        let is_stuck = 2 * ticks >= node.raw.raft.election_timeout() as u64;
         let before = self.oldest_write;
-        let stuck_at =
-            before.stuck_at.or_else(|| is_stuck.then(|| Index(node.raft.raft_log.last_index())));
+        let stuck_at = before
+            .stuck_at
+            .or_else(|| is_stuck.then(|| Index(node.raw.raft.raft_log.last_index())));
         self.oldest_write = OldestWrite { write, ticks, stuck_at, ..before };
         if before.stuck_at.is_none() && is_stuck {
-            test_other_disks(node, log);
+            test_other_disks(node, writer);
         }
     }
 
@@ -105,7 +123,7 @@ impl Disks {
     /// members may complete just before this one.
     fn leave_a_stuck_disk(&mut self, node: &mut Node, now: u64) {
         let Some(stuck_at) = self.oldest_write.stuck_at else { return };
-        if node.raft.state != StateRole::Leader || node.is_transferring() {
+        if node.raw.raft.state != StateRole::Leader || node.is_transferring() {
             return;
         }
         let successor = node.longest_log(|id, progress| {
@@ -120,9 +138,9 @@ impl Disks {
 }
 
 /// Proposes an empty entry, like that of a new leader. Followers with working disks acknowledge it.
-fn test_other_disks(node: &mut Node, log: &Log<impl Disk>) {
-    let leads = node.raft.state == StateRole::Leader;
-    if leads && !node.is_alone() && !node.is_transferring() && log.has_room(ENTRY_HEAD_BYTES) {
+fn test_other_disks(node: &mut Node, writer: &LogWriter<impl Disk>) {
+    let leads = node.raw.raft.state == StateRole::Leader;
+    if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {
         // If this proposal is dropped, the next one of a client tests the followers' disks.
         node.step_proposal(Entry::default()).ok();
     }

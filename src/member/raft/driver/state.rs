@@ -4,15 +4,13 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use raft::eraftpb::Entry;
-use urd_base::ids::{Index, Revision, Term};
-use urd_engine::{Done, Engine, Failure, Finished};
+use urd_base::ids::{Index, Term};
+use urd_engine::{Done, Failure, Finished};
 use urd_store::command::Batch;
 use urd_store::members::Member;
-use urd_store::{LookUp, Outcome, Statistics, Store, View};
-use urd_wal::disk::Disk;
+use urd_store::{LookUp, Outcome, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
-use super::Driver;
 
 /// The work on an entry that any thread can do before it is applied.
 #[derive(Debug)]
@@ -92,7 +90,7 @@ impl AppliedState {
         &self.published
     }
 
-    /// The store, only for beginning a job of the engine, which changes nothing for readers.
+    /// The store, only for choosing and beginning jobs of the engine, which changes nothing for readers.
     pub(super) fn for_jobs(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -105,27 +103,5 @@ impl AppliedState {
     /// The first entry that the observer needs in the log.
     pub(super) fn needed_by_observer(&self) -> Option<Index> {
         self.observer.as_ref().and_then(|observer| observer.needed())
-    }
-}
-
-impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Sizes of the store.
-    pub fn statistics(&self) -> Statistics {
-        self.state.store.statistics()
-    }
-
-    /// The revision of a compaction whose changes are not all removed yet.
-    pub(crate) fn pending_compaction(&self) -> Option<Revision> {
-        self.state.store.pending_compaction()
-    }
-
-    /// The engine, for the state of its jobs.
-    pub(crate) fn engine(&self) -> &Engine {
-        self.state.store.engine()
-    }
-
-    /// Sets whether the engine merges all its files.
-    pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
-        self.state.store.set_defragmenting(is_so);
     }
 }

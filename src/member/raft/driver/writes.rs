@@ -1,14 +1,34 @@
-//! Writes to the log that are in flight, and messages that wait for them.
+//! The log, its writes in flight, and messages that wait for them.
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{HardState, Message, MessageType};
+use bytes::Bytes;
+use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use urd_base::ids::Index;
-use urd_wal::WriteNumber;
+use urd_base::limits;
+use urd_wal::disk::Disk;
+use urd_wal::{CloseError, Completed, Log, Waiting, WriteNumber};
 
-/// Log writes in flight, each with the messages that may leave once it is durable.
-#[derive(Default)]
-pub(super) struct LogWrites {
+use crate::raft::entry;
+use crate::raft::fatal::Fatal;
+use crate::raft::output::Write;
+use crate::raft::pending::ProposalId;
+
+/// Upper bound of what the log needs for an entry in addition to its data.
+const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
+
+// The entries of one message must fit in an empty segment. Otherwise the receiver would wait for space forever. A mebibyte
+// covers what the log itself reserves.
+const _: () = assert!(
+    limits::PEER_ENTRIES_PER_MESSAGE_MAX * ENTRY_HEAD_BYTES
+        + limits::PEER_MESSAGE_BYTES_MAX
+        + (1 << 20)
+        <= limits::SEGMENT_BYTES as usize
+);
+
+/// The log and its writes in flight, each with the messages that may leave once it is durable.
+pub struct LogWriter<D: Disk> {
+    pub(super) log: Log<D>,
     /// Invariant: the numbers of writes and `Ready`s never decrease.
     in_flight: VecDeque<InFlight>,
     newest: WriteNumber,
@@ -34,10 +54,31 @@ struct InFlight {
     messages: Vec<Message>,
 }
 
-impl LogWrites {
-    /// `durable` is the hard state in the log.
-    pub(super) fn new(durable: &HardState) -> Self {
-        Self { vote: (durable.term, durable.vote), ..Self::default() }
+impl<D: Disk> LogWriter<D> {
+    /// `hard_state` is the one in the log.
+    pub(super) fn new(log: Log<D>, hard_state: &HardState) -> Self {
+        let (in_flight, newest, durable) = Default::default();
+        let vote = (hard_state.term, hard_state.vote);
+        Self { log, in_flight, newest, newest_tick: 0, durable, unwritten: None, vote }
+    }
+
+    pub fn log(&self) -> &Log<D> {
+        &self.log
+    }
+
+    /// Whether the log has space for entries with `bytes` of data in total. If not, retry after a segment was prepared.
+    pub fn has_space(&self, entries: usize, bytes: usize) -> bool {
+        self.log.has_room(entries * ENTRY_HEAD_BYTES + bytes)
+    }
+
+    /// The encoded entry at `index`, from the log on disk. `None` if it is missing, damaged or not durable.
+    pub(crate) fn read_entry(&self, index: u64) -> Option<Bytes> {
+        Some(self.log.read(index, index.checked_add(1)?, 1).ok()?.pop()?.1.into())
+    }
+
+    /// Number of `Ready`s and sync markers that are not durable.
+    pub fn writes_in_flight(&self) -> usize {
+        self.in_flight.len()
     }
 
     pub(super) fn newest(&self) -> WriteNumber {
@@ -53,17 +94,8 @@ impl LogWrites {
         self.in_flight.front().map(|it| it.write)
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.in_flight.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
-    }
-
-    /// Number of ticks since the newest write.
-    pub(super) fn idle_ticks(&self, now: u64) -> u64 {
-        now.saturating_sub(self.newest_tick)
     }
 
     /// Sets a new hard state for the next write. Returns whether its term or vote is new.
@@ -83,13 +115,48 @@ impl LogWrites {
         self.unwritten.is_some()
     }
 
-    /// The hard state for a write that begins now.
-    pub(super) fn take_hard_state(&mut self) -> Option<HardState> {
-        self.unwritten.take()
+    /// Begins a write at the tick `now` if there are entries, or if the hard state must be written now.
+    pub(super) fn append(
+        &mut self,
+        waiting: Waiting,
+        entries: &[Entry],
+        must_write: bool,
+        now: u64,
+    ) -> Result<Option<Write>, Fatal> {
+        if entries.is_empty() && !must_write {
+            return Ok(None);
+        }
+        let hard_state = self.unwritten.take().map(|it| entry::encode_hard_state(&it));
+        let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
+        let records: Vec<urd_wal::Entry<'_>> = entries
+            .iter()
+            .zip(&heads)
+            .map(|(entry, head)| urd_wal::Entry {
+                index: entry.index,
+                payload: [head, &entry.data],
+            })
+            .collect();
+        let hard_state = hard_state.as_ref().map(|bytes| &bytes[..]);
+        let write = self.log.append_waiting(waiting, hard_state, &records)?;
+        self.begin(write.number, now);
+        let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+        Ok(Some(Write { bytes, done: Box::pin(write.done) }))
+    }
+
+    /// Begins the write of a sync marker, if the log has been idle for a while.
+    pub(super) fn write_sync_marker(&mut self, now: u64) -> Option<Write> {
+        if now.saturating_sub(self.newest_tick) < limits::SYNC_MARKER_TICKS || !self.is_idle() {
+            return None;
+        }
+        let marker = self.log.sync_marker()?;
+        self.begin(marker.number, now);
+        let (write, messages) = (marker.number, Vec::new());
+        self.in_flight.push_back(InFlight { write, ready: None, has_vote: false, messages });
+        Some(Write { bytes: 0, done: Box::pin(marker.done) })
     }
 
     /// Records that `write` has begun at the tick `now`.
-    pub(super) fn begin(&mut self, write: WriteNumber, now: u64) {
+    fn begin(&mut self, write: WriteNumber, now: u64) {
         assert!(write >= self.newest, "invariant: writes begin in the order of their numbers");
         (self.newest, self.newest_tick) = (write, now);
     }
@@ -104,12 +171,6 @@ impl LogWrites {
         self.in_flight.push_back(InFlight { write, ready, has_vote, messages });
     }
 
-    /// Adds the newest write, which is a sync marker.
-    pub(super) fn push_marker(&mut self) {
-        let (write, messages) = (self.newest, Vec::new());
-        self.in_flight.push_back(InFlight { write, ready: None, has_vote: false, messages });
-    }
-
     /// Sends `message` only once `write`, which is in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
@@ -122,9 +183,9 @@ impl LogWrites {
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
 
-    /// Records that all writes up to `durable` are durable. Returns the number of the last `Ready` that became durable, and the
-    /// messages to send.
-    pub(super) fn complete(&mut self, durable: WriteNumber) -> (Option<u64>, Vec<Message>) {
+    /// Records a completed write. Returns the number of the last `Ready` that became durable, and the messages to send.
+    pub(super) fn complete(&mut self, completed: Completed) -> (Option<u64>, Vec<Message>) {
+        let durable = self.log.completed(completed);
         assert!(durable >= self.durable, "invariant: a durable write stays durable");
         debug_assert!(durable <= self.newest, "invariant: only the driver writes to its log");
         self.durable = durable;
@@ -144,6 +205,18 @@ impl LogWrites {
     /// Whether `vote`, a term with this member's vote, is durable.
     pub(super) fn is_vote_durable(&self, vote: (u64, u64)) -> bool {
         self.vote == vote && self.vote_in_flight().is_none()
+    }
+
+    /// Closes the log. With `writes_commit`, first writes the hard state if the log lacks it.
+    pub(super) async fn close(mut self, writes_commit: bool) -> Result<(), CloseError> {
+        let state = self.unwritten.take().filter(|_| writes_commit);
+        let state = state.map(|it| entry::encode_hard_state(&it));
+        // On a full disk the log keeps the former commit index, as after a crash.
+        if let Some(Ok(write)) = state.map(|state| self.log.append(Some(&state), &[])) {
+            let completed = write.done.await?;
+            self.log.completed(completed);
+        }
+        self.log.close().await
     }
 }
 

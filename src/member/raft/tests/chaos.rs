@@ -74,11 +74,15 @@ impl Run {
                 self.group.cuts.pop_first();
             }
             936..940 => self.group.crash(id),
-            952..958 if !self.group.driver(id).is_checkpointing() => self.group.checkpoint(id),
+            952..958
+                if !self.group.driver(id).store().engine().runs(urd_engine::Kind::Checkpoint) =>
+            {
+                self.group.checkpoint(id)
+            }
             958..964 => self.group.shrink_window(id),
             964..968 => {
                 if let Some(to) = self.any(true)
-                    && self.group.driver(id).follower(MemberId(to)).is_some()
+                    && self.group.driver(id).node().follower(MemberId(to)).is_some()
                 {
                     self.group.driver(id).transfer_leader(MemberId(to));
                     self.group.work(id);
@@ -111,7 +115,7 @@ impl Run {
     }
 
     fn change(&mut self, id: u64) {
-        if !self.group.driver(id).leads() {
+        if !self.group.driver(id).node().leads() {
             return;
         }
         match self.below(3) {
@@ -137,7 +141,7 @@ impl Run {
     /// From then on, followers know which of their proposals were not applied.
     fn raise_version(&mut self) {
         self.group.settle();
-        let leader = self.group.ids().into_iter().find(|id| self.group.driver(*id).leads());
+        let leader = self.group.ids().into_iter().find(|id| self.group.driver(*id).node().leads());
         self.group.raise_version(leader.expect("a settled group has one"));
         self.group.settle();
     }

@@ -18,7 +18,7 @@ fn led_by_1_of(members: u64) -> Group {
 }
 
 fn lead(group: &mut Group, id: u64) {
-    while !group.driver(id).leads() {
+    while !group.driver(id).node().leads() {
         group.tick(id);
         group.deliver(0, 0, 1000);
     }
@@ -34,7 +34,7 @@ fn remove(group: &mut Group, at: u64, id: u64) {
 fn led_by_2_with_its_removal() -> Group {
     let mut group = led_by_1();
     make_2_lead_with_its_removal(&mut group);
-    assert_eq!(group.driver(2).last_index().0, group.driver(2).committed().0 + 2);
+    assert_eq!(group.driver(2).node().last_index().0, group.driver(2).node().committed().0 + 2);
     group
 }
 
@@ -46,7 +46,7 @@ fn make_2_lead_with_its_removal(group: &mut Group) {
         group.tick(1);
     }
     group.network.clear();
-    while group.driver(2).leader() != Some(MemberId(2)) {
+    while group.driver(2).node().leader() != Some(MemberId(2)) {
         group.tick(2);
         group.deliver(2, 1, 1000);
         group.deliver(1, 2, 1000);
@@ -63,9 +63,9 @@ fn led_by_removed_2() -> Group {
 }
 
 fn check_that_1_continues(group: &mut Group) {
-    assert!(!group.driver(2).is_leaving() && group.driver(1).is_alone());
+    assert!(!group.driver(2).node().is_leaving() && group.driver(1).node().is_alone());
     group.settle();
-    assert!(group.driver(1).leads());
+    assert!(group.driver(1).node().leads());
 }
 
 #[test]
@@ -74,10 +74,10 @@ fn a_leader_transfers_leadership_before_its_removal() {
     remove(&mut group, 1, 1);
     assert!(group.output.ends_with("1: cannot remove 1: no leader\n"), "{}", group.output);
     group.deliver(0, 0, 1000);
-    assert!(group.driver(2).leads());
+    assert!(group.driver(2).node().leads());
     remove(&mut group, 2, 1);
     group.deliver(0, 0, 1000);
-    assert!(group.driver(2).is_alone());
+    assert!(group.driver(2).node().is_alone());
     group.put(2, "a", "1");
     group.check_acknowledged();
     assert_eq!(group.acknowledged.len(), 1, "without an election");
@@ -96,22 +96,22 @@ fn the_last_member_leads_once_its_entries_are_durable() {
         group.network.clear();
         group.tick(2);
         group.deliver(2, 1, 1000);
-        assert!(group.driver(1).is_alone());
+        assert!(group.driver(1).node().is_alone());
         group.node(1).holds_writes = true;
         group.deliver_one(put);
         if !gets_timeout_now {
             group.cuts.insert((2, 1));
         }
         group.deliver(0, 0, 1000);
-        assert!(!group.driver(2).is_leaving(), "member 1 knows of the removal");
+        assert!(!group.driver(2).node().is_leaving(), "member 1 knows of the removal");
         for _ in 0..50 {
             group.tick(1);
         }
-        assert!(!group.driver(1).leads(), "an entry is not durable");
+        assert!(!group.driver(1).node().leads(), "an entry is not durable");
         group.node(1).holds_writes = false;
         group.work(1);
         group.settle();
-        assert!(group.driver(1).leads());
+        assert!(group.driver(1).node().leads());
         group.put(1, "b", "2");
         group.check_acknowledged();
         assert_eq!(group.acknowledged.last().map(|(key, ..)| &key[..]), Some("b"));
@@ -122,8 +122,8 @@ fn the_last_member_leads_once_its_entries_are_durable() {
 #[test]
 fn a_removed_leader_stays_until_the_other_member_knows() {
     let mut group = led_by_removed_2();
-    assert!(group.driver(2).is_leaving() && !group.driver(1).is_alone());
-    assert!(!group.driver(2).can_propose() && !group.driver(2).can_read());
+    assert!(group.driver(2).node().is_leaving() && !group.driver(1).node().is_alone());
+    assert!(!group.driver(2).node().can_propose() && !group.driver(2).node().can_read());
     group.tick(2);
     group.deliver(0, 0, 1000);
     check_that_1_continues(&mut group);
@@ -136,12 +136,12 @@ fn a_heartbeat_response_reports_a_removal_once_it_is_durable() {
     group.node(1).holds_writes = true;
     group.tick(2);
     group.deliver(0, 0, 1000);
-    assert!(group.driver(1).committed() == group.driver(2).committed());
-    assert!(group.driver(2).is_leaving() && !group.driver(1).is_alone());
+    assert!(group.driver(1).node().committed() == group.driver(2).node().committed());
+    assert!(group.driver(2).node().is_leaving() && !group.driver(1).node().is_alone());
     group.node(1).holds_writes = false;
     group.work(1);
     group.deliver(0, 0, 1000);
-    assert!(!group.driver(2).is_leaving() && group.driver(1).is_alone());
+    assert!(!group.driver(2).node().is_leaving() && group.driver(1).node().is_alone());
 }
 
 /// It steps down meanwhile. It can still vote and be elected when the other member is connected again.
@@ -155,7 +155,7 @@ fn a_removed_leader_waits_for_an_isolated_member() {
             group.tick(2);
             group.network.clear();
         }
-        assert!(group.driver(2).is_leaving() && group.driver(2).leader().is_none());
+        assert!(group.driver(2).node().is_leaving() && group.driver(2).node().leader().is_none());
         group.cuts.clear();
         for _ in 0..60 {
             group.tick(if is_first { 1 } else { 2 });
@@ -174,16 +174,19 @@ fn a_removed_member_waits_after_a_restart_too() {
             group.put(2, "a", "1");
         }
         group.deliver(1, 2, 1000);
-        assert!(group.driver(2).is_leaving());
+        assert!(group.driver(2).node().is_leaving());
         group.network.clear();
-        assert_eq!(group.driver(2).last_index() > group.driver(1).last_index(), is_longer);
+        assert_eq!(
+            group.driver(2).node().last_index() > group.driver(1).node().last_index(),
+            is_longer
+        );
         group.crash(2);
         group.start(2);
         for _ in 0..200 {
             group.tick(2);
             group.network.clear();
         }
-        assert!(group.driver(2).is_leaving() && !group.driver(2).can_propose());
+        assert!(group.driver(2).node().is_leaving() && !group.driver(2).node().can_propose());
         for _ in 0..100 {
             group.tick(1);
             group.tick(2);
@@ -215,11 +218,11 @@ fn a_removed_leader_does_not_stop_when_only_a_learner_knows() {
         group.tick(2);
         group.deliver(0, 0, 1000);
     }
-    assert!(group.driver(2).is_leaving() && !group.driver(1).is_alone());
+    assert!(group.driver(2).node().is_leaving() && !group.driver(1).node().is_alone());
     assert_eq!(group.driver(3).applied(), group.driver(2).applied());
     group.cuts.clear();
     group.settle();
-    assert!(!group.driver(2).is_leaving() && group.driver(1).leads());
+    assert!(!group.driver(2).node().is_leaving() && group.driver(1).node().leads());
 }
 
 /// Three members, led by member 1, which proposes its own removal after a failed leadership transfer.
@@ -231,7 +234,7 @@ fn led_by_1_that_removes_itself() -> Group {
         group.tick(1);
         group.deliver(0, 0, 1000);
     }
-    assert!(group.driver(1).leads());
+    assert!(group.driver(1).node().leads());
     remove(&mut group, 1, 1);
     group
 }
@@ -243,14 +246,14 @@ fn a_leader_removes_itself_after_a_failed_transfer() {
     assert!(group.output.ends_with("1: remove 1 done\n"), "{}", group.output);
     group.cuts.clear();
     group.settle();
-    assert!(!group.driver(1).leads());
+    assert!(!group.driver(1).node().leads());
 }
 
 /// The others do not wait for an election timeout.
 #[test]
 fn a_removed_leader_transfers_leadership_when_it_is_stopped() {
     let mut group = led_by_1_that_removes_itself();
-    while !group.driver(1).is_leaving() {
+    while !group.driver(1).node().is_leaving() {
         let message = group.network.pop_front().expect("a message that commits the removal");
         group.deliver_one(message);
     }
@@ -261,7 +264,7 @@ fn a_removed_leader_transfers_leadership_when_it_is_stopped() {
     group.deliver(1, 0, 1000);
     group.crash(1);
     group.deliver(0, 0, 1000);
-    assert!(group.driver(2).leads());
+    assert!(group.driver(2).node().leads());
 }
 
 /// The removed member stops when it learns of its removal. If the leader then forgot the commit, it would need that vote
@@ -276,7 +279,7 @@ fn a_removal_is_reported_once_it_is_durable() {
         group.deliver(0, 0, 1000);
         group.tick(1);
     }
-    assert!(group.driver(1).committed() > group.driver(2).committed());
+    assert!(group.driver(1).node().committed() > group.driver(2).node().committed());
     group.crash(1);
     group.start(1);
     group.node(1).holds_writes = false;
@@ -299,14 +302,14 @@ fn a_read_index_response_waits_for_a_removal_to_be_durable() {
     group.cuts.clear();
     group.node(1).holds_writes = true;
     group.deliver(2, 1, 1000);
-    let removal = group.driver(1).committed();
-    assert_eq!(group.driver(3).last_index(), removal);
+    let removal = group.driver(1).node().committed();
+    assert_eq!(group.driver(3).node().last_index(), removal);
     group.read(3, "read");
     for _ in 0..3 {
         group.deliver(3, 1, 1000);
         group.deliver(1, 3, 1000);
     }
-    assert!(group.driver(3).committed() < removal);
+    assert!(group.driver(3).node().committed() < removal);
     assert!(!group.output.contains("3: reads"), "{}", group.output);
     group.node(1).holds_writes = false;
     group.work(1);
@@ -326,7 +329,7 @@ fn a_sole_voter_sends_nothing_before_its_vote_is_durable() {
     group.crash(1);
     group.start(1);
     group.node(1).holds_writes = true;
-    while group.driver(1).leader() != Some(MemberId(1)) {
+    while group.driver(1).node().leader() != Some(MemberId(1)) {
         group.tick(1);
     }
     // The learner forwards a proposal before the vote is durable.
@@ -358,19 +361,19 @@ fn a_leader_with_a_stuck_disk_hands_over_within_an_election_timeout() {
     group.node(1).holds_writes = true;
     group.put(1, "a", "1");
     pass(&mut group, 9);
-    assert!(group.driver(2).leads() || group.driver(3).leads());
-    assert_eq!(group.driver(1).disk_transfers(), 1);
+    assert!(group.driver(2).node().leads() || group.driver(3).node().leads());
+    assert_eq!(group.driver(1).disks().transfers(), 1);
     group.node(1).holds_writes = false;
     group.work(1);
     pass(&mut group, 50);
-    assert!(!group.driver(1).leads(), "it does not take leadership back");
+    assert!(!group.driver(1).node().leads(), "it does not take leadership back");
     group.check_equal();
 }
 
 #[test]
 fn a_leader_stays_if_all_disks_are_stuck() {
     let mut group = led_by_1_of(3);
-    let term = group.driver(1).term();
+    let term = group.driver(1).node().term();
     (1..=3).for_each(|id| group.node(id).holds_writes = true);
     group.put(1, "a", "1");
     pass(&mut group, 40);
@@ -381,8 +384,8 @@ fn a_leader_stays_if_all_disks_are_stuck() {
         group.deliver(0, 0, 1000);
     }
     pass(&mut group, 50);
-    assert!(group.driver(1).leads() && group.driver(1).term() == term);
-    assert_eq!(group.driver(1).disk_transfers(), 0);
+    assert!(group.driver(1).node().leads() && group.driver(1).node().term() == term);
+    assert_eq!(group.driver(1).disks().transfers(), 0);
     group.check_acknowledged();
 }
 
@@ -392,18 +395,18 @@ fn a_leader_with_a_slow_disk_hands_over_once() {
     let mut group = led_by_1_of(3);
     for round in 0..60 {
         group.node(1).holds_writes = true;
-        let leader = (1..=3).find(|id| group.driver(*id).leads()).unwrap_or(1);
+        let leader = (1..=3).find(|id| group.driver(*id).node().leads()).unwrap_or(1);
         group.put(leader, "a", &round.to_string());
         pass(&mut group, 3);
         group.node(1).holds_writes = false;
         group.work(1);
         group.deliver(0, 0, 1000);
     }
-    assert!(!group.driver(1).leads());
-    assert_eq!(group.driver(1).disk_transfers(), 1);
-    let leader = (2..=3).find(|id| group.driver(*id).leads()).expect("a leader");
-    assert_eq!(group.driver(leader).slow_disks()[..], [MemberId(1)], "the leader knows");
-    assert_eq!(group.driver(1).slow_disks()[..], [MemberId(1)]);
+    assert!(!group.driver(1).node().leads());
+    assert_eq!(group.driver(1).disks().transfers(), 1);
+    let leader = (2..=3).find(|id| group.driver(*id).node().leads()).expect("a leader");
+    assert_eq!(group.driver(leader).disks().slow().clone()[..], [MemberId(1)], "the leader knows");
+    assert_eq!(group.driver(1).disks().slow().clone()[..], [MemberId(1)]);
     group.check_acknowledged();
 }
 
@@ -414,7 +417,7 @@ fn full() -> Group {
         group.fill_disk(id);
     }
     let value = "v".repeat(500);
-    while (1..=3).all(|id| group.driver(id).has_room(1, 2 * value.len())) {
+    while (1..=3).all(|id| group.driver(id).writer().has_space(1, 2 * value.len())) {
         group.put(1, "a", &value);
         group.deliver(0, 0, 1000);
     }
@@ -426,7 +429,7 @@ fn full() -> Group {
 fn members_whose_disks_are_full_elect_a_leader() {
     let mut group = full();
     group.crash(1);
-    let leads = |group: &mut Group| (2..=3).any(|id| group.driver(id).leads());
+    let leads = |group: &mut Group| (2..=3).any(|id| group.driver(id).node().leads());
     for _ in 0..200 {
         (2..=3).for_each(|id| group.tick(id));
         group.deliver(0, 0, 1000);

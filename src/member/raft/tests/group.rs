@@ -347,7 +347,7 @@ impl Group {
         }
         if !output.failed_reads.is_empty() {
             self.record(format_args!("{id}: retries read {}", output.failed_reads.join(" ")));
-            if self.driver(id).can_read() {
+            if self.driver(id).node().can_read() {
                 let readers = output.failed_reads;
                 self.driver(id).read_index(readers).expect("a leader");
             }
@@ -430,7 +430,7 @@ impl Group {
     fn install(&mut self, message: Message, view: &View) -> bool {
         let to = message.to;
         let index = message.get_snapshot().get_metadata().index;
-        if !self.driver(to).wants_snapshot(&message) {
+        if !self.driver(to).node().wants_snapshot(&message) {
             self.driver(to).step(message).expect("a valid group");
             self.work(to);
             return false;
@@ -471,7 +471,7 @@ impl Group {
         for id in self.ids() {
             let line = if self.is_running(id) {
                 let driver = self.driver(id);
-                let role = match driver.leader() {
+                let role = match driver.node().leader() {
                     Some(leader) if leader == MemberId(id) => "leads".to_owned(),
                     Some(leader) => format!("follows {leader}"),
                     None => "has no leader".to_owned(),
@@ -479,8 +479,8 @@ impl Group {
                 let applied = driver.publish().applied();
                 format!(
                     "{id} {role}, term {}, committed {}, applied {applied}",
-                    driver.term(),
-                    driver.committed()
+                    driver.node().term(),
+                    driver.node().committed()
                 )
             } else {
                 format!("{id} is down")
@@ -494,7 +494,7 @@ impl Group {
     /// The running processes that are members according to the leader. All running ones if there is no leader.
     fn members_running(&mut self) -> Vec<u64> {
         let running: Vec<u64> = self.ids().into_iter().filter(|id| self.is_running(*id)).collect();
-        let leader = running.iter().copied().find(|id| self.driver(*id).leads());
+        let leader = running.iter().copied().find(|id| self.driver(*id).node().leads());
         let Some(leader) = leader else { return running };
         let view = self.driver(leader).publish();
         let is_member = |id: &u64| view.members().get(MemberId(*id)).is_some();
@@ -560,7 +560,7 @@ impl Group {
             let running = self.members_running();
             let applied: BTreeSet<Index> =
                 running.iter().map(|id| self.driver(*id).publish().applied()).collect();
-            let leads = running.iter().any(|id| self.driver(*id).leads());
+            let leads = running.iter().any(|id| self.driver(*id).node().leads());
             if leads && applied.len() == 1 && self.network.is_empty() {
                 return;
             }

@@ -10,7 +10,7 @@ use crate::raft::Fatal;
 
 /// A message of the current term from member 2 to member 1, the leader.
 fn message(group: &mut Group, message_type: MessageType) -> Message {
-    let term = group.driver(1).term().0;
+    let term = group.driver(1).node().term().0;
     let mut message = Message { from: 2, to: 1, term, ..Message::default() };
     message.set_msg_type(message_type);
     message
@@ -19,7 +19,7 @@ fn message(group: &mut Group, message_type: MessageType) -> Message {
 /// Three members with some entries, led by member 1.
 fn led_by_1() -> Group {
     let mut group = Group::new(3);
-    while !group.driver(1).leads() {
+    while !group.driver(1).node().leads() {
         group.tick(1);
         group.deliver(0, 0, 1000);
     }
@@ -31,7 +31,7 @@ fn led_by_1() -> Group {
 /// Member 1 leads, and member 2 is a learner.
 fn led_by_1_with_a_learner() -> Group {
     let mut group = Group::with_window(1, 0);
-    while !group.driver(1).leads() {
+    while !group.driver(1).node().leads() {
         group.tick(1);
     }
     group.add_member(1, 2, true);
@@ -47,7 +47,7 @@ fn led_by_1_with_a_learner() -> Group {
 fn an_acknowledgement_after_the_end_of_the_log_is_ignored() {
     for beyond in [1, 7, 1 << 40] {
         let mut group = led_by_1();
-        let last = group.driver(1).last_index().0;
+        let last = group.driver(1).node().last_index().0;
         let mut response = message(&mut group, MessageType::MsgAppendResponse);
         response.index = last + beyond;
         response.commit = last + beyond;
@@ -75,12 +75,12 @@ fn the_leader_rejects_a_proposal_that_cannot_be_applied() {
     ];
     for (what, data) in cases {
         let mut group = led_by_1();
-        let last = group.driver(1).last_index();
+        let last = group.driver(1).node().last_index();
         let mut proposal = message(&mut group, MessageType::MsgPropose);
         proposal.term = 0;
         proposal.set_entries(vec![Entry { data: data.into(), ..Entry::default() }].into());
         group.deliver_one(proposal);
-        assert_eq!(group.driver(1).last_index(), last, "{what}");
+        assert_eq!(group.driver(1).node().last_index(), last, "{what}");
         group.put(2, "b", "2");
         group.deliver(0, 0, 1000);
         group.settle();
@@ -94,14 +94,14 @@ fn the_leader_rejects_a_proposal_that_cannot_be_applied() {
 #[test]
 fn a_snapshot_of_another_history_ends_the_member() {
     let mut group = led_by_1();
-    let committed = group.driver(1).committed().0;
+    let committed = group.driver(1).node().committed().0;
     let mut announced = message(&mut group, MessageType::MsgSnapshot);
     announced.term += 1;
     let term = announced.term;
     let metadata = announced.mut_snapshot().mut_metadata();
     (metadata.index, metadata.term) = (committed, term);
     metadata.mut_conf_state().voters = vec![1, 2, 3];
-    assert!(!group.driver(1).wants_snapshot(&announced));
+    assert!(!group.driver(1).node().wants_snapshot(&announced));
     let ended = group.driver(1).step(announced).expect_err("another cluster");
     assert!(
         matches!(ended, Fatal::Diverged { leader: MemberId(2), index, .. } if index == committed),
@@ -116,9 +116,9 @@ fn a_vote_without_a_request_is_ignored() {
     group.node(2).holds_writes = true;
     group.put(1, "b", "2");
     group.deliver(1, 2, 1000);
-    let before = group.driver(2).term();
+    let before = group.driver(2).node().term();
     group.cuts.insert((1, 2));
-    while group.driver(2).term() == before {
+    while group.driver(2).node().term() == before {
         group.tick(2);
         // The member campaigns. Its vote requests wait for its disk.
         let mut grant = message(&mut group, MessageType::MsgRequestPreVoteResponse);
@@ -129,7 +129,7 @@ fn a_vote_without_a_request_is_ignored() {
     let mut vote = message(&mut group, MessageType::MsgRequestVoteResponse);
     (vote.from, vote.to, vote.term) = (3, 2, before.0 + 1);
     group.driver(2).step(vote).expect("it is ignored");
-    assert!(!group.driver(2).leads());
+    assert!(!group.driver(2).node().leads());
     group.node(2).holds_writes = false;
     group.cuts.clear();
     group.work(2);
@@ -142,7 +142,7 @@ fn a_vote_without_a_request_is_ignored() {
 #[test]
 fn a_sole_leader_ignores_a_request_to_campaign() {
     let mut group = Group::new(1);
-    while !group.driver(1).leads() {
+    while !group.driver(1).node().leads() {
         group.tick(1);
     }
     group.node(1).holds_writes = true;
@@ -152,7 +152,7 @@ fn a_sole_leader_ignores_a_request_to_campaign() {
     group.driver(1).step(timeout_now).expect("it is ignored");
     group.node(1).holds_writes = false;
     group.work(1);
-    assert!(group.driver(1).leads());
+    assert!(group.driver(1).node().leads());
     group.check_acknowledged();
     assert_eq!(group.acknowledged.len(), 1);
 }
@@ -165,13 +165,13 @@ fn a_snapshot_of_a_former_leadership_is_not_sent() {
     group.crash(1);
     group.start(1);
     group.cuts.insert((1, 2));
-    while !group.driver(1).leads() {
+    while !group.driver(1).node().leads() {
         group.tick(1);
     }
     group.deliver(0, 0, 1000);
     group.shrink_window(1);
     let mut rejected = message(&mut group, MessageType::MsgAppendResponse);
-    (rejected.index, rejected.reject) = (group.driver(1).last_index().0 - 1, true);
+    (rejected.index, rejected.reject) = (group.driver(1).node().last_index().0 - 1, true);
     let mut timeout_now = message(&mut group, MessageType::MsgTimeoutNow);
     timeout_now.term += 1;
     for message in [rejected, timeout_now] {
@@ -191,7 +191,7 @@ fn a_snapshot_of_a_former_leadership_is_not_sent() {
 fn a_response_of_an_unsent_term_is_ignored() {
     let mut group = led_by_1_with_a_learner();
     group.shrink_window(1);
-    let last = group.driver(1).last_index().0;
+    let last = group.driver(1).node().last_index().0;
     let mut timeout_now = message(&mut group, MessageType::MsgTimeoutNow);
     timeout_now.term += 1;
     let mut rejected = message(&mut group, MessageType::MsgAppendResponse);

@@ -10,7 +10,7 @@ use futures_lite::future::{block_on, poll_once};
 use urd_base::error::Unavailable;
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_base::limits;
-use urd_engine::Wanted;
+use urd_engine::{Kind, Wanted};
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::Store;
 use urd_store::command::{BatchBuilder, Command};
@@ -60,7 +60,7 @@ fn open(disk: &MemoryDisk, start: u64) -> TestDriver {
 fn leader(disk: &MemoryDisk, start: u64) -> TestDriver {
     let mut driver = open(disk, start);
     settle(&mut driver);
-    assert!(driver.leads());
+    assert!(driver.node().leads());
     driver
 }
 
@@ -175,12 +175,16 @@ fn entries_after_the_apply_limit_are_held_back() {
     }
     driver.read_index(vec![7]).unwrap();
     let outputs = settle(&mut driver);
-    assert_eq!(driver.committed(), Index(applied.0 + 3), "the limit does not stop commits");
+    assert_eq!(driver.node().committed(), Index(applied.0 + 3), "the limit does not stop commits");
     assert_eq!(acknowledged(&outputs), [1]);
     assert_eq!((driver.pending_proposals(), keys(&mut driver)), (2, 2));
     assert_eq!(driver.publish().applied(), Index(applied.0 + 1));
-    let held: Vec<(u64, Bytes)> =
-        driver.unapplied().into_iter().map(|(index, _, batch)| (index.0, batch)).collect();
+    let held: Vec<(u64, Bytes)> = driver
+        .node()
+        .entries_after(driver.applied())
+        .into_iter()
+        .map(|(index, _, batch)| (index.0, batch))
+        .collect();
     assert_eq!(held, [(applied.0 + 2, put(2)), (applied.0 + 3, put(3))]);
 
     // A new read must see the committed entries that are held back.
@@ -200,7 +204,7 @@ fn entries_after_the_apply_limit_are_held_back() {
         outputs.iter().flat_map(|output| output.released_reads.clone()).collect();
     assert!(released.contains(&8), "{released:?}");
     assert_eq!((driver.pending_proposals(), keys(&mut driver)), (0, 4));
-    assert!(driver.unapplied().is_empty());
+    assert!(driver.node().entries_after(driver.applied()).is_empty());
 
     // After a crash, the next start applies the entries that were held back.
     let applied = driver.publish().applied();
@@ -288,7 +292,7 @@ fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> 
         if settle_unless_crashed(disk, &mut driver, &mut count).is_none() {
             return count;
         }
-        if proposed % 10 == 9 && !driver.is_checkpointing() {
+        if proposed % 10 == 9 && !driver.store().engine().runs(Kind::Checkpoint) {
             let Some(written) = unless_crashed(disk, driver.write_checkpoint(disk)) else {
                 return count;
             };
@@ -494,10 +498,10 @@ fn an_idle_log_gets_a_sync_marker() {
     assert!(block_on(Log::open(before, options())).is_ok(), "the damage is not recognized yet");
     driver.tick();
     let write = driver.write_sync_marker().unwrap();
-    assert_eq!(driver.writes_in_flight(), 1);
+    assert_eq!(driver.writer().writes_in_flight(), 1);
     assert!(driver.write_sync_marker().is_none());
     complete(&mut driver, write);
-    assert_eq!(driver.writes_in_flight(), 0);
+    assert_eq!(driver.writer().writes_in_flight(), 0);
     for _ in 0..3 * limits::SYNC_MARKER_TICKS {
         driver.tick();
         settle(&mut driver);

@@ -307,7 +307,7 @@ impl Cluster {
         let mut rng = self.rng.fork();
         let Some(process) = self.process(id) else { return Ok(()) };
         let passed = process.pass(&mut rng);
-        let leads = process.leads().then(|| process.driver().term().0);
+        let leads = process.leads().then(|| process.driver().node().term().0);
         if let Some(term) = leads {
             self.truth.observe_leader(term, id)?;
         }

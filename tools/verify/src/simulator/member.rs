@@ -130,7 +130,7 @@ impl Member {
     pub(super) fn close(&mut self) -> Result<bool, String> {
         let Some(process) = self.process.take() else { return Ok(true) };
         self.is_raised |= process.is_raised();
-        self.damage.known_end.set(process.driver().durable_end());
+        self.damage.known_end.set(process.driver().writer().log().durable_end());
         let closed = drive(&self.disk, process.into_driver().close());
         closed.map_or(Ok(false), |closed| closed.map(|()| true).map_err(|it| it.to_string()))
     }
@@ -138,7 +138,9 @@ impl Member {
     /// Ends the process.
     pub(super) fn lose(&mut self, loss: Loss, settings: &Settings, rng: &mut Rng) {
         self.is_raised |= self.process.as_ref().is_some_and(Process::is_raised);
-        self.process.take().inspect(|it| self.damage.known_end.set(it.driver().durable_end()));
+        self.process
+            .take()
+            .inspect(|it| self.damage.known_end.set(it.driver().writer().log().durable_end()));
         self.damage.repair = None;
         self.jobs.clear();
         self.life += 1;

@@ -105,9 +105,9 @@ impl Process {
         }
         let published = Published {
             view: driver.publish(),
-            term: driver.term(),
+            term: driver.node().term(),
             leader: None,
-            committed: driver.committed(),
+            committed: driver.node().committed(),
             sizes: driver.statistics(),
             is_disk_full: false,
             slow_disks: Arc::default(),
@@ -286,7 +286,7 @@ impl Process {
 
     /// Whether a program of the first version would exit on this member's data.
     pub(super) fn is_raised(&self) -> bool {
-        let unapplied = self.driver().unapplied();
+        let unapplied = self.driver().node().entries_after(self.driver().applied());
         let mut raises = unapplied.iter().filter_map(|(_, _, batch)| raised_version(batch));
         self.driver().members().version() > FIRST || raises.any(|version| version > FIRST)
     }

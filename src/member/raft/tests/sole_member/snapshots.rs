@@ -130,9 +130,12 @@ fn start(disk: &MemoryDisk, snapshot: &Snapshot, old: &HashKv) -> (TestDriver, b
     let mut driver = TestDriver::open(&options_of(3), log, &recovered, store).unwrap();
     let (hash, commit) = if is_new { (&snapshot.hash, snapshot.index) } else { (old, COMMON) };
     assert_eq!(driver.publish().hash_kv(0).unwrap(), *hash);
-    assert_eq!((driver.committed(), driver.publish().applied()), (Index(commit), Index(commit)));
+    assert_eq!(
+        (driver.node().committed(), driver.publish().applied()),
+        (Index(commit), Index(commit))
+    );
     if is_new {
-        assert_eq!(driver.term(), Term(NEW_TERM));
+        assert_eq!(driver.node().term(), Term(NEW_TERM));
     }
     (driver, is_new)
 }

@@ -98,7 +98,8 @@ impl Member {
     pub(super) fn step(&mut self, message: Message, outcome: &mut Outcome) -> Result<(), Ended> {
         outcome.once(&format!("{:?}", message.get_msg_type()));
         let bytes = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
-        if !message.entries.is_empty() && !self.driver.has_room(message.entries.len(), bytes.sum())
+        if !message.entries.is_empty()
+            && !self.driver.writer().has_space(message.entries.len(), bytes.sum())
         {
             outcome.once("no-space");
             return Ok(());
@@ -107,7 +108,7 @@ impl Member {
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
         );
-        if is_for_leader && self.driver.leader() != Some(MemberId(self.id)) {
+        if is_for_leader && self.driver.node().leader() != Some(MemberId(self.id)) {
             return Ok(());
         }
         let stepped = self.driver.step(message);
@@ -121,7 +122,7 @@ impl Member {
             if key.is_empty() { Bytes::from_static(b"k") } else { Bytes::copy_from_slice(key) };
         batch.append_command(&Command::Put(put));
         self.proposals += 1;
-        if self.driver.can_propose() && self.driver.has_room(1, batch.byte_len()) {
+        if self.driver.node().can_propose() && self.driver.writer().has_space(1, batch.byte_len()) {
             // Fails without a leader.
             self.driver.propose(batch.finish(), self.proposals).ok();
         }
@@ -134,7 +135,7 @@ impl Member {
     }
 
     pub(super) fn hand_over(&mut self, to: u64) {
-        if self.driver.leads() {
+        if self.driver.node().leads() {
             self.driver.transfer_leader(MemberId(to));
         }
     }
@@ -151,7 +152,7 @@ impl Member {
     }
 
     pub(super) fn checkpoint(&mut self) {
-        if self.has_snapshot || self.driver.writes_in_flight() > 0 {
+        if self.has_snapshot || self.driver.writer().writes_in_flight() > 0 {
             return;
         }
         self.driver.publish();
@@ -176,7 +177,7 @@ impl Member {
         store.publish();
         // The log shard also waits for its writes first.
         while self.finish_write(true) {}
-        if !self.driver.wants_snapshot(&message) {
+        if !self.driver.node().wants_snapshot(&message) {
             outcome.once("not-wanted");
             let stepped = self.driver.step(message);
             return end(stepped, outcome);
@@ -223,21 +224,21 @@ impl Member {
         }
         self.writes.extend(output.write);
         self.reads += output.released_reads.len();
-        if !output.failed_reads.is_empty() && self.driver.can_read() {
+        if !output.failed_reads.is_empty() && self.driver.node().can_read() {
             // Fails without a leader.
             self.driver.read_index(output.failed_reads).ok();
         }
     }
 
     pub(super) fn describe(&mut self, outcome: &mut Outcome) {
-        let role = match self.driver.leader() {
+        let role = match self.driver.node().leader() {
             Some(leader) if leader.0 == self.id => "leads",
             Some(_) => "follows",
             None => "alone",
         };
         outcome.add_word(role);
         outcome.count("applied", self.driver.applied().0 as usize);
-        outcome.count("last", self.driver.last_index().0 as usize);
+        outcome.count("last", self.driver.node().last_index().0 as usize);
         outcome.count("reads", self.reads);
         outcome.count("members", self.driver.members().len());
     }

@@ -108,7 +108,7 @@ impl Cluster {
             && all_run
             && processes().count() == wanted
             && leader.view.alarms(AlarmType::None).is_empty()
-            && leader.driver().last_index() == leader.view.applied()
+            && leader.driver().node().last_index() == leader.view.applied()
             && self.clients.under_way.is_empty()
     }
 
@@ -118,15 +118,15 @@ impl Cluster {
             let text = match (&member.process, &member.hurt) {
                 (Some(process), _) => format!(
                     "{id} {} in term {}, applied {}, committed {}, last {}, {} jobs, members {:?}",
-                    match process.driver().leader() {
+                    match process.driver().node().leader() {
                         Some(leader) if leader.0 == *id => "leads".to_owned(),
                         Some(leader) => format!("follows {leader}"),
                         None => "has no leader".to_owned(),
                     },
-                    process.driver().term(),
+                    process.driver().node().term(),
                     process.view.applied(),
-                    process.driver().committed(),
-                    process.driver().last_index(),
+                    process.driver().node().committed(),
+                    process.driver().node().last_index(),
                     member.jobs.len(),
                     process.view.members().iter().map(|it| it.id).collect::<Vec<_>>()
                 ),

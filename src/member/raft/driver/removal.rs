@@ -1,0 +1,62 @@
+//! This member's own removal from the cluster; see "Membership" in [`crate::raft`].
+
+use raft::eraftpb::ConfState;
+use raft::{Progress, StateRole};
+use urd_base::ids::{Index, MemberId, Term};
+use urd_store::Store;
+
+use super::super::conf_state;
+use super::node::{Node, Stage};
+use super::stall::Disks;
+
+/// This member's stage at a start, and raft's configuration. A removed member stays in its own configuration.
+pub(super) fn at_start(own: MemberId, store: &Store) -> (Stage, ConfState) {
+    let mut conf = conf_state::of_members(store.members());
+    if !store.is_removed(own) {
+        return (Stage::Member, conf);
+    }
+    conf.voters.push(own.0);
+    (Stage::Removed(store.applied()), conf)
+}
+
+/// Decides when this member may propose its own removal, and when it may leave afterwards.
+#[derive(Default)]
+pub(super) struct Removal {
+    /// Highest commit index that another voter has reported.
+    reported_commit: Index,
+    /// The term in which this member last transferred leadership before its removal.
+    transferred_in: Term,
+}
+
+impl Removal {
+    /// Records the commit index that another voter has reported.
+    pub(super) fn record_commit(&mut self, commit: u64) {
+        self.reported_commit = self.reported_commit.max(Index(commit));
+    }
+
+    /// Whether this member was removed and enough others know: a majority of the other voters if it leads, otherwise one of
+    /// them, which informs the rest. Before that, they may need its vote.
+    pub(super) fn may_leave(&self, node: &Node) -> bool {
+        let Stage::Removed(index) = node.stage else { return false };
+        if node.raw.raft.state != StateRole::Leader {
+            return self.reported_commit >= index;
+        }
+        let knows = |it: &(u64, &Progress)| it.1.committed_index >= index.0;
+        node.other_voters().filter(knows).count() > node.other_voters().count() / 2
+    }
+
+    /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
+    pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
+        let others = node.other_voters().count();
+        // One attempt in each term, as maybe no other member can lead. In a group of two, the other member must lead: only
+        // this member could inform it of the removal, and would be gone.
+        if others == 0 || others > 1 && self.transferred_in == node.term() {
+            return false;
+        }
+        if let Some(successor) = disks.successor(node, |_| None) {
+            self.transferred_in = node.term();
+            node.raw.transfer_leader(successor.0);
+        }
+        true
+    }
+}
