@@ -111,14 +111,14 @@ impl<W, R> Batches<W, R> {
         self.open_reads.push(read);
     }
 
-    /// The next request to send. Call it again after [`Batches::settle_writes`], which may make room for one.
+    /// The next request to send. Call it again after [`Batches::settle_writes`], which may allow another.
     pub fn next_request(&mut self, now: Instant) -> Option<Request> {
         if !self.open_reads.is_empty() {
             let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
             return Some(Request::ReadIndex { key });
         }
-        let has_room = self.sent.len() < BATCHES_SENT_MAX;
-        let Open { since, batch, waiters } = self.open.pop_front_if(|_| has_room)?;
+        let may_send = self.sent.len() < BATCHES_SENT_MAX;
+        let Open { since, batch, waiters } = self.open.pop_front_if(|_| may_send)?;
         let key = self.sent.insert(Sent { at: now, bytes: batch.byte_len(), waiters });
         Some(Request::Propose { key, since, batch })
     }

@@ -76,7 +76,7 @@ impl DiskSpace {
         *flag(self) = full.is_some();
         match full {
             Some(error) if !was_full => tracing::error!(
-                "the disk is full: {error}; free some space: reads continue, writes only as long as the log has room"
+                "the disk is full: {error}; free some space: reads continue, writes only as long as the log has space"
             ),
             None if was_full && !self.is_full() => tracing::info!("the disk has space again"),
             _ => {}

@@ -21,7 +21,7 @@
 //!
 //! The owner delivers events ([`Member::receive`]), then runs a pass ([`Member::pass`]):
 //!
-//! 1. Step the messages of peers, as far as the log has room for their entries ([`peers`]).
+//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]).
 //! 2. Request one read index for all reads that wait ([`reads`]).
 //! 3. Queue what this member proposes itself: expired leases ([`leases`]), expired nodes of v2 ([`v2_expiry`]), changes of
 //!    the members ([`membership`]).

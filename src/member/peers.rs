@@ -1,6 +1,6 @@
 //! Takes what other members send.
 //!
-//! Appends are stepped in the order in which they arrived, as far as the log has room for their entries. The others wait for the
+//! Appends are stepped in the order in which they arrived, as far as the log has space for their entries. The others wait for the
 //! next segment, or until this member has applied more of the committed ones. Other messages do not wait for them: a follower
 //! with a slow disk still responds to heartbeats and votes.
 
@@ -81,13 +81,13 @@ impl Peers {
         let sizes = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
         let bytes = self.appended_bytes + sizes.sum::<usize>();
         let entries = self.appended_entries + message.entries.len();
-        let (has_room, is_first) =
+        let (has_space, is_first) =
             (driver.writer().has_space(entries, bytes), self.appended_entries == 0);
-        if !has_room && is_first && space.has_failed() {
+        if !has_space && is_first && space.has_failed() {
             return Admission::Drop;
         }
         let is_pass_full = !is_first && bytes > STEP_BYTES_PER_PASS;
-        if !has_room || is_pass_full || driver.is_apply_lagging() {
+        if !has_space || is_pass_full || driver.is_apply_lagging() {
             return Admission::Wait;
         }
         (self.appended_entries, self.appended_bytes) = (entries, bytes);

@@ -158,11 +158,11 @@ impl Proposals {
             return Ok(false);
         }
         let Some(queued) = self.join(settings.bounds) else { return Ok(false) };
-        // A follower sends the batch to the leader and needs no room for it, unless its log is full: then it could not append
+        // A follower sends the batch to the leader and needs no space for it, unless its log is full: then it could not append
         // the entry, and would never know the outcome.
         let is_log_full = upkeep.space.is_log_full();
-        let needs_room = driver.node().leads() || is_log_full;
-        if needs_room && !driver.writer().has_space(1, queued.batch.byte_len()) {
+        let needs_space = driver.node().leads() || is_log_full;
+        if needs_space && !driver.writer().has_space(1, queued.batch.byte_len()) {
             if is_log_full {
                 return Err((Unavailable::DiskFull, queued.parts));
             }

@@ -2,13 +2,13 @@
 //! (`--auto-disarm`).
 //!
 //! `api::quota` raises the alarm for the member whose data exceed its quota. Only that member knows its quota and its size,
-//! so it disarms the alarm itself. If it was removed or is not connected, the leader disarms the alarm as soon as it has room
+//! so it disarms the alarm itself. If it was removed or is not connected, the leader disarms the alarm as soon as it has space
 //! itself. If the other member has none when it comes back, its next put raises the alarm again.
 //!
 //! The alarm is disarmed a margin below the quota: at least as much as the largest request needs. So the request that raised
 //! the alarm does not raise it again. The entry is a client's request to disarm, which every release understands.
 //!
-//! An alarm that a member finds at its start, although it has room, stays for a minute: scripts that restart a member look at its
+//! An alarm that a member finds at its start, although it has space, stays for a minute: scripts that restart a member look at its
 //! alarms then.
 
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ impl Quota {
     }
 
     /// Whether the alarm can be disarmed while `in_use` bytes are in use, and will not soon be raised again.
-    fn has_room(self, in_use: u64) -> bool {
+    fn has_space(self, in_use: u64) -> bool {
         let Some(bytes) = self.bytes() else { return true };
         in_use + self.request_cost.max(bytes / MARGIN) < bytes
     }
@@ -97,7 +97,7 @@ impl QuotaWatch {
                 );
             }
         }
-        if !quota.has_room(in_use) {
+        if !quota.has_space(in_use) {
             self.was_full = true;
             return None;
         }
@@ -113,7 +113,7 @@ impl QuotaWatch {
         }
         let mut batch = BatchBuilder::default();
         for member in due {
-            tracing::info!(%member, quota = quota.bytes, in_use, "there is room again: disarming the NOSPACE alarm");
+            tracing::info!(%member, quota = quota.bytes, in_use, "there is space again: disarming the NOSPACE alarm");
             let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
             batch.append_command(&Command::Alarm(AlarmRequest {
                 action,
@@ -151,11 +151,11 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_again_a_margin_below_the_quota() {
-        assert!(quota(1000).has_room(899) && !quota(1000).has_room(900), "a request");
-        assert!(quota(10_000).has_room(9_499) && !quota(10_000).has_room(9_500), "a twentieth");
-        assert!(!quota(100).has_room(0), "a request never fits");
-        assert!(quota(0).has_room(1 << 40) && quota(-1).has_room(1 << 40), "no quota");
+    fn there_is_space_again_a_margin_below_the_quota() {
+        assert!(quota(1000).has_space(899) && !quota(1000).has_space(900), "a request");
+        assert!(quota(10_000).has_space(9_499) && !quota(10_000).has_space(9_500), "a twentieth");
+        assert!(!quota(100).has_space(0), "a request never fits");
+        assert!(quota(0).has_space(1 << 40) && quota(-1).has_space(1 << 40), "no quota");
     }
 
     #[test]

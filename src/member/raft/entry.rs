@@ -146,12 +146,12 @@ pub async fn write_log<D: Disk>(
     let numbered = (base + 1..).zip(payloads);
     let records: Vec<_> =
         numbered.map(|(index, &payload)| urd_wal::Entry { index, payload }).collect();
-    let (mut rest, room) = (&records[..], WRITE_BYTES.min(log.append_bytes_max()));
+    let (mut rest, bytes_max) = (&records[..], WRITE_BYTES.min(log.append_bytes_max()));
     loop {
         let mut bytes = 0;
         let fitting = rest.iter().take_while(|record| {
             bytes += urd_wal::ENTRY_BYTES + record.payload[0].len() + record.payload[1].len();
-            bytes <= room
+            bytes <= bytes_max
         });
         let (next, later) = rest.split_at(fitting.count().max(1).min(rest.len()));
         match log.append(Some(&hard_state), next) {

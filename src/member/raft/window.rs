@@ -135,15 +135,15 @@ impl Storage for Window {
             return Ok(Vec::new());
         }
         let (first, last) = (self.position(low)?, self.position(high - 1)?);
-        let mut room = max_size.into().unwrap_or(u64::MAX);
+        let mut bytes_left = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         for entry in self.entries.range(first..=last) {
             let size = entry.data.len() as u64;
             // At least one entry, or a large one could never be sent.
-            if !entries.is_empty() && size > room {
+            if !entries.is_empty() && size > bytes_left {
                 break;
             }
-            room = room.saturating_sub(size);
+            bytes_left = bytes_left.saturating_sub(size);
             entries.push(entry.clone());
         }
         Ok(entries)

@@ -15,7 +15,7 @@ use super::Driver;
 use super::node::Stage;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Proposes a batch as one entry. The log must have room for it. `proposal` is returned with the outcomes
+    /// Proposes a batch as one entry. The log must have space for it. `proposal` is returned with the outcomes
     /// ([`Output::outcomes`](super::Output::outcomes)), when it may be proposed again
     /// ([`Output::not_applied`](super::Output::not_applied)), or when the outcomes stay unknown.
     ///
@@ -59,7 +59,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// the next leader can report the outcome.
     ///
     /// # Errors
-    /// This member is not the leader or transfers leadership, another change is pending, or the log has no room.
+    /// This member is not the leader or transfers leadership, another change is pending, or the log has no space.
     pub fn propose_change(&mut self, context: Bytes) -> Result<(), Unavailable> {
         let refused = Err(Unavailable::NoLeader);
         let batch = pending::change_batch(&context).and_then(|batch| Batch::decode(batch).ok());
@@ -101,7 +101,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Proposes a higher cluster version. All members must understand it.
     ///
     /// # Errors
-    /// This member is not the leader, the log has no room, or the cluster has the version already.
+    /// This member is not the leader, the log has no space, or the cluster has the version already.
     pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), Unavailable> {
         if !self.node.leads() || !self.node.can_propose() || self.required_version() >= to {
             return Err(Unavailable::NoLeader);

@@ -424,7 +424,7 @@ fn full() -> Group {
     group
 }
 
-/// The log keeps room for the entry that a new leader appends.
+/// The log keeps space for the entry that a new leader appends.
 #[test]
 fn members_whose_disks_are_full_elect_a_leader() {
     let mut group = full();

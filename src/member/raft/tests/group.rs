@@ -174,7 +174,7 @@ impl Group {
         node.disk = node.disk.copy();
     }
 
-    /// Leaves no room on the disk for another segment.
+    /// Leaves no space on the disk for another segment.
     pub(super) fn fill_disk(&mut self, id: u64) {
         self.node(id).disk.set_capacity(0);
     }
