@@ -1,8 +1,11 @@
 //! One member of the cluster: raft, the log and the store, and everything that it decides.
 //!
-//! The server and the simulator run the same code. Each gives it a [`World`]: time, disk, peers and shards. Nothing here
-//! waits, reads a clock or opens a socket. The crate may know the store, the engine, the log and raft-rs, but no executor,
+//! The server and the simulator run the same code. Each gives it a [`World`]: time, disk, peers and shards. A [`Member`] does not
+//! wait, read a clock or open a socket itself. The crate may know the store, the engine, the log and raft-rs, but no executor,
 //! network or API.
+//!
+//! Work outside the passes does wait. Jobs, a [`repair`] and the closing of the log await the disk or peers. The
+//! [replay](raft::replay) of the log at a start blocks its caller, and starts and joins threads that prefetch pages.
 //!
 //! # What always holds
 //!
@@ -21,19 +24,22 @@
 //!
 //! The owner delivers events ([`Member::receive`]), then runs a pass ([`Member::pass`]):
 //!
-//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]).
+//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]). Drive raft until it has nothing
+//!    to do: send messages, write entries to the log, apply what is committed.
 //! 2. Request one read index for all reads that wait ([`reads`]).
-//! 3. Queue what this member proposes itself: expired leases ([`leases`]), expired nodes of v2 ([`v2_expiry`]), changes of
-//!    the members ([`membership`]).
+//! 3. Queue what this member proposes itself: expired leases ([`leases`]) and expired nodes of v2 ([`v2_expiry`]). Propose
+//!    changes of the members ([`membership`]).
 //! 4. Replicate: join queued batches into one entry, if the disk is idle or the queue is worth another write ([`proposals`]).
-//!    Drive raft until it has nothing to do: send messages, write entries to the log, apply what is committed.
+//!    Drive raft again, and repeat while there are such entries. Then start to [`prefetch`] for the unapplied entries.
 //! 5. Publish the new data.
-//! 6. Respond: a client that has a response finds its write published on every shard.
-//! 7. Start background work: prepare a segment of the log, run the engine's jobs ([`upkeep`]), install a snapshot
-//!    ([`snapshots`]).
+//! 6. Update the connections to peers and the lessor. Respond: a client that has a response finds its write published on
+//!    every shard.
+//! 7. Start background work: prepare a segment of the log, install a snapshot ([`snapshots`]), run the engine's jobs
+//!    ([`upkeep`]).
 //!
 //! A pass applies a bounded amount of work ([`Bounds::apply_work`]) for a bounded time, so a long entry takes many passes. These
-//! send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7.
+//! send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7. While a snapshot
+//! is being installed, a pass does nothing.
 
 mod applied;
 pub mod batches;

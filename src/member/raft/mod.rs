@@ -1,6 +1,6 @@
 //! The member's raft group, driven with raft-rs.
 //!
-//! The [`Driver`] owns raft-rs' node, the log and the store. It does not wait for anything, read a clock or send: its caller
+//! The [`Driver`] owns raft-rs' node, the log and the store. Once open, it does not block, read a clock or send: its caller
 //! ticks it, passes it messages, runs the log writes that it returns and sends its messages.
 //!
 //! # From a `Ready` to applied entries
