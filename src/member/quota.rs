@@ -8,8 +8,8 @@
 //! The alarm is disarmed a margin below the quota: at least as much as the largest request needs. So the request that raised
 //! the alarm does not raise it again. The entry is a client's request to disarm, which every release understands.
 //!
-//! An alarm that a member finds at its start, although it has space, stays for a minute: scripts that restart a member look at its
-//! alarms then.
+//! An alarm that a member finds at its start, although it has space, stays for a minute: scripts that restart a member look at
+//! its alarms then.
 
 use std::time::{Duration, Instant};
 
