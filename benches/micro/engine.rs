@@ -68,7 +68,7 @@ impl Data {
             if index.is_multiple_of(PREFETCHED) {
                 let found = engine.look_up(
                     keys[index..].iter().take(PREFETCHED).map(|key| &key[..]),
-                    urd_engine::Medium::Memory,
+                    urd_engine::Residence::Memory,
                 );
                 engine.adopt(found);
             }

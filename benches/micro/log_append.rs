@@ -39,7 +39,7 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
             preparing = log.prepare().map(|prepare| runtime::spawn_local(prepare.run()));
         }
         // Waits for the next segment only without space in the current one.
-        if !log.has_room(ENTRY_BYTES * 2)
+        if !log.has_space(ENTRY_BYTES * 2)
             && let Some(prepare) = preparing.take()
         {
             log.prepared(prepare.await).expect("a segment is made");

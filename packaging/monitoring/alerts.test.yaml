@@ -85,7 +85,7 @@ tests:
           - exp_labels: { severity: critical, job: urd, instance: b }
             exp_annotations:
               summary: 'The disk of b is full.'
-              description: 'The member rejects writes until there is room.'
+              description: 'The member rejects writes until there is space.'
       - eval_time: 15m
         alertname: UrdQuotaNearlyUsed
         exp_alerts:

@@ -51,9 +51,6 @@ pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 256 * MIB;
 pub const FORWARDED_BYTES_MAX: usize = 256 * MIB;
 /// Concurrent writes to the log.
 pub const LOG_WRITES_IN_FLIGHT: usize = 8;
-/// Raft ticks without a log write after which a sync marker is written. As long as an election by default: less would
-/// double the writes of clients that put once in a while.
-pub const SYNC_MARKER_TICKS: u64 = 10;
 
 /// While a log write is in progress, a batch of so many requests starts another one. A smaller batch waits and grows.
 pub const BATCH_REQUESTS_WORTH_A_WRITE: usize = 128;
@@ -88,8 +85,6 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 pub const LEASES_PER_EXPIRY: usize = 512;
 /// Keys attached to the expired leases that one entry revokes. A lease with more keys gets an entry by itself.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
-/// Average number of checkpoints of all leases in a second: with many leases, the interval is longer.
-pub const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
 /// Keep-alives and requests for remaining TTLs of one shard that the log shard has not answered.
 pub const LEASE_REQUESTS_PER_SHARD_MAX: usize = 65_536;

@@ -26,7 +26,7 @@ pub enum Kind {
     /// Makes all changes durable, and frees their memory.
     Checkpoint,
     /// Marks the changes that a compaction has made dead. It writes no file.
-    Sweep,
+    Compaction,
     /// Merges runs.
     Merge,
     /// Copies the live records of segments.

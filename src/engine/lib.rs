@@ -66,7 +66,7 @@ pub use index::{Count, Cursor, Direction, Found, Keys};
 pub use job::{Done, Job, Kind};
 pub use open::{open, read};
 pub use reader::{Reader, Snapshot, Statistics};
-pub use run::{Entry, Medium};
+pub use run::{Entry, Residence};
 pub use salvage::{Replacements, Salvage};
 pub use schedule::{Finished, Wanted};
 pub use scrub::{StoredFile, verify_file};

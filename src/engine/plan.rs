@@ -92,9 +92,9 @@ impl Plan {
             _ => (Role::History, Vec::new()),
         };
         let excluded: &[Kind] = match kind {
-            Kind::Checkpoint => &[Kind::Checkpoint, Kind::Sweep],
-            Kind::Sweep => &[Kind::Checkpoint, Kind::Sweep, Kind::Rewrite],
-            Kind::Rewrite => &[Kind::Sweep, Kind::Rewrite],
+            Kind::Checkpoint => &[Kind::Checkpoint, Kind::Compaction],
+            Kind::Compaction => &[Kind::Checkpoint, Kind::Compaction, Kind::Rewrite],
+            Kind::Rewrite => &[Kind::Compaction, Kind::Rewrite],
             Kind::Merge => &[],
         };
         assert!(

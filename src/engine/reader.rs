@@ -11,7 +11,7 @@ use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History, Replaced};
 use crate::index::{Count, Cursor, Found, Index, Keys};
-use crate::run::{Entry, Medium, RunCursor, descend};
+use crate::run::{Entry, Residence, RunCursor, descend};
 
 /// About the bytes that a record of the tables takes besides its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
@@ -183,13 +183,13 @@ impl Reader {
     }
 
     /// Looks up some dozens of keys at the same time, for [`Engine::adopt`](crate::Engine::adopt).
-    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
+    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Residence) -> Found {
         self.keys.look_up(keys, from)
     }
 
     /// Requests the leaves with the newest changes of some keys from the disk, without waiting for them.
     pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        descend(&self.keys.runs, keys, Medium::Disk);
+        descend(&self.keys.runs, keys, Residence::Disk);
     }
 
     /// Requests the filters of all keys from the disk, without waiting for them. They are about a thirtieth of the index.

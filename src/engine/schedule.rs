@@ -123,7 +123,7 @@ impl Engine {
         let compaction =
             wanted.compacted.filter(|target| *target >= self.data.history.compacted_before);
         let plan = &self.plan;
-        if !plan.runs(Kind::Checkpoint) && !plan.runs(Kind::Sweep) {
+        if !plan.runs(Kind::Checkpoint) && !plan.runs(Kind::Compaction) {
             let is_ordered = matches!(
                 plan.defragmentation,
                 Some(Defragmentation::Flush { .. } | Defragmentation::Commit { .. })
@@ -134,7 +134,7 @@ impl Engine {
                 self.seal();
                 self.plan.is_compaction_next = false;
                 let compaction = Compaction::new(&mut self.data.history, target);
-                return Some(self.plan.begin(Kind::Sweep, Work::Compaction(compaction)));
+                return Some(self.plan.begin(Kind::Compaction, Work::Compaction(compaction)));
             }
             if checkpoint {
                 return Some(self.begin_checkpoint());
@@ -144,7 +144,7 @@ impl Engine {
             return None;
         }
         // Rewrites and merges that free space gain more after the whole compaction.
-        let is_compacted = compaction.is_none() && !self.plan.runs(Kind::Sweep);
+        let is_compacted = compaction.is_none() && !self.plan.runs(Kind::Compaction);
         let job = [Role::Keys, Role::Tables]
             .into_iter()
             .find_map(|role| self.next_merge(role, is_compacted));
@@ -166,7 +166,7 @@ impl Engine {
     /// If a checkpoint or a compaction is under way.
     pub fn begin_checkpoint(&mut self) -> Job {
         assert!(
-            !self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Sweep),
+            !self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Compaction),
             "invariant: a checkpoint begins after the last checkpoint or compaction has finished"
         );
         debug_assert_eq!(self.plan.leaving_bytes, 0, "invariant: the last checkpoint has ended");

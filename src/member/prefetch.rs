@@ -14,7 +14,7 @@ use std::sync::Arc;
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, LeaseId, Term};
 use urd_base::limits;
-use urd_engine::Medium;
+use urd_engine::Residence;
 use urd_store::command::{Batch, Command};
 use urd_store::{self as store, View};
 use urd_wal::disk::Disk;
@@ -195,7 +195,7 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     // Only puts may bypass the page cache: other commands read the leaves of their keys again.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_puts = batch.commands()[part.clone()].iter().all(is_put);
-    let from = if are_puts { Medium::DiskUncached } else { Medium::Disk };
+    let from = if are_puts { Residence::DiskUncached } else { Residence::Disk };
     let look_ups = view.look_up(&batch, part.clone(), from);
     for command in &batch.commands()[part] {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
@@ -212,7 +212,7 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
     world.prefetch(move || {
         let (index, term) = (Index(entry.index), Term(entry.term));
         let prepared = decode_batch(entry).ok().map(|batch| Prepared {
-            look_ups: view.look_up(&batch, 0..batch.len(), Medium::Memory),
+            look_ups: view.look_up(&batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),
         });
         Prefetched::Entry { index, term, prepared }

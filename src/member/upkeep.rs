@@ -78,7 +78,7 @@ impl<D: Disk> Upkeep<D> {
                     self.checkpoints.begin(now);
                     prepared = Some(world.prepare_checkpoint(driver.published().tree_format()));
                 }
-                Kind::Sweep => self.compaction.get_or_insert((now, now)).1 = now,
+                Kind::Compaction => self.compaction.get_or_insert((now, now)).1 = now,
                 Kind::Merge | Kind::Rewrite => {}
             }
             let disk = self.disk.clone();
@@ -103,8 +103,8 @@ impl<D: Disk> Upkeep<D> {
                 world.measure(Measurement::Checkpoint(self.checkpoints.elapsed(now)));
                 self.space.record_checkpoint(None);
             }
-            Ok(finished) if kind == Kind::Sweep => {
-                let (first, last) = self.compaction.expect("invariant: the sweep was begun");
+            Ok(finished) if kind == Kind::Compaction => {
+                let (first, last) = self.compaction.expect("invariant: the compaction was begun");
                 let is_done = driver.store().pending_compaction().is_none();
                 self.compaction.take_if(|_| is_done);
                 let (took, ended) =

@@ -10,7 +10,7 @@ use std::task::{Poll, ready};
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::version::Feature;
-use urd_engine::Medium;
+use urd_engine::Residence;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
@@ -81,8 +81,9 @@ impl Store {
     /// Gives the engine the look-ups for the commands from `first` on. Makes them if no other thread has.
     fn look_up(&mut self, batch: &Batch, first: usize) {
         let offered = self.application.look_ups.pop_front_if(|it| it.commands.start == first);
-        let LookUp { commands, found } = offered
-            .unwrap_or_else(|| LookUp::of(&self.engine, batch, first..batch.len(), Medium::Memory));
+        let LookUp { commands, found } = offered.unwrap_or_else(|| {
+            LookUp::of(&self.engine, batch, first..batch.len(), Residence::Memory)
+        });
         self.application.looked_up = commands.end;
         self.engine.adopt(found);
     }

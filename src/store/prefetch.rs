@@ -10,7 +10,7 @@ use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 
 use urd_base::ids::LeaseId;
-use urd_engine::{Found, Medium, Reader};
+use urd_engine::{Found, Reader, Residence};
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -37,8 +37,13 @@ pub struct LookUp {
 
 impl LookUp {
     /// Looks up the keys that the first batch of `commands` puts. The result's `commands` is the range that it covers.
-    pub(super) fn of(reader: &Reader, batch: &Batch, commands: Range<usize>, from: Medium) -> Self {
-        let count = if from == Medium::Memory { COMMANDS_TOGETHER } else { KEYS_TOGETHER };
+    pub(super) fn of(
+        reader: &Reader,
+        batch: &Batch,
+        commands: Range<usize>,
+        from: Residence,
+    ) -> Self {
+        let count = if from == Residence::Memory { COMMANDS_TOGETHER } else { KEYS_TOGETHER };
         let commands = commands.start..commands.end.min(commands.start + count);
         let keys = put_keys(&batch.commands()[commands.clone()]).take(KEYS_TOGETHER);
         Self { found: reader.look_up(keys, from), commands }
@@ -68,7 +73,12 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 
 impl View {
     /// Looks up the keys that these commands of an entry put.
-    pub fn look_up(&self, batch: &Batch, mut commands: Range<usize>, from: Medium) -> Vec<LookUp> {
+    pub fn look_up(
+        &self,
+        batch: &Batch,
+        mut commands: Range<usize>,
+        from: Residence,
+    ) -> Vec<LookUp> {
         let mut all = Vec::new();
         while !commands.is_empty() {
             let next = LookUp::of(self.snapshot(), batch, commands.clone(), from);

@@ -32,7 +32,7 @@ use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
 /// Payload size up to which an entry may use the space reserved for hard states, so that a new leader can append its empty entry.
-/// The caller checks other entries with [`Log::has_room`], which leaves that space out.
+/// The caller checks other entries with [`Log::has_space`], which leaves that space out.
 pub const KEPT_ENTRY_BYTES: usize = 16;
 /// Segments kept ready besides the one in use.
 const READY_MAX: usize = 1;
@@ -315,7 +315,7 @@ impl<D: Disk> Log<D> {
         self.space.is_awaited.set(true);
     }
 
-    /// The last error of the writes that wait for space, if there are any. Meanwhile [`Log::has_room`] is false.
+    /// The last error of the writes that wait for space, if there are any. Meanwhile [`Log::has_space`] is false.
     pub fn waits_for_space(&self) -> Option<String> {
         self.space.error()
     }
@@ -328,7 +328,7 @@ impl<D: Disk> Log<D> {
     /// Whether there is space now for an append whose entries take `bytes` (see
     /// [`append_bytes_max`](Log::append_bytes_max)). Ask before accepting what cannot be refused
     /// later.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_space(&self, bytes: usize) -> bool {
         let extra = Batch { restart: Some(0), ..Batch::default() };
         let bytes = bytes + extra.bytes() + format::frame_bytes(HARD_STATE_BYTES_MAX);
         !self.failed.get()
@@ -381,7 +381,7 @@ impl<D: Disk> Log<D> {
         let batch = Batch { start: None, hard_state, restart, entries };
         let is_kept_for = bytes <= format::frame_bytes(KEPT_ENTRY_BYTES);
         let purpose = if is_kept_for { Use::Kept } else { Use::Entries };
-        if self.space_for(batch.bytes(), purpose)? == Room::InNext {
+        if self.space_for(batch.bytes(), purpose)? == Target::Next {
             self.roll();
         }
         Ok(self.encode(waiting, hard_state, entries))
@@ -397,7 +397,7 @@ impl<D: Disk> Log<D> {
         if !is_wanted || self.failed.get() {
             return None;
         }
-        if self.space_for(Batch::default().bytes(), Use::Entries).ok()? == Room::InNext {
+        if self.space_for(Batch::default().bytes(), Use::Entries).ok()? == Target::Next {
             self.roll();
         }
         Some(self.encode(Waiting::Task, None, &[]))
@@ -509,7 +509,7 @@ impl<D: Disk> Log<D> {
         }
         // Without space there is no sync marker, and the next opening detects a little less.
         let last = Batch { restart: self.pending_restart(), ..Batch::default() };
-        if self.space_for(last.bytes(), Use::Kept) == Ok(Room::Here) {
+        if self.space_for(last.bytes(), Use::Kept) == Ok(Target::Tail) {
             let is_awaited = self.space.is_awaited.replace(false);
             match self.encode(Waiting::Task, None, &[]).done.await {
                 Ok(completed) => drop(self.window.complete(completed.number)),
@@ -534,11 +534,11 @@ enum Use {
     Kept,
 }
 
-/// Where a write goes.
+/// The segment that a write goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Room {
-    Here,
-    InNext,
+enum Target {
+    Tail,
+    Next,
 }
 
 // The steps of an append.
@@ -571,19 +571,19 @@ impl<D: Disk> Log<D> {
         self.restart_pending.then(|| self.index.last())
     }
 
-    fn space_for(&self, bytes: usize, purpose: Use) -> Result<Room, AppendError> {
+    fn space_for(&self, bytes: usize, purpose: Use) -> Result<Target, AppendError> {
         let tail = self.tail();
         let padded = format::padded(bytes, tail.header.block);
         let free = tail.free_bytes();
         if !self.files.ready.is_empty() {
-            return Ok(if padded <= free { Room::Here } else { Room::InNext });
+            return Ok(if padded <= free { Target::Tail } else { Target::Next });
         }
         let kept = match purpose {
             Use::Entries => options::reserve_bytes(tail.header.bytes, tail.header.block),
             Use::Kept => 0,
         };
         match padded + kept <= free {
-            true => Ok(Room::Here),
+            true => Ok(Target::Tail),
             false if self.files.full => Err(AppendError::Full),
             false => Err(AppendError::NotReady),
         }

@@ -278,7 +278,7 @@ fn a_disk_becomes_full() {
             }
         };
         assert_eq!(refused, AppendError::Full);
-        assert!(!log.has_room(payload.len()));
+        assert!(!log.has_space(payload.len()));
         for vote in 0..4u8 {
             let write = log.append(Some(&[vote]), &[]).expect("space for a hard state");
             let _durable = log.completed(write.done.await.expect("writes"));

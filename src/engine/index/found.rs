@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::change::ChangeId;
 use crate::run::filter::Hash;
-use crate::run::{Entry, Medium, Run, descend, newest_entries};
+use crate::run::{Entry, Residence, Run, descend, newest_entries};
 
 /// The results of look-ups made ahead: the newest entries that some keys had then. A cache that changes no result.
 pub struct Found {
@@ -50,7 +50,7 @@ impl Found {
         runs: &[Arc<Run>],
         lineage: &Arc<()>,
         keys: impl Iterator<Item = &'a [u8]>,
-        from: Medium,
+        from: Residence,
     ) -> Self {
         let descents = descend(runs, keys, from);
         let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());

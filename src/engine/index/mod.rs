@@ -15,7 +15,7 @@ pub use self::keys::{Cursor, Direction, Keys};
 pub(crate) use self::writer::{Merges, tier};
 use crate::change::ChangeId;
 use crate::run::filter::Hash;
-use crate::run::{Entry, Medium, Node, Run};
+use crate::run::{Entry, Node, Residence, Run};
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -32,7 +32,11 @@ pub(crate) struct Index {
 
 impl Index {
     /// Looks up some dozens of keys in the runs.
-    pub(crate) fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Medium) -> Found {
+    pub(crate) fn look_up<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+        from: Residence,
+    ) -> Found {
         Found::new(&self.runs, &self.lineage, keys, from)
     }
 

@@ -13,7 +13,7 @@ use self::filter::Hash;
 pub(crate) use self::merge::Merge;
 pub use self::node::Entry;
 pub(crate) use self::node::Node;
-pub use self::prefetch::Medium;
+pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
 pub(crate) use self::sum::Sum;
 use crate::blob::{Blob, Checked};

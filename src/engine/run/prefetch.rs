@@ -28,7 +28,7 @@ thread_local! {
 
 /// Where the nodes are expected to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Medium {
+pub enum Residence {
     Memory,
     /// All leaves are requested before the first one is read.
     Disk,
@@ -53,16 +53,16 @@ impl<'r> Descent<'r, '_> {
     }
 
     #[inline]
-    fn step(&mut self, from: Medium) {
+    fn step(&mut self, from: Residence) {
         let run = self.runs.last().expect("invariant: a way with a height is in a run");
         let (branch, _) = run.node(self.offset);
         let offset = Child::of(&branch, branch.covering(self.key, ChangeId::MAX)).offset as usize;
         (self.offset, self.height) = (offset, self.height - 1);
         match from {
-            Medium::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
-            Medium::DiskUncached if self.height == 0 => {}
+            Residence::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
+            Residence::DiskUncached if self.height == 0 => {}
             // Branches are read so often that they stay in memory.
-            Medium::Disk | Medium::DiskUncached if !run.blob.was_read(offset) => {
+            Residence::Disk | Residence::DiskUncached if !run.blob.was_read(offset) => {
                 run.blob.request(offset..offset + BRANCH_BYTES);
             }
             _ => run.load_slots(offset),
@@ -113,7 +113,7 @@ impl<'r> Descent<'r, '_> {
 pub(crate) fn descend<'r, 'k>(
     runs: &'r [Arc<Run>],
     keys: impl Iterator<Item = &'k [u8]>,
-    from: Medium,
+    from: Residence,
 ) -> Vec<Descent<'r, 'k>> {
     let begin = |key| Descent { key, hash: Hash::of(key), runs: &[], offset: 0, height: 0 };
     let mut descents = Vec::with_capacity(32);
@@ -137,7 +137,7 @@ pub(crate) fn descend<'r, 'k>(
         descents.iter().filter(|it| it.height > 0).for_each(Descent::load_cells);
         descents.iter_mut().filter(|it| it.height > 0).for_each(|it| it.step(from));
     }
-    if from == Medium::Memory {
+    if from == Residence::Memory {
         descents.iter().for_each(Descent::load_cells);
     }
     descents
@@ -147,10 +147,10 @@ pub(crate) fn descend<'r, 'k>(
 #[inline]
 pub(crate) fn newest_entries(
     descents: &[Descent<'_, '_>],
-    from: Medium,
+    from: Residence,
     mut take: impl FnMut(&[u8], Option<Entry<'_>>),
 ) {
-    if from != Medium::DiskUncached {
+    if from != Residence::DiskUncached {
         return descents.iter().for_each(|it| take(it.key, it.entry(None)));
     }
     let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();

@@ -46,7 +46,7 @@ fn has_either(engine: &Engine, models: &[Model]) -> bool {
 fn a_power_cut_at_any_step_leaves_a_checkpoint() {
     let whole = MemoryDisk::new(512);
     let (_, kinds) = until_crash(&whole, 9);
-    assert!([Kind::Sweep, Kind::Merge, Kind::Rewrite].iter().all(|kind| kinds.contains(kind)));
+    assert!([Kind::Compaction, Kind::Merge, Kind::Rewrite].iter().all(|kind| kinds.contains(kind)));
     for step in 0..whole.operations() {
         let disk = MemoryDisk::new(512);
         disk.crash_at(step);

@@ -8,7 +8,7 @@ use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::{
-    ChangeId, Count, Engine, Export, Import, Job, Medium, Reader, Replaced, Snapshot, Wanted,
+    ChangeId, Count, Engine, Export, Import, Job, Reader, Replaced, Residence, Snapshot, Wanted,
 };
 
 /// `None` for a deletion.
@@ -222,7 +222,7 @@ fn run(seed: u64) {
             150..190 => {
                 let some: Vec<_> = (0..40).map(|_| key(random, keys)).collect();
                 let reader: &Reader = [&*earlier, &*held.0, &*engine][random.usize(..3)];
-                engine.adopt(reader.look_up(some.iter().map(Vec::as_slice), Medium::Memory));
+                engine.adopt(reader.look_up(some.iter().map(Vec::as_slice), Residence::Memory));
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
 
-use crate::{ChangeId, Count, Engine, Medium, Wanted};
+use crate::{ChangeId, Count, Engine, Residence, Wanted};
 
 fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{number:08}").into()
@@ -85,7 +85,7 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
     for is_adopted_first in [true, false] {
         let (mut engine, mut revision) = (Engine::new(), 0);
         write(&mut engine, &mut revision, b"a", Some(b"1"));
-        let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Medium::Disk));
+        let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk));
         write(&mut engine, &mut revision, b"a", None);
         write(&mut engine, &mut revision, b"b", Some(b"2"));
         found.take_if(|_| is_adopted_first).into_iter().for_each(|found| engine.adopt(found));
@@ -137,7 +137,7 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         engine.expect_scattered_reads(true);
         let numbers = (first..30_000).step_by(333);
         let keys: Vec<_> = numbers.clone().map(key).collect();
-        engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Medium::DiskUncached));
+        engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached));
         for (number, key) in numbers.zip(&keys) {
             let found = engine.place(key).1.map(|entry| entry.id.revision);
             assert_eq!(found, (number % 2 == 0).then_some(number / 2 + 1), "{number}");

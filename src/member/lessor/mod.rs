@@ -55,6 +55,8 @@ use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is longer.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Average number of checkpoints of all leases in a second: with many leases, the interval is longer.
+const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
 /// Lease timers that one pass examines.
 const LEASE_TIMERS_PER_PASS: usize = 4096;
 /// Resolution of the timer wheel. A lease may expire this much too late, plus the time until the next pass; never too early.
@@ -274,7 +276,7 @@ impl<A> Lessor<A> {
 
     fn checkpoint_interval(&self, id: LeaseId) -> Duration {
         let ttl = self.leases.get(&id).map_or(Duration::ZERO, |lease| lease.ttl);
-        let crowd = self.leases.len() / limits::LEASE_CHECKPOINTS_PER_SECOND;
+        let crowd = self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND;
         LEASE_CHECKPOINT_INTERVAL.max(ttl / 10).max(Duration::from_secs(crowd as u64))
     }
 

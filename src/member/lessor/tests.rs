@@ -367,7 +367,7 @@ fn all_are_checkpointed_before_a_stop() {
 #[test]
 fn the_interval_grows_with_the_number_of_leases() {
     let mut bench = Bench::new();
-    let leases = limits::LEASE_CHECKPOINTS_PER_SECOND as i64 * 8;
+    let leases = LEASE_CHECKPOINTS_PER_SECOND as i64 * 8;
     bench.grant_many(leases, 20);
     bench.live(7);
     assert_eq!(bench.checkpointed(leases), 0);

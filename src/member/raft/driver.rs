@@ -12,7 +12,7 @@ mod snapshots;
 mod speeds;
 mod stall;
 mod state;
-mod writes;
+pub(super) mod writes;
 
 use raft::RawNode;
 use raft::eraftpb::Message;

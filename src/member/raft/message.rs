@@ -210,6 +210,14 @@ mod tests {
         Ok(decoded.expect("a known type"))
     }
 
+    /// Later versions of the protobuf crate skip unknown groups by recursion (RUSTSEC-2024-0437).
+    #[test]
+    fn nested_groups_are_refused() {
+        // Each pair of bytes begins a group as field 100.
+        let groups = [0xa3, 0x06].repeat(1 << 20);
+        assert_eq!(decode(&groups.into(), FROM, TO), Err(Invalid("not a raft message")));
+    }
+
     fn decoded_snapshot(message: &Message) -> Result<Message, String> {
         snapshot_message(&message.write_to_bytes().unwrap(), FROM, TO)
     }

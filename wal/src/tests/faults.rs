@@ -37,7 +37,7 @@ fn a_full_disk_refuses_entries_and_still_takes_hard_states() {
     assert_eq!(append_until_refused(&mut log), AppendError::Full);
     let last = log.last_index();
     assert!(last > 40);
-    assert!(!log.has_room(700) && !log.has_room(0));
+    assert!(!log.has_space(700) && !log.has_space(0));
     for vote in 0..4 {
         let write = log.append(Some(&[vote; HARD_STATE_BYTES_MAX / 3]), &[]);
         finish(&mut log, write.expect("space for a hard state"));
@@ -51,7 +51,7 @@ fn a_full_disk_refuses_entries_and_still_takes_hard_states() {
     // Trimming frees space without growing the files.
     log.trim_prefix(last - 20);
     prepare(&mut log);
-    assert!(log.has_room(700));
+    assert!(log.has_space(700));
     append(&mut log, last + 1, last + 2, 0, 700);
     check(&log);
     assert_eq!(disk.names().len(), 4, "{:?}", disk.names());
@@ -68,7 +68,7 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
         let first = log.append_waiting(waiting, None, &entry(1, &[7; 1800])).unwrap();
         let mut first = Box::pin(first.done);
         assert!(block_on(poll_once(&mut first)).is_none());
-        assert!(log.waits_for_space().is_some() && !log.has_room(1));
+        assert!(log.waits_for_space().is_some() && !log.has_space(1));
         let second = log.append(None, &entry(2, b"later")).unwrap();
         finish(&mut log, second);
         assert!(block_on(poll_once(&mut first)).is_none());
@@ -76,7 +76,7 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
 
         log.repeat_writes();
         log.completed(block_on(first).unwrap());
-        assert!(log.waits_for_space().is_none() && log.has_room(1));
+        assert!(log.waits_for_space().is_none() && log.has_space(1));
         assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (0, 2));
         check(&log);
     }
@@ -206,7 +206,7 @@ fn a_failed_write_ends_the_log() {
         assert!(error.to_string().starts_with("0000000000000001.segment: write"), "{error}");
         assert_eq!(log.append(None, &entry(4, &payload)).err(), Some(AppendError::Failed));
         assert_eq!(log.append(Some(b"x"), &[]).err(), Some(AppendError::Failed));
-        assert!(log.prepare().is_none() && !log.has_room(1));
+        assert!(log.prepare().is_none() && !log.has_space(1));
         assert!(matches!(block_on(log.close()), Err(CloseError::Failed)));
         // A new process finds all acknowledged entries.
         let (log, recovered) = open(&disk);

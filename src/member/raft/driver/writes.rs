@@ -14,6 +14,9 @@ use crate::raft::fatal::Fatal;
 use crate::raft::output::Write;
 use crate::raft::pending::ProposalId;
 
+/// Raft ticks without a log write after which a sync marker is written. As long as an election by default: less would
+/// double the writes of clients that put once in a while.
+pub(crate) const SYNC_MARKER_TICKS: u64 = 10;
 /// Upper bound of what the log needs for an entry in addition to its data.
 const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
 
@@ -68,7 +71,7 @@ impl<D: Disk> LogWriter<D> {
 
     /// Whether the log has space for entries with `bytes` of data in total. If not, retry after a segment was prepared.
     pub fn has_space(&self, entries: usize, bytes: usize) -> bool {
-        self.log.has_room(entries * ENTRY_HEAD_BYTES + bytes)
+        self.log.has_space(entries * ENTRY_HEAD_BYTES + bytes)
     }
 
     /// The encoded entry at `index`, from the log on disk. `None` if it is missing, damaged or not durable.
@@ -145,7 +148,7 @@ impl<D: Disk> LogWriter<D> {
 
     /// Begins the write of a sync marker, if the log has been idle for a while.
     pub(super) fn write_sync_marker(&mut self, now: u64) -> Option<Write> {
-        if now.saturating_sub(self.newest_tick) < limits::SYNC_MARKER_TICKS || !self.is_idle() {
+        if now.saturating_sub(self.newest_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
         }
         let marker = self.log.sync_marker()?;

@@ -17,6 +17,7 @@ use urd_store::command::{BatchBuilder, Command};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Offline, Waiting};
 
+use crate::raft::driver::writes::SYNC_MARKER_TICKS;
 use crate::raft::{Driver, Fatal, Flow, Options, Output, Write, replay};
 
 const BLOCK: u32 = 4096;
@@ -479,7 +480,7 @@ fn an_idle_log_gets_a_sync_marker() {
     let mut driver = leader(&disk, 1);
     driver.propose(put(0), 0).unwrap();
     assert_eq!(acknowledged(&settle(&mut driver)), [0]);
-    for _ in 1..limits::SYNC_MARKER_TICKS {
+    for _ in 1..SYNC_MARKER_TICKS {
         driver.tick();
         assert!(driver.write_sync_marker().is_none(), "the log is not idle yet");
     }
@@ -502,7 +503,7 @@ fn an_idle_log_gets_a_sync_marker() {
     assert!(driver.write_sync_marker().is_none());
     complete(&mut driver, write);
     assert_eq!(driver.writer().writes_in_flight(), 0);
-    for _ in 0..3 * limits::SYNC_MARKER_TICKS {
+    for _ in 0..3 * SYNC_MARKER_TICKS {
         driver.tick();
         settle(&mut driver);
         assert!(driver.write_sync_marker().is_none(), "a marker needs no marker");
