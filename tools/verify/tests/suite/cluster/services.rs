@@ -6,7 +6,9 @@ use tokio_stream::StreamExt;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 
-use crate::harness::{Cluster, Program, etcdctl_path, get_request, put_request};
+use crate::harness::{
+    Cluster, Program, SETTLE_TIMEOUT, etcdctl_path, get_request, put_request, wait_for,
+};
 
 #[tokio::test]
 async fn every_member_serves_all_methods() {
@@ -94,7 +96,10 @@ async fn etcdctl_prints_a_cluster_as_with_etcd() {
         let id = format!("{:x}", id.expect("a header").member_id);
         let mut outputs = Vec::new();
         let mut run = |arguments: &[&str]| {
-            let (is_done, text) = etcdctl(&cluster, arguments);
+            // Both refuse a new member until the others have been connected for five seconds.
+            let (is_done, text) = wait_for("a healthy cluster", SETTLE_TIMEOUT, || {
+                Some(etcdctl(&cluster, arguments)).filter(|it| !it.1.contains("unhealthy cluster"))
+            });
             // Compares the form of the lines, without numbers, ids, times and ports.
             let shape: String = text
                 .split(|c: char| !c.is_ascii_alphabetic())
