@@ -12,8 +12,8 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 
-scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+scratch=$(mktemp -d) memory=
+trap 'rm -rf "$scratch" ${memory:+"$memory"}' EXIT
 
 step() {
     local name=$1 begin=$SECONDS
@@ -52,9 +52,10 @@ as_root() {
     fi
 }
 
+# Installs the missing packages whose names match this pattern.
 install_packages() {
     local packages
-    mapfile -t packages < <(missing_packages)
+    mapfile -t packages < <(missing_packages | grep -e "$1")
     if [ ${#packages[@]} = 0 ]; then
         echo 'nothing is missing'
         return
@@ -69,8 +70,22 @@ install_packages() {
 # The tests of the console are ignored without it. Ubuntu has it only as a snap, which brings a service.
 install_browser() {
     if ! command -v chromium >/dev/null && grep -qx ID=debian /etc/os-release; then
-        as_root tools/install-packages.sh chromium
+        as_root tools/install-packages.sh chromium || echo 'Chromium could not be installed'
     fi
+}
+
+# Installs what only the runs of tests need. The compiler has work meanwhile.
+install_for_tests() {
+    step packages install_packages .
+    step browser install_browser
+    step conda tools/install-conda.sh
+}
+
+# Makes a directory in memory and prints its path, if there is plenty. Each start of a member writes 68 MiB.
+directory_in_memory() {
+    local options bytes
+    read -r options bytes < <(findmnt --noheadings --bytes --types tmpfs --output OPTIONS,AVAIL /dev/shm) || return 0
+    [[ $options == *noexec* ]] || [ "$bytes" -lt $((6 << 30)) ] || mktemp -d -p /dev/shm urd-tests-XXXXXX
 }
 
 install_components() {
@@ -115,7 +130,7 @@ run_tests() {
     # Tests wait for disks, timeouts and other processes most of the time.
     export RUST_TEST_THREADS=$(($(nproc) * 5 / 2))
     {
-        cargo test --workspace --locked --tests --no-fail-fast
+        URD_TEST_MEMORY=$memory cargo test --workspace --locked --tests --no-fail-fast
         local status=$?
         echo 'Crashes, watches, clusters and TLS again, on epoll:'
         URD_TEST_IO=epoll cargo test --workspace --locked --test suite -- kills_in_checkpoints crash::flushes watch::a_s watch::many \
@@ -154,20 +169,24 @@ if [ "${1:-}" = fast ]; then
 else
     # The build reports it if this fails.
     cargo fetch --locked --target "$(rustc --print host-tuple)" >/dev/null 2>&1 &
-    step packages install_packages
-    step conda tools/install-conda.sh
-    # It takes half a minute, in which the compiler has work.
-    install_browser > "$scratch/browser" 2>&1 &
-    browser=$!
+    step protoc install_packages protobuf
+    # sudo cannot ask for a password in the background.
+    [ -z "$(missing_packages)" ] || as_root echo 'installing beside the build:' $(missing_packages)
+    install_for_tests > "$scratch/installation" 2>&1 &
+    installation=$!
     # The build runs clippy and rustdoc, too.
     URD_DOCS=$(realpath -m "${CARGO_TARGET_DIR:-target}/checked-docs")
     export RUSTC_WORKSPACE_WRAPPER=$PWD/tools/checking-rustc URD_DOCS
     # Programs and tests in one build: separately, cargo would build the dependencies twice with different features.
     step build cargo build --workspace --bins --tests --locked
-    wait "$browser" || cat "$scratch/browser"
+    status=0
+    wait $installation || status=$?
+    cat "$scratch/installation"
+    [ $status = 0 ] || exit $status
+    memory=$(directory_in_memory)
     : > "$test_output"
     beside_tests > "$scratch/sources" 2>&1 &
-    sources=$! status=0
+    sources=$!
     (step test run_tests) || status=$?
     # If the tests could not be built, the checks still wait.
     echo ' Running nothing more' >> "$test_output"

@@ -110,7 +110,7 @@ fn finds_an_acknowledgement_before_its_write_is_durable() {
 
 #[test]
 fn finds_a_read_context_that_is_used_again() {
-    finds(Canary::ReuseReadContext, 5);
+    finds(Canary::ReuseReadContext, 6);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn finds_a_read_of_what_is_old() {
 
 #[test]
 fn finds_clocks_that_are_too_fast() {
-    finds(Canary::FastClocks, 3);
+    finds(Canary::FastClocks, 4);
 }
 
 #[test]

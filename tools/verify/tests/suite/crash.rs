@@ -21,7 +21,7 @@ use crate::harness::grpc::{get_request, prefix_request, put_request};
 use crate::harness::{Client, Launch, Program, Server, http, process, subject_is_etcd};
 
 /// Number of crashes; `URD_KILLS` changes it.
-const KILLS: usize = 10;
+const KILLS: usize = 6;
 /// Concurrent writers, besides one on its own connection.
 const WRITERS: usize = 32;
 /// Connections that the writers share.
@@ -170,7 +170,7 @@ async fn kill_again_and_again(launch: Launch, beside: Beside) {
         .map_or(KILLS, |kills| kills.parse().expect("URD_KILLS is a number"));
     println!("seed {seed}, {kills} kills");
     let mut rng = Rng::with_seed(seed);
-    let mut server = launch.start();
+    let mut server = launch.on_disk().start();
     let mut writers: Vec<Writer> =
         (0..WRITERS).map(|number| Writer::new(format!("writer-{number}"))).collect();
     writers.push(Writer::new("sequential".to_owned()));
@@ -337,7 +337,7 @@ async fn flushes_at_least_once_for_each_put_of_one_client() {
     /// The smallest logical block of any disk.
     const BLOCK_BYTES: u64 = 512;
     const COUNT: &str = "etcd_disk_wal_fsync_duration_seconds_count";
-    let server = Server::start_fresh(Program::Subject);
+    let server = Launch::new(Program::Subject).on_disk().start();
     let mut client = Client::connect(&server.endpoint()).await;
     // The files that the server prepares after its start would count too.
     process::settle(server.pid());

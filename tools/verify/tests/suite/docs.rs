@@ -19,7 +19,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::harness::{Program, etcdctl_path, ignore, scratch_directory};
+use super::harness::{Program, directory_on_disk, etcdctl_path, ignore};
 
 /// Longer than any page takes, also on a busy machine.
 const PAGE_SECONDS_MAX: &str = "240";
@@ -172,7 +172,7 @@ fn complaints(path: &Path, programs: &Path) -> Vec<String> {
         Err(complaint) => return vec![format!("{name}:{complaint}")],
     };
     let (script, expected) = script(&blocks);
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let run = in_namespaces()
         .args(["timeout", PAGE_SECONDS_MAX, "bash", "-c", &script])
         .arg(programs)

@@ -112,7 +112,7 @@ struct Filled {
 
 /// A killed server with checkpoints and later entries: versions, deletions, a long value, a transaction, a compaction.
 async fn filled() -> Filled {
-    let server = Launch::new(Program::Subject).argument("--snapshot-count=40").start();
+    let server = Launch::new(Program::Subject).argument("--snapshot-count=40").on_disk().start();
     let mut client = Client::connect(&server.endpoint()).await;
     client.put(put_request("long", &[b'x'; LONG_BYTES])).await.expect("put");
     for nth in 0..PUTS {

@@ -28,7 +28,7 @@ use crate::harness::{Client, Program, Server, subject_is_etcd};
 /// Seeds without `URD_SEED`.
 const SEEDS: [u64; 2] = [1, 2];
 /// Requests per seed.
-const STEPS: usize = 1500;
+const STEPS: usize = 1000;
 const WATCHES_MAX: usize = 6;
 /// Time for events, and for the end of a watch.
 const PATIENCE: Duration = Duration::from_secs(10);

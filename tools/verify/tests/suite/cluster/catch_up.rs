@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::load::Load;
 use crate::harness::{
-    Cluster, FEW_ENTRIES, MANY_PUTS, Program, assert_logged, incompressible, only_urd, put_request,
+    Cluster, FEW_ENTRIES, MANY_PUTS, assert_logged, incompressible, only_urd, put_request,
 };
 
 /// The snapshot has several chunks.
@@ -25,7 +25,7 @@ async fn a_member_rejoins_after_a_long_stop() {
     if only_urd("its leaders keep more entries") {
         return;
     }
-    let mut cluster = Cluster::start(Program::Subject, 3, &[FEW_ENTRIES]);
+    let mut cluster = Cluster::start_on_disk(&[FEW_ENTRIES]);
     let follower = cluster.follower().await;
     cluster.kill(&follower);
     let load = Load::start(&cluster, 4);
@@ -46,7 +46,7 @@ async fn a_member_rejoins_after_a_kill_during_its_snapshot() {
     if only_urd("its leaders keep more entries") {
         return;
     }
-    let mut cluster = Cluster::start(Program::Subject, 3, &[FEW_ENTRIES]);
+    let mut cluster = Cluster::start_on_disk(&[FEW_ENTRIES]);
     let follower = cluster.follower().await;
     cluster.kill(&follower);
     write_much(&cluster).await;

@@ -1,11 +1,11 @@
 //! Processes that are killed or paused.
 
 use super::load::Load;
-use crate::harness::{Cluster, Program, get_request, put_request};
+use crate::harness::{Cluster, get_request, put_request};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_write() {
-    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let mut cluster = Cluster::start_on_disk(&[]);
     let load = Load::start(&cluster, 6);
     for _ in 0..2 {
         load.wait_for_progress(100).await;
@@ -21,7 +21,7 @@ async fn a_killed_leader_loses_no_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_and_paused_followers_lose_no_write() {
-    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let mut cluster = Cluster::start_on_disk(&[]);
     let load = Load::start(&cluster, 6);
     load.wait_for_progress(100).await;
     let follower = cluster.follower().await;
@@ -39,7 +39,7 @@ async fn killed_and_paused_followers_lose_no_write() {
 /// A resumed leader still believes that it leads. Its reads must not return old data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_leader_serves_no_stale_reads() {
-    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let mut cluster = Cluster::start_on_disk(&[]);
     for round in 0..3 {
         let leader = cluster.wait_for_leader().await;
         let mut old = cluster.client(&leader).await;
@@ -64,7 +64,7 @@ async fn a_resumed_leader_serves_no_stale_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_all_members_loses_no_write() {
-    let mut cluster = Cluster::start(Program::Subject, 3, &["--snapshot-count=50"]);
+    let mut cluster = Cluster::start_on_disk(&["--snapshot-count=50"]);
     let load = Load::start(&cluster, 6);
     for _ in 0..3 {
         load.wait_for_progress(150).await;

@@ -18,8 +18,8 @@ use urd_proto::etcdserverpb::request_op::Request;
 use crate::harness::{Client, Cluster, get_request, put_request};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two requests of a client while the test waits for progress, and for [`DENSE_FOR`] after that. Faults follow such a
-/// wait, so they meet the dense load.
+/// Pause between two requests of a client while the test waits for progress, and for [`DENSE_FOR`] after that. Faults follow
+/// such a wait, so they meet the dense load.
 const DENSE_PAUSE: Duration = Duration::from_millis(5);
 const DENSE_FOR: Duration = Duration::from_millis(300);
 /// The pause at other times. A dense load takes most of a small machine.

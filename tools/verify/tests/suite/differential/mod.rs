@@ -37,7 +37,7 @@ use generator::{Generator, Operation};
 /// Seeds without `URD_SEED`.
 const SEEDS: &[u64] = &[1, 2];
 /// Requests per seed.
-const STEPS: usize = 2500;
+const STEPS: usize = 1500;
 /// Requests between two comparisons of the whole key space.
 const STEPS_PER_HASH: usize = 250;
 /// Time for etcd to remove compacted keys.

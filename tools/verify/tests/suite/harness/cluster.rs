@@ -15,7 +15,8 @@ use urd_tools::member::Member;
 use urd_tools::server::{health, log_end};
 
 use super::{
-    Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, poll_interval, scratch_directory,
+    Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, directory_on_disk, poll_interval,
+    scratch_directory,
 };
 
 /// Time for a cluster to find a leader, or for members to catch up, on a busy CI machine.
@@ -48,7 +49,12 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts `members` members with further arguments, and waits until all are healthy.
     pub(crate) fn start(program: Program, members: usize, arguments: &[&str]) -> Cluster {
-        Self::start_in(program, members, None, arguments, &|_| {})
+        Self::start_in(scratch_directory(), program, members, None, arguments, &|_| {})
+    }
+
+    /// Starts three members of the subject on a disk, so that faults meet writes in flight.
+    pub(crate) fn start_on_disk(arguments: &[&str]) -> Cluster {
+        Self::start_in(directory_on_disk(), Program::Subject, 3, None, arguments, &|_| {})
     }
 
     /// Starts a cluster, and calls `prepare` for each member before its start, which may fill its data directory.
@@ -57,15 +63,16 @@ impl Cluster {
         members: usize,
         prepare: impl Fn(&Member),
     ) -> Cluster {
-        Self::start_in(program, members, None, &[], &prepare)
+        Self::start_in(scratch_directory(), program, members, None, &[], &prepare)
     }
 
     /// Starts a cluster with each member in a namespace.
     pub(crate) fn start_in_network(program: Program, network: Network) -> Cluster {
-        Self::start_in(program, network.members(), Some(network), &[], &|_| {})
+        Self::start_in(scratch_directory(), program, network.members(), Some(network), &[], &|_| {})
     }
 
     fn start_in(
+        directory: TempDir,
         program: Program,
         members: usize,
         network: Option<Network>,
@@ -73,10 +80,9 @@ impl Cluster {
         prepare: &dyn Fn(&Member),
     ) -> Cluster {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        let (others, directory) = (BTreeMap::new(), scratch_directory());
         let mut cluster = Cluster {
             program,
-            others,
+            others: BTreeMap::new(),
             arguments,
             members: Vec::new(),
             network,

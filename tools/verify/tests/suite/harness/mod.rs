@@ -26,7 +26,7 @@ pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT};
 pub(crate) use grpc::{Client, get_request, put_request};
 pub(crate) use ignore::{has_loop_devices, has_namespaces, ignore};
 pub(crate) use network::{Network, in_network};
-pub(crate) use server::{Form, Launch, Server, scratch_directory};
+pub(crate) use server::{Form, Launch, Server, directory_on_disk, scratch_directory};
 pub(crate) use urd_tools::ports;
 
 /// Time from the start of a server to its first response, perhaps with a snapshot before, on a cold, busy CI machine.

@@ -44,6 +44,7 @@ pub(crate) struct Launch {
     client_flag: &'static str,
     through: Vec<String>,
     later_arguments: Vec<String>,
+    make_directory: fn() -> TempDir,
 }
 
 impl Launch {
@@ -59,6 +60,7 @@ impl Launch {
             client_flag: "listen-client-urls",
             through: Vec::new(),
             later_arguments: Vec::new(),
+            make_directory: scratch_directory,
         }
     }
 
@@ -88,6 +90,12 @@ impl Launch {
     /// Uses this data directory instead of one in the server's directory.
     pub(crate) fn data_directory(mut self, path: &Path) -> Self {
         self.data_directory = Some(path.to_owned());
+        self
+    }
+
+    /// Keeps the data on a disk, for a test of direct writes, flushes or the page cache.
+    pub(crate) fn on_disk(mut self) -> Self {
+        self.make_directory = directory_on_disk;
         self
     }
 
@@ -121,7 +129,7 @@ impl Launch {
 
     /// Starts it and waits until it answers.
     pub(crate) fn start(self) -> Server {
-        let directory = scratch_directory();
+        let directory = (self.make_directory)();
         let log = directory.path().join("stderr.log");
         let data = self.data_directory.clone().unwrap_or_else(|| directory.path().join("data"));
         let (client_port, peer_port) = (ports::free(), ports::free());
@@ -372,10 +380,18 @@ impl Drop for Server {
     }
 }
 
-/// A directory in cargo's target directory, as `/tmp` may be in memory.
+/// A directory for a test that does not depend on its file system. It is in `URD_TEST_MEMORY`, if that names a directory.
 pub(crate) fn scratch_directory() -> TempDir {
-    tempfile::Builder::new()
-        .prefix("urd-test-")
-        .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("make a directory under target/tmp")
+    let memory = std::env::var_os("URD_TEST_MEMORY").filter(|path| !path.is_empty());
+    memory.map_or_else(directory_on_disk, |path| directory_in(path.as_ref()))
+}
+
+/// A directory in cargo's target directory, as `/tmp` may be in memory.
+pub(crate) fn directory_on_disk() -> TempDir {
+    directory_in(env!("CARGO_TARGET_TMPDIR").as_ref())
+}
+
+fn directory_in(parent: &Path) -> TempDir {
+    let made = tempfile::Builder::new().prefix("urd-test-").tempdir_in(parent);
+    made.unwrap_or_else(|error| panic!("make a directory in {}: {error}", parent.display()))
 }

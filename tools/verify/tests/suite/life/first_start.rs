@@ -10,8 +10,8 @@ use urd_proto::etcdserverpb as pb;
 
 use super::start::refuses_to_start;
 use crate::harness::{
-    Client, Launch, Program, Server, assert_logged, get_request, only_urd, ports, put_request,
-    scratch_directory, subject_is_etcd, wait_for,
+    Client, Launch, Program, Server, assert_logged, directory_on_disk, get_request, only_urd,
+    ports, put_request, subject_is_etcd, wait_for,
 };
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
@@ -23,7 +23,7 @@ fn a_directory_with_other_data_is_refused() {
     if only_urd("it reads its own data") {
         return;
     }
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     fs::create_dir_all(directory.path().join("member/snap")).expect("a directory of ours");
     fs::write(directory.path().join("member/snap/db"), "bolt").expect("a file of ours");
     let start = || Launch::new(Program::Subject).member("a", directory.path());
@@ -39,7 +39,7 @@ fn a_directory_with_other_data_is_refused() {
 /// A new volume has `lost+found`, and network storage may have hidden files.
 #[test]
 fn a_fresh_volume_is_empty() {
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     for name in ["lost+found", ".snapshot", "wal/lost+found"] {
         fs::create_dir_all(directory.path().join(name)).expect("a directory of ours");
     }
@@ -59,7 +59,7 @@ fn a_later_start_needs_its_log() {
     if only_urd("it reads its own data") {
         return;
     }
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let (data, wal) = (directory.path().join("data"), directory.path().join("wal"));
     let launch = Launch::new(Program::Subject).data_directory(&data);
     let mut server = launch.argument(format!("--wal-dir={}", wal.display())).start();
@@ -98,7 +98,7 @@ async fn later_starts_ignore_flags_of_the_first_start() {
 /// A start that finds its port in use must not store anything, as its peer URL would be permanent.
 #[tokio::test]
 async fn a_start_that_cannot_listen_stores_nothing() {
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let taken = TcpListener::bind(("127.0.0.1", ports::free())).expect("bind a free port");
     let url = format!("http://{}", taken.local_addr().expect("its address"));
     let launch = Launch::new(Program::Subject).argument(format!("--listen-peer-urls={url}"));
@@ -139,7 +139,7 @@ fn a_signal_ends_a_start() {
     if only_urd("it ends by the signal itself") {
         return;
     }
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let lock = File::create(directory.path().join("LOCK")).expect("a file of ours");
     flock(&lock, FlockOperation::LockExclusive).expect("lock it");
     ends_on_a_signal(
@@ -149,7 +149,7 @@ fn a_signal_ends_a_start() {
 
     let silent = TcpListener::bind("127.0.0.1:0").expect("bind any port");
     let silent = silent.local_addr().map(|address| (silent, address)).expect("its address");
-    let other = scratch_directory();
+    let other = directory_on_disk();
     let peer = format!("http://127.0.0.1:{}", ports::free());
     let joins = Launch::new(Program::Subject)
         .member("a", other.path())
@@ -159,7 +159,7 @@ fn a_signal_ends_a_start() {
 }
 
 fn ends_on_a_signal(launch: Launch, word: &str) {
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let log = directory.path().join("log");
     let mut command = launch.command();
     let mut child =

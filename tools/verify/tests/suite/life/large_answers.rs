@@ -84,7 +84,7 @@ async fn many_clients_list_more_data_than_memory() {
 }
 
 async fn load() -> Server {
-    let server = Launch::new(Program::Subject).argument("--snapshot-count=50").start();
+    let server = Launch::new(Program::Subject).argument("--snapshot-count=50").on_disk().start();
     let mut client = Client::connect(&server.endpoint()).await;
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
         let put = |number: usize| pb::RequestOp {

@@ -29,7 +29,8 @@ async fn more_data_than_memory() {
         return;
     }
     let Some(group) = Group::create("more-data", LIMIT) else { return };
-    let mut server = Launch::new(Program::Subject).argument("--snapshot-count=50").start();
+    let mut server =
+        Launch::new(Program::Subject).argument("--snapshot-count=50").on_disk().start();
     group.take(server.pid());
     let mut client = Client::connect(&server.endpoint()).await;
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {

@@ -9,7 +9,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, apply_filter};
 
 use super::start::refuses_to_start;
 use crate::harness::{
-    Launch, Program, READY_TIMEOUT, http, ignore, only_urd, scratch_directory, wait_for,
+    Launch, Program, READY_TIMEOUT, directory_on_disk, http, ignore, only_urd, wait_for,
 };
 
 /// `io_uring_setup`, `io_uring_enter` and `io_uring_register`, with the same numbers on x86-64 and arm64.
@@ -28,7 +28,7 @@ fn forbidden_io_uring_is_replaced_by_epoll_unless_it_was_asked_for() {
         let (other, these) = (SeccompAction::Allow, SeccompAction::Errno(EPERM));
         let filter = SeccompFilter::new(rules, other, these, architecture).expect("valid rules");
         let filter: BpfProgram = filter.try_into().expect("a filter that fits");
-        let directory = scratch_directory();
+        let directory = directory_on_disk();
         let launch = Launch::new(Program::Subject).member("a", &directory.path().join("data"));
         // The filter applies to this thread and its child processes.
         let refused = std::thread::spawn(move || {
@@ -81,7 +81,7 @@ fn a_too_low_limit_is_reported() {
     if only_urd("it needs no locked memory") {
         return;
     }
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let data = directory.path().join("data");
     let memory = limited("--memlock=65536:65536").member("a", &data).argument("--io=uring");
     refuses_to_start(memory, &["lock 64 KiB", "LimitMEMLOCK", "--ulimit memlock"]);

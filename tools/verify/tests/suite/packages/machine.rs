@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::harness::{READY_TIMEOUT, has_namespaces, ignore, scratch_directory, try_wait_for};
+use crate::harness::{READY_TIMEOUT, directory_on_disk, has_namespaces, ignore, try_wait_for};
 
 const BOOT: &str = include_str!("boot.sh");
 const COMMAND_SECONDS_MAX: &str = "120";
@@ -32,7 +32,7 @@ impl Machine {
 
     /// Boots the machine, which has this directory as `/files`. Check [`Machine::is_possible`] before.
     pub(crate) fn boot(files: &Path) -> Machine {
-        let directory = scratch_directory();
+        let directory = directory_on_disk();
         fs::write(directory.path().join("boot.sh"), BOOT).expect("write the script");
         let log = fs::File::create(directory.path().join("boot.log")).expect("create the log");
         let mut script = Command::new("unshare")

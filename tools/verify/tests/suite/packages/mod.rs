@@ -10,7 +10,7 @@ use std::process::Command;
 
 use machine::Machine;
 
-use crate::harness::{Program, only_urd, scratch_directory};
+use crate::harness::{Program, directory_on_disk, only_urd};
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -58,7 +58,7 @@ fn packages_keep_data_and_service() {
     if only_urd("it has other packages") || !Machine::is_possible() {
         return;
     }
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     build_packages(directory.path());
     let machine = Machine::boot(directory.path());
     let dpkg = |arguments: &str| machine.run(&format!("cd /files && {DPKG} {arguments}"));
@@ -116,7 +116,7 @@ fn the_installation_of_test_packages_touches_no_service() {
     if !Machine::is_possible() {
         return;
     }
-    let directory = scratch_directory();
+    let directory = directory_on_disk();
     let script = repository().join("tools/install-packages.sh");
     fs::copy(script, directory.path().join("install")).expect("copy the script");
     let machine = Machine::boot(directory.path());
