@@ -166,10 +166,11 @@ impl Run {
     async fn restart(&mut self) {
         self.compare_watches().await;
         self.watches.clear();
-        // Without this, etcd loses revisions: see the other differential test.
+        // Without the put and the hash, etcd changes revisions: see the other differential test.
         let put = pb::PutRequest { key: "before the kill".into(), ..Default::default() };
         self.log_in("root").await;
         self.ask_both("root", &Operation::Put(put)).await.expect("root may put");
+        self.etcd.client("root").hash(pb::HashRequest {}).await.expect("a hash of etcd");
         tokio::join!(self.etcd.kill_and_restart(), self.subject.kill_and_restart());
         for user in USERS {
             self.log_in(user).await;

@@ -16,6 +16,7 @@
 //! | `HashKVResponse.hash_revision` | absent | present | set to zero |
 //! | HashKV while a compaction still removes keys and none is left | another hash, for a moment | | repeated for a while |
 //! | the revision after a restart, when the newest change was a delete and was compacted | goes back (etcd issue 17780) | stays | a put precedes the kill |
+//! | the revisions of the last writes before a kill | may rise in the replay | | etcd commits its backend before the kill |
 //! | the order of `LeaseLeases` | by expiry | by expiry | by id (`canonical.rs`) |
 //! | the order of keys in `LeaseTimeToLive` | that of a hash map | that of a hash map | by key (`canonical.rs`) |
 //! | the lease in a range of `keys_only`, unless sorted by value | present | absent | removed (`canonical.rs`) |
@@ -178,6 +179,8 @@ impl Run {
     async fn kill_both(&mut self, step: usize) {
         let put = pb::PutRequest { key: "before the kill".into(), ..Default::default() };
         let before = self.compare_one(step, &Operation::Put(put)).await;
+        // This makes etcd commit its backend, so that it replays no entry.
+        self.etcd.client.hash(pb::HashRequest {}).await.expect("a hash of etcd");
         tokio::join!(self.etcd.kill_and_restart(), self.subject.kill_and_restart());
         let get = pb::RangeRequest { key: "before the kill".into(), ..Default::default() };
         let after = self.compare_one(step, &Operation::Range(get)).await;

@@ -222,6 +222,7 @@ impl Client {
         alarm("/etcdserverpb.Maintenance/Alarm"): AlarmRequest -> AlarmResponse;
         defragment("/etcdserverpb.Maintenance/Defragment"): DefragmentRequest -> DefragmentResponse;
         status("/etcdserverpb.Maintenance/Status"): StatusRequest -> StatusResponse;
+        hash("/etcdserverpb.Maintenance/Hash"): HashRequest -> HashResponse;
         hash_kv("/etcdserverpb.Maintenance/HashKV"): HashKvRequest -> HashKvResponse;
     }
 }
