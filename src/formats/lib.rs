@@ -2,8 +2,8 @@
 //!
 //! # What it may know
 //!
-//! The store, the engine, the disks of `urd_wal`, etcd's messages in `urd_proto`, and `urd_base`. It knows neither the member
-//! nor an executor.
+//! This crate uses the store, the engine, the disks of `urd_wal`, etcd's messages in `urd_proto`, and `urd_base`.
+//! It does not depend on `urd_member` or `urd_runtime`.
 //!
 //! # What always holds
 //!
