@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{ErrorKind, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, Barrier};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::{pending, poll_once, yield_now, zip};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
 
 use super::*;
 
@@ -236,8 +238,11 @@ fn a_socket_carries_more_than_its_buffers_hold_and_then_its_end() {
         };
         let ((), (first, all)) = zip(sending, receiving).await;
         assert!(first == *b"01" && all == sent);
-        // Nothing listens at the client's port, and no other test can take it.
-        let refused = TcpStream::connect(server.peer_addr().unwrap()).await.unwrap_err();
+        // A bound port that nothing listens at. At a port that is merely free, a socket may connect to itself.
+        let silent = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        bind(&silent, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let address = getsockname(&silent).unwrap().try_into().unwrap();
+        let refused = TcpStream::connect(address).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
     });
 }
