@@ -474,8 +474,12 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
         assert!(committed >= 20.0 && applied == committed, "{committed} {applied}");
         assert!(value("etcd_disk_wal_fsync_duration_seconds_count") >= 20.0);
         assert!(value("etcd_disk_backend_commit_duration_seconds_count") > 0.0);
-        let in_use = value("etcd_mvcc_db_total_size_in_use_in_bytes");
-        assert!(in_use > 0.0 && in_use <= value("etcd_mvcc_db_total_size_in_bytes"));
         assert!(value("process_resident_memory_bytes") > 1e6);
+    }
+    // Not with etcd: it reads the two sizes at different times, and a commit in between makes them disagree.
+    if !subject_is_etcd() {
+        let [in_use, all] = ["in_use_in_bytes", "in_bytes"]
+            .map(|it| subject.sum(&format!("etcd_mvcc_db_total_size_{it}"), &[]));
+        assert!(in_use > 0.0 && in_use <= all, "{in_use} of {all}");
     }
 }
