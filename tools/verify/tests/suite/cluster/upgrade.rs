@@ -127,7 +127,9 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::FirstRelease) {
         return;
     }
-    let mut cluster = Cluster::start(Program::FirstRelease, 3, &[FEW_ENTRIES]);
+    // A leader resigns if a write takes an election timeout. On a busy machine, those of large values take over a second.
+    let arguments = [FEW_ENTRIES, "--election-timeout=5000"];
+    let mut cluster = Cluster::start(Program::FirstRelease, 3, &arguments);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
 
