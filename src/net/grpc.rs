@@ -3,7 +3,7 @@
 //! All input comes from clients: lengths are compared with a limit before they are used, and an error becomes a
 //! [`Status`], not a closed connection. The texts are those of Go's gRPC, which etcd's users know from their logs.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::time::Duration;
 

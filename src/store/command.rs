@@ -29,7 +29,7 @@
 //!
 //! Requests are not validated here: [`validate`](super::validate) does that before they are proposed.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::borrow::Cow;
 

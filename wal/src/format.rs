@@ -23,7 +23,7 @@
 //! Bytes read from a disk are untrusted: nothing here indexes a slice, and a value is returned only
 //! after its checksum was verified. Whether a frame belongs *in its place* is decided in
 //! `recover`.
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::fmt;
 

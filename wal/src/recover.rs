@@ -18,7 +18,7 @@
 //! lost its sync markers together with its end looks sound: only [`check_end`] detects that.
 //!
 //! The bytes are untrusted: no slice is indexed here.
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use crate::disk::{Disk, File, Listed, ReadDisk};
 use crate::error::{Damage, FileError, LostEnd, OpenError, failed};

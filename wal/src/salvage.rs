@@ -1,7 +1,7 @@
 //! Reads the sound writes of a damaged log, and verifies the segments of an open one.
 //!
 //! The bytes are untrusted: no slice is indexed here.
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::io;
 

@@ -8,7 +8,7 @@
 //! damage from a torn tail.
 //!
 //! The bytes are untrusted: no slice is indexed here.
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::fmt;
 use std::ops::Range;

@@ -3,7 +3,7 @@
 //! There is no general encoder with a dynamic table: the server and the load generator send nearly the same headers all the
 //! time, and manage these few table entries themselves.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::collections::VecDeque;
 

@@ -2,7 +2,7 @@
 //!
 //! `:authority` is not checked: old Go clients (etcdctl 3.4 with `--endpoints=http://host:port`) send a whole URL.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::time::Duration;
 

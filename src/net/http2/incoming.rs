@@ -1,6 +1,6 @@
 //! Incomplete frames and header blocks of a client, and the decoder of its headers.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use urd_proto::http2::frame::{ErrorCode, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, flag};
 use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT};

@@ -5,7 +5,7 @@
 //!
 //! A status never follows half a message, since clients would report a malformed response. The stream is reset instead.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};

@@ -6,7 +6,7 @@
 //! The header blocks of gRPC responses are nearly always the same. Their fields enter the client's dynamic table when they
 //! are first sent, and take one or two bytes later. A client with a smaller table gets literals.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use http::{HeaderMap, StatusCode};
 use urd_proto::http2::frame::{

@@ -13,7 +13,7 @@
 //!
 //! Server push, priorities and `CONNECT` are not supported.
 
-#![cfg_attr(not(test), deny(clippy::indexing_slicing))]
+#![deny(clippy::indexing_slicing)]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
