@@ -13,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 scratch=$(mktemp -d) memory=
-trap 'rm -rf "$scratch" ${memory:+"$memory"}' EXIT
+trap '! mountpoint -q "$memory" || umount --lazy "$memory"; rm -rf "$scratch" ${memory:+"$memory"}' EXIT
 
 step() {
     local name=$1 begin=$SECONDS
@@ -83,9 +83,13 @@ install_for_tests() {
 
 # Makes a directory in memory and prints its path, if there is plenty. Each start of a member writes 68 MiB.
 directory_in_memory() {
-    local options bytes
+    local options bytes directory
     read -r options bytes < <(findmnt --noheadings --bytes --types tmpfs --output OPTIONS,AVAIL /dev/shm) || return 0
-    [[ $options == *noexec* ]] || [ "$bytes" -lt $((6 << 30)) ] || mktemp -d -p /dev/shm urd-tests-XXXXXX
+    [[ $options != *noexec* && $bytes -ge $((6 << 30)) ]] || return 0
+    directory=$(mktemp -d -p /dev/shm urd-tests-XXXXXX)
+    # With huge pages those writes take a third of the time. Only root may mount.
+    mount --types tmpfs --options "huge=within_size,size=$bytes,mode=700" urd-tests "$directory" 2>/dev/null || true
+    echo "$directory"
 }
 
 install_components() {
@@ -128,13 +132,17 @@ count_ignored() {
 # Runs all tests but those in comments, of which there are none.
 run_tests() {
     # Tests wait for disks, timeouts and other processes most of the time.
-    export RUST_TEST_THREADS=$(($(nproc) * 5 / 2))
+    export RUST_TEST_THREADS=$(($(nproc) * 3))
+    # etcd and etcdctl are written in Go. With these they look for work on one CPU only, and collect their garbage less often.
+    export GOMAXPROCS=1 GOGC=400
     {
-        URD_TEST_MEMORY=$memory cargo test --workspace --locked --tests --no-fail-fast
-        local status=$?
-        echo 'Crashes, watches, clusters and TLS again, on epoll:'
+        # First, since it leaves CPU time to the build of the releases.
+        echo 'Crashes, watches, clusters and TLS on epoll:'
         URD_TEST_IO=epoll cargo test --workspace --locked --test suite -- kills_in_checkpoints crash::flushes watch::a_s watch::many \
-            a_killed_leader_loses rejoins_after_a_kill tls::clients && exit $status
+            a_killed_leader_loses rejoins_after_a_kill tls::clients
+        local status=$?
+        echo 'All tests:'
+        URD_TEST_MEMORY=$memory cargo test --workspace --locked --tests --no-fail-fast && exit $status
     } 2>&1 | count_ignored | tee "$test_output"
 }
 

@@ -46,7 +46,7 @@ struct Side {
 
 impl Side {
     fn start(ctl: Ctl, program: Program) -> Side {
-        let launch = Launch::new(program).advertised_peer_url(PEER_URL);
+        let launch = Launch::new(program).advertised_peer_url(PEER_URL).argument("--bcrypt-cost=4");
         Side { ctl, server: launch.start(), leases: Vec::new() }
     }
 

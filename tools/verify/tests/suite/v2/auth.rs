@@ -216,7 +216,7 @@ fn compare(pair: &Pair) {
 
 #[test]
 fn users_and_roles_have_the_same_effect() {
-    compare(&Pair::start(&[]));
+    compare(&Pair::start(&["--bcrypt-cost=4"]));
 }
 
 #[tokio::test]
@@ -265,7 +265,7 @@ fn users_and_roles_survive_a_restart() {
 
 #[tokio::test]
 async fn changes_of_users_apply_on_all_members() {
-    let cluster = Cluster::start(Program::Subject, 3, &[]);
+    let cluster = Cluster::start(Program::Subject, 3, &["--bcrypt-cost=4"]);
     let endpoint = cluster.endpoint(&cluster.follower().await);
     set(&endpoint, "/foo/a", "1");
     enable(&endpoint);
