@@ -19,6 +19,10 @@ const LIMIT: u64 = 96 << 20;
 const KEYS: usize = 120_000;
 const VALUE_BYTES: usize = 1000;
 const KEYS_PER_TXN: usize = 100;
+const SNAPSHOT_COUNT: usize = 50;
+/// The values that checkpoints are certain to write. The last transactions may be too few for one.
+const WRITTEN_BYTES: u64 = ((KEYS - SNAPSHOT_COUNT * KEYS_PER_TXN) * VALUE_BYTES) as u64;
+const _: () = assert!(WRITTEN_BYTES > LIMIT + LIMIT / 8);
 const PAGE_KEYS: usize = 1000;
 const TASKS: usize = 8;
 const STEPS: usize = 150;
@@ -29,15 +33,15 @@ async fn more_data_than_memory() {
         return;
     }
     let Some(group) = Group::create("more-data", LIMIT) else { return };
-    let mut server =
-        Launch::new(Program::Subject).argument("--snapshot-count=50").on_disk().start();
+    let launch = Launch::new(Program::Subject).on_disk();
+    let mut server = launch.argument(format!("--snapshot-count={SNAPSHOT_COUNT}")).start();
     group.take(server.pid());
     let mut client = Client::connect(&server.endpoint()).await;
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
         load(&mut client, first..first + KEYS_PER_TXN).await;
     }
     wait_for("a file that is larger than the limit", READY_TIMEOUT, || {
-        (file_bytes(&server) > LIMIT + LIMIT / 4).then_some(())
+        (file_bytes(&server) > WRITTEN_BYTES).then_some(())
     });
 
     let lease = client.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("grant");
