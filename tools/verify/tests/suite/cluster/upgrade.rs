@@ -11,7 +11,7 @@ use urd_proto::etcdserverpb::response_op::Response;
 use super::load::Load;
 use crate::harness::grpc::prefix_request;
 use crate::harness::{
-    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, get_request, http, incompressible,
+    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, get_request, incompressible,
     is_built, only_urd, put_request, wait_for,
 };
 use crate::urdutl;
@@ -26,22 +26,6 @@ const SMALL: (usize, usize) = (1 << 10, MANY_PUTS);
 const KEYS: usize = 8;
 /// The highest cluster version that the last release understands.
 const LAST_RELEASE_VERSION: u64 = 9;
-
-/// The cluster version that a member reports. `None` from the first release.
-fn version(cluster: &Cluster, name: &str) -> Option<u64> {
-    let answer = http::get(&cluster.endpoint(name), "/version").ok()?;
-    let (_, number) = answer.body.split_once(r#""urdcluster":"#)?;
-    number.trim_end_matches(['}', '\n']).parse().ok()
-}
-
-/// Waits until all members report this cluster version.
-fn wait_for_version(cluster: &Cluster, expected: u64) {
-    for name in cluster.names() {
-        wait_for("the cluster version to be raised", SETTLE_TIMEOUT, || {
-            (version(cluster, &name) == Some(expected)).then_some(())
-        });
-    }
-}
 
 /// Stops a member, which transfers the leadership if it has it, and starts another program on its data. At most two
 /// requests per client may fail: one when its connection ends, one when the leader changes.
@@ -137,14 +121,14 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     exchange(&mut cluster, &load, &one, Program::Subject).await;
     send_snapshot(&mut cluster, &two, &one, LARGE).await;
     send_snapshot(&mut cluster, &one, &two, SMALL).await;
-    assert_eq!(version(&cluster, &one), Some(2));
+    assert_eq!(cluster.version(&one), Some(2));
     put_text(&cluster, &one, "text/earlier").await;
 
     for name in [&two, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }
     let newest = u64::from(UNDERSTOOD.highest.0);
-    wait_for_version(&cluster, newest);
+    cluster.wait_for_version(newest);
 
     // The members compress it, since all can read it.
     put_text(&cluster, &two, "text/later").await;
@@ -234,7 +218,7 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
         return;
     }
     let mut cluster = Cluster::start(Program::LastRelease, 3, &[FEW_ENTRIES]);
-    wait_for_version(&cluster, LAST_RELEASE_VERSION);
+    cluster.wait_for_version(LAST_RELEASE_VERSION);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
     put_text(&cluster, &one, "text/earlier").await;
@@ -255,13 +239,13 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     // While one member has the last release, the others can go back to it.
     exchange(&mut cluster, &load, &two, Program::Subject).await;
     exchange(&mut cluster, &load, &one, Program::LastRelease).await;
-    assert_eq!(version(&cluster, &two), Some(LAST_RELEASE_VERSION));
+    assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
     check_texts(&cluster).await;
 
     for name in [&one, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }
-    wait_for_version(&cluster, u64::from(UNDERSTOOD.highest.0));
+    cluster.wait_for_version(u64::from(UNDERSTOOD.highest.0));
     write_through_all(&cluster, "upgraded").await;
     check_texts(&cluster).await;
     load.check(&cluster).await;

@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tempfile::TempDir;
+use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::member::Member;
 use urd_tools::server::{health, log_end};
 
 use super::{
-    Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, directory_on_disk, poll_interval,
-    scratch_directory,
+    Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, directory_on_disk, http,
+    poll_interval, scratch_directory, subject_is_etcd, wait_for,
 };
 
 /// Time for a cluster to find a leader, or for members to catch up, on a busy CI machine.
@@ -99,6 +100,10 @@ impl Cluster {
         }
         for name in cluster.names() {
             cluster.wait_until_healthy(&name);
+        }
+        // The version rises only while all members run. A test that kills one at once would go on without the newer features.
+        if program == Program::Subject && !subject_is_etcd() {
+            cluster.wait_for_version(UNDERSTOOD.highest.0.into());
         }
         cluster
     }
@@ -248,6 +253,22 @@ impl Cluster {
         let place = self.place(name);
         let healthy = self.members[place].wait_until_healthy(READY_TIMEOUT);
         healthy.unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    /// The cluster version that a member reports. `None` from etcd and from the first release.
+    pub(crate) fn version(&self, name: &str) -> Option<u64> {
+        let answer = http::get(&self.endpoint(name), "/version").ok()?;
+        let (_, number) = answer.body.split_once(r#""urdcluster":"#)?;
+        number.trim_end_matches(['}', '\n']).parse().ok()
+    }
+
+    /// Waits until all members report this cluster version.
+    pub(crate) fn wait_for_version(&self, expected: u64) {
+        for name in self.names() {
+            wait_for("the cluster version to be raised", SETTLE_TIMEOUT, || {
+                (self.version(&name) == Some(expected)).then_some(())
+            });
+        }
     }
 
     /// Calls a member in any state. `None` if it does not respond.
