@@ -1,6 +1,6 @@
 #!/bin/bash
 # The default seccomp profiles of Docker 25 and containerd 2 refuse io_uring_setup with EPERM. Every program works there.
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 cat >"$T/without-io_uring.py" <<'PY'
 import ctypes, os, struct, sys
 libc = ctypes.CDLL(None, use_errno=True)

@@ -1,6 +1,6 @@
 #!/bin/bash
 # After a start as root, the service's user cannot open some files. The server names the file, its owner and the command that helps.
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 chmod 755 "$T"
 install -m 755 "$URD" "$T/urd"
 refuses() {

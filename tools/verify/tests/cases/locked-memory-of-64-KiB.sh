@@ -1,7 +1,7 @@
 #!/bin/bash
 # 64 KiB of locked memory are the default of Docker and of older versions of systemd, and a service has a user of its own.
 # The server must serve, and name the limit that keeps it from io_uring.
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 command -v setpriv >/dev/null || untried "there is no setpriv (apt-get install util-linux)"
 chmod 755 "$T"
 install -d -o 65534 "$T/data"

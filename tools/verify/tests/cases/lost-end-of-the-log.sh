@@ -1,6 +1,6 @@
 #!/bin/bash
 # A member whose log has lost its end does not start, after an orderly stop and after a kill, until the operator accepts the loss.
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 URDUTL=$(dirname "$URD")/urdutl
 FLAGS=("${FIRST[@]}" --wal-dir "$T/wal")
 refused() {

@@ -1,7 +1,7 @@
 #!/bin/bash
 # The files of an earlier release move to member/urd. The server is killed before each call that changes a name. Then an
 # earlier release must find all of its files or a newer format, and the next start must complete the move.
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 cc -shared -fPIC -o "$T/kill.so" -x c - <<'END' || wrong "cannot compile"
 #include <fcntl.h>
 #include <signal.h>

@@ -11,7 +11,8 @@ URD=$(readlink -f "$URD") C=2379 P=2380
 export ETCDCTL_API=3 ETCDCTL_ENDPOINTS=127.0.0.1:$C
 ip link set lo up || { echo "cannot set up the loopback device: run this as root, by unshare --net"; exit 1; }
 
-T=$(mktemp -d)
+# A case that depends on its file system empties this variable before it reads this file.
+T=$(mktemp -d --tmpdir="${URD_TEST_MEMORY:-}")
 pids=()
 cleanup() {
     [ ${#pids[@]} = 0 ] || kill -9 "${pids[@]}"

@@ -2,7 +2,7 @@
 # A full btrfs or ZFS refuses writes into space that was reserved. So does a full tmpfs whose files have holes in place of their
 # zeros. The member goes on reading, refuses writes, stops on request, and recovers once there is space.
 [ -n "$HAS_MOUNTS" ] || HAS_MOUNTS=1 exec unshare --mount bash "$0"
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 
 mkdir "$T/data" && mount -t tmpfs -o size=100m,mode=700 none "$T/data" || untried "cannot mount a tmpfs"
 trap 'umount -l "$T/data"; cleanup' EXIT

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Checkpoints are written and read without fallocate, and in an address space far below a tebibyte. They count in the metrics.
 [ -n "$HAS_MOUNTS" ] || HAS_MOUNTS=1 exec unshare --mount bash "$0"
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 
 mkdir "$T/data" && mount -t ramfs -o mode=700 none "$T/data" || untried "cannot mount a ramfs"
 trap 'umount -l "$T/data"; cleanup' EXIT

@@ -1,7 +1,7 @@
 #!/bin/bash
 # A container may have no /sys. And NVMe disks share their major number with the partitions above the 15th of other disks, so
 # /sys/dev/block/MAJOR:0 may be a partition, which has no folder `queue`.
-. "$(dirname "$0")/preamble.sh"
+URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 unshare --mount true || untried "there are no mount namespaces"
 # Starts the member with a /sys that has only this folder.
 start() {
