@@ -85,6 +85,9 @@ async fn full_and_back(program: Program) {
     if program == Program::Subject {
         assert!(bytes <= QUOTA, "{bytes} of {QUOTA} bytes were taken");
     }
+    // etcd checks its quota again when it applies a put. If only that check fails, it stores the put and still refuses it.
+    let stored = client.range(get_request(&key(taken))).await.expect("a read").count as usize;
+    assert!(stored == 0 || program != Program::Subject, "the refused put was stored");
     let raised = alarms(&mut client, 0, 0).await;
     assert_eq!(raised.iter().map(|alarm| alarm.alarm).collect::<Vec<_>>(), [1]);
     expect_full(&mut client).await;
@@ -118,7 +121,7 @@ async fn full_and_back(program: Program) {
         prev_kv: false,
     };
     let deleted = client.delete_range(all).await.expect("deletion");
-    assert_eq!(usize::try_from(deleted.deleted), Ok(taken));
+    assert_eq!(usize::try_from(deleted.deleted), Ok(taken + stored));
     let revision = deleted.header.expect("a header").revision;
     let compaction = pb::CompactionRequest { revision, physical: true };
     client.compact(compaction).await.expect("compaction");
