@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use futures_lite::future::or;
+use futures_lite::future::{or, yield_now};
 use urd_runtime::sleep;
 
 use crate::api::http::starting::Starting;
@@ -21,6 +21,9 @@ use crate::system::stop::{POLL_INTERVAL, Stop};
 
 /// A start that takes longer than this begins to answer probes. It is half of Kubernetes' default timeout for a probe.
 const DELAY: Duration = Duration::from_millis(500);
+
+/// How long the start waits for probes that are connected when the log shard takes the listeners. An idle connection uses it up.
+const GRACE: Duration = Duration::from_millis(250);
 
 /// Answers probes until it is dropped. Dropping it blocks until its descriptors of the listeners are closed.
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
@@ -49,7 +52,7 @@ impl EarlyProbes {
                     cpu,
                     &stop,
                     || {},
-                    move || serve(listeners, reason, ended),
+                    move || serve(listeners, reason, ended, GRACE),
                 ) {
                     Ok(executor) => drop(executor.join()),
                     Err(error) => warn(&error),
@@ -71,17 +74,62 @@ impl Drop for EarlyProbes {
     }
 }
 
-async fn serve(listeners: Vec<Listening>, reason: &'static str, ended: Receiver<()>) {
+async fn serve(
+    listeners: Vec<Listening>,
+    reason: &'static str,
+    ended: Receiver<()>,
+    grace: Duration,
+) {
     let connections = net::Connections::new(net::Options::default());
     let accepting = accept_all(listeners, &Rc::new(Starting { reason }), &connections);
     while ended.try_recv() == Err(TryRecvError::Empty) {
         sleep(POLL_INTERVAL).await;
     }
     drop(accepting);
+    // The last accepted connection registers when its task first runs.
+    yield_now().await;
+    // A drain closes connections whose request has not been read yet.
+    or(connections.drained(), sleep(grace)).await;
     connections.drain();
     or(connections.drained(), sleep(POLL_INTERVAL)).await;
 }
 
 fn warn(error: &dyn std::error::Error) {
     tracing::warn!(%error, "--listen-metrics-urls is not served until the data are open");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    use super::*;
+    use crate::rpc::Scope;
+
+    fn probe(mut stream: TcpStream) -> String {
+        stream.write_all(b"GET /livez HTTP/1.1\r\nHost: urd\r\nConnection: close\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    #[test]
+    fn a_probe_that_is_connected_at_the_end_gets_its_response() {
+        let bound = net::Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = bound.local_address().unwrap();
+        let options =
+            net::ListenerOptions { scope: Scope::Metrics, identity: None, is_tls_optional: false };
+        let (end, ended) = mpsc::channel();
+        let serving = thread::spawn(move || {
+            let serving = serve(vec![(bound, options)], "starting", ended, Duration::from_secs(60));
+            urd_runtime::Executor::new().unwrap().run(serving);
+        });
+        let late = TcpStream::connect(address).unwrap();
+        // Connections are accepted in order, so this response shows that `late` is.
+        assert!(probe(TcpStream::connect(address).unwrap()).starts_with("HTTP/1.1 200"));
+        drop(end);
+        thread::sleep(POLL_INTERVAL * 4);
+        assert!(probe(late).starts_with("HTTP/1.1 200"));
+        serving.join().unwrap();
+    }
 }
