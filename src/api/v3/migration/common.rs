@@ -8,8 +8,8 @@ use urd_store::mirror::Phase;
 use crate::api::node::{State, Tasks};
 use crate::rpc::status::{Code, Status};
 
-/// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond, and is well below
-/// the 5 s after which `urdctl` gives up.
+/// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond. `urdctl migrate`
+/// adds this and the wait for a guest's admission to its own timeout.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time after [`ASK_TIMEOUT`] in which the client reports why each endpoint has failed.

@@ -12,6 +12,8 @@ use crate::failure::Failure;
 
 /// Timeout of `migrate finish`, whose checks hash the data of both clusters.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a member waits for an etcd that is away. It is added to `--command-timeout`.
+const ETCD_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of lease ids that are printed in a line.
 const LEASES_SHOWN: usize = 10;
 const NEXT_STEPS: &str =
@@ -43,9 +45,11 @@ pub(crate) enum MigrateCommand {
 pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), Failure> {
     let printer = global.printer()?;
     let client = Client::new(global)?;
+    let timeout = Some(global.command_timeout.saturating_add(ETCD_WAIT));
     match command {
         MigrateCommand::Status => {
-            let response = client.call(&MIGRATION_STATUS, &urdpb::StatusRequest {}).await?;
+            let response =
+                client.call_within(timeout, &MIGRATION_STATUS, &urdpb::StatusRequest {}).await?;
             printer.show(&response, Some(describe(&response)), None)
         }
         MigrateCommand::Finish { dry_run, source_lost, bump_revision } => {
@@ -60,7 +64,8 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
             }
         }
         MigrateCommand::Release => {
-            let response = client.call(&MIGRATION_RELEASE, &urdpb::ReleaseRequest {}).await?;
+            let response =
+                client.call_within(timeout, &MIGRATION_RELEASE, &urdpb::ReleaseRequest {}).await?;
             let text = format!(
                 "Released. Leases that were still held, and have their whole TTL now: {}. Remove --migrate-from\n",
                 response.leases
@@ -68,7 +73,8 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
             printer.show(&response, Some(text), None)
         }
         MigrateCommand::Abort => {
-            let response = client.call(&MIGRATION_ABORT, &urdpb::AbortRequest {}).await?;
+            let response =
+                client.call_within(timeout, &MIGRATION_ABORT, &urdpb::AbortRequest {}).await?;
             let mut text =
                 "Aborted: etcd goes on as before. This cluster takes no requests any more\n"
                     .to_owned();
