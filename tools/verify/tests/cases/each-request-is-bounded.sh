@@ -180,6 +180,9 @@ assert len(puts) > 2
 done.set()
 putter.join()
 
+# A lease would add an entry to the log with each of its checkpoints.
+expect("revocation", grpc("Lease/LeaseRevoke", field(1, 1)), 1)
+
 # A guest's costly requests are refused before the log.
 for path, body in (("user/add", {"name": "root", "password": "x"}), ("user/grant", {"user": "root", "role": "root"}), ("enable", {})):
     expect("users", web("/v3/auth/" + path, body), 1)

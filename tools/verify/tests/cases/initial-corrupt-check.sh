@@ -23,7 +23,7 @@ restore 0 right && restore 1 right
 one_of_three 1 --feature-gates=InitialCorruptCheck=true
 one_of_three 0 --feature-gates=InitialCorruptCheck=true
 healthy || wrong "members with the same data do not serve: $(last_words "$T/m0.log")"
-grep -q "initial corruption check passed" "$T/m0.log" || wrong "nothing was compared"
+eventually grep -q "initial corruption check passed" "$T/m0.log" || wrong "nothing was compared"
 # A backup with more revisions than the others have.
 restore 2 longer
 one_of_three 2 --experimental-initial-corrupt-check

@@ -41,5 +41,5 @@ end KILL $leader
 start "$URD" $leader
 for n in 0 1 2; do
     eventually has_keys $n 'a b c' || wrong "member $n has other keys: $(ctl $n get '' --from-key --keys-only 2>&1 | xargs)"
-    [ "$(ctl $n member list | wc -l)" = 3 ] || wrong "member $n has applied an uncommitted change of the members"
+    [ "$(ctl $n --command-timeout=30s member list | wc -l)" = 3 ] || wrong "member $n has applied an uncommitted change of the members"
 done

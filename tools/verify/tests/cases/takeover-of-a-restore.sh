@@ -16,7 +16,7 @@ find_leader() { for leader in 0 1 2; do ctl $leader endpoint status -w fields | 
 revert() { "$URDUTL" revert --data-dir "$T/m$1" "${@:2}" >"$T/output" 2>&1; }
 
 URD=$ETCD serve "${FIRST[@]}"
-put 0 a && ctl 0 snapshot save "$T/backup" >/dev/null 2>&1 || wrong "etcd makes no backup"
+{ etcdctl --command-timeout=30s put a 1 && etcdctl snapshot save "$T/backup"; } >/dev/null 2>&1 || wrong "etcd makes no backup"
 stop
 for n in 0 1 2; do
     "${ETCDUTL:-etcdctl}" snapshot restore "$T/backup" --name m$n --data-dir "$T/m$n" --initial-cluster "$THREE" \
@@ -51,7 +51,9 @@ all_have 'a b c' etcd
 
 # The new member has a log, and no entry in it: it listens at another address than the leader sends to.
 new=http://127.0.0.1:$((P + 30))
-eventually ctl 0 member add m3 --peer-urls $new >/dev/null 2>&1 || wrong "etcd adds no member"
+# A request that has timed out may be applied.
+add() { ctl 0 member add m3 --peer-urls $new || ctl 0 member list | grep "$new"; }
+eventually add >/dev/null 2>&1 || wrong "etcd adds no member"
 joining=(--initial-cluster "$THREE,m3=$new" --initial-cluster-state existing)
 start "$ETCD" 3 "${joining[@]}" --listen-peer-urls "http://127.0.0.1:$((P + 40))"
 eventually [ -d "$T/m3/member/wal" ] || wrong "the new member does not start: $(last_words "$T/m3.log")"

@@ -230,6 +230,7 @@ async fn a_transfer_to_the_leader_itself_has_an_empty_response() {
 #[tokio::test]
 async fn hashes_of_the_last_compactions_are_kept() {
     let Some((_server, mut client)) = start().await else { return };
+    let of = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision, hash.hash_revision);
     let mut before = Vec::new();
     for revision in 2..14 {
         client.put(put_request("k", revision.to_string().as_bytes())).await.expect("put");
@@ -239,18 +240,19 @@ async fn hashes_of_the_last_compactions_are_kept() {
         let newest = client.hash_kv(pb::HashKvRequest { revision: 0 }).await.expect("hash");
         let compaction = pb::CompactionRequest { revision: newest.hash_revision, physical: true };
         client.compact(compaction).await.expect("compact");
-        before.push(newest);
-    }
-    let of = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision, hash.hash_revision);
-    let forgotten = before.len() - 10;
-    for hash in &before[forgotten..] {
-        let request = pb::HashKvRequest { revision: hash.hash_revision };
-        // The member may still be computing the last hash.
+        // A background thread computes the hash, and skips compactions if it lags by ten.
+        let request = pb::HashKvRequest { revision: newest.hash_revision };
         let deadline = Instant::now() + Duration::from_secs(10);
-        while client.hash_kv(request).await.ok().as_ref().map(of) != Some(of(hash)) {
-            assert!(Instant::now() < deadline, "{hash:?} is not remembered");
+        while client.hash_kv(request).await.ok().as_ref().map(of) != Some(of(&newest)) {
+            assert!(Instant::now() < deadline, "{newest:?} is not remembered");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        before.push(newest);
+    }
+    let forgotten = before.len() - 10;
+    for hash in &before[forgotten..] {
+        let kept = client.hash_kv(pb::HashKvRequest { revision: hash.hash_revision }).await;
+        assert_eq!(of(&kept.expect("a kept hash")), of(hash));
     }
     let text = "etcdserver: mvcc: required revision has been compacted";
     for hash in &before[..forgotten] {

@@ -213,8 +213,10 @@ async fn a_time_is_restored_and_a_server_continues_from_there() {
         .argument(INTERVAL);
     let server = launch.start();
     let mut client = Client::connect(&server.endpoint()).await;
-    client.put(put_request("key", b"good")).await.expect("put");
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let good = client.put(put_request("key", b"good")).await.expect("put");
+    archive.wait_for(good.header.expect("every answer has a header").revision);
+    // The time of the restore is rounded down to milliseconds.
+    tokio::time::sleep(Duration::from_millis(20)).await;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     tokio::time::sleep(Duration::from_millis(20)).await;
     let newest = client.put(put_request("key", b"bad")).await.expect("put");
@@ -287,7 +289,9 @@ async fn a_full_archive_disk_does_not_stop_puts() {
     disk::free(disk.path()).expect("remove the ballast");
     let last = client.put(put_request("after", b"1")).await.expect("put");
     archive.wait_for(last.header.expect("every answer has a header").revision);
-    assert_eq!(http::metric(&server.endpoint(), "urd_archive_failing"), 0.0);
+    wait_for("the failure to end", SETTLE_TIMEOUT, || {
+        (http::metric(&server.endpoint(), "urd_archive_failing") == 0.0).then_some(())
+    });
     server.assert_running("a full archive disk");
     drop(server);
     let data = Archive::beside(directory.path()).data;

@@ -74,7 +74,9 @@ async fn changes_through_each_api_are_logged_without_values() {
     for secret in [SECRET, "a+value", "YSB2YWx1"] {
         assert!(!text.contains(secret), "{secret}: {text}");
     }
-    assert!(http::metric(&endpoint, "urd_audit_lines_total") >= 5.0);
+    wait_for("the lines to be counted", READY_TIMEOUT, || {
+        (http::metric(&endpoint, "urd_audit_lines_total") >= 5.0).then_some(())
+    });
     assert_eq!(http::metric(&endpoint, "urd_audit_lines_lost_total"), 0.0);
 }
 

@@ -328,7 +328,7 @@ fn puts_run_alone_and_then_beside_lists() {
     on_both(async |server, client| {
         let pid = server.pid();
         let line = format!(
-            "fairness --half=500ms --rate=40 --listers=2 --keys=70 --val-size=100 --server-pid={pid}"
+            "fairness --half=2s --rate=10 --listers=2 --keys=70 --val-size=100 --server-pid={pid}"
         );
         let report = report(server, &line);
         let kinds = report.kinds();

@@ -7,7 +7,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::{authpb, etcdserverpb as pb, v3lockpb};
 
 use crate::harness::grpc::{Raw, get_request, prefix_request, put_request};
-use crate::harness::{Client, Launch, Program, Server, http, only_urd};
+use crate::harness::{Client, Launch, Program, Server, http, only_urd, wait_for};
 
 const QUOTA: u64 = 16 << 20;
 const VALUE_BYTES: usize = 256 << 10;
@@ -338,9 +338,12 @@ async fn the_alarm_ends_by_itself_once_there_is_space() {
         client.put(put_request("after", b"1")).await.expect("a put after the alarm");
     }
     assert_eq!(http::metric(&server.endpoint(), "urd_server_quota_nearly_used"), 0.0);
-    let log = server.log();
+    let disarming = "disarming the NOSPACE alarm";
+    let log = wait_for("the second disarming in the log", ANSWER_TIMEOUT, || {
+        Some(server.log()).filter(|log| log.matches(disarming).count() >= 2)
+    });
     assert_eq!(log.matches("80 % of the space quota are used").count(), 2, "{log}");
-    assert_eq!(log.matches("disarming the NOSPACE alarm").count(), 2, "{log}");
+    assert_eq!(log.matches(disarming).count(), 2, "{log}");
 }
 
 #[tokio::test]
@@ -377,13 +380,14 @@ async fn a_defragmentation_frees_space_during_puts() {
             client.put(put_request(&key(number), &value)).await.expect("put");
         }
     }
+    // After the compaction, any checkpoint may free space.
+    let status = |status: pb::StatusResponse| (status.db_size, status.db_size_in_use);
+    let before = status(client.status(pb::StatusRequest::default()).await.expect("status"));
     let revision =
         client.range(get_request("k")).await.expect("get").header.expect("header").revision;
     let compaction = pb::CompactionRequest { revision, physical: true };
     client.compact(compaction).await.expect("compaction");
     let hash = hash_before_compaction(&mut client, revision).await;
-    let status = |status: pb::StatusResponse| (status.db_size, status.db_size_in_use);
-    let before = status(client.status(pb::StatusRequest::default()).await.expect("status"));
     let mut putting = Client::connect(&server.endpoint()).await;
     let puts = tokio::spawn(async move {
         for number in 0..300 {

@@ -416,45 +416,49 @@ async fn etcdctl_prints_the_same() {
             ..Default::default()
         };
         client.delete_range(all).await.expect("delete");
-        // Arguments, and the standard input.
-        let watches: [(&[&str], &str); 6] = [
-            (&["--prefix", "w/", "--rev=1"], ""),
-            (&["--prefix", "w/", "--rev=2", "--prev-kv"], ""),
-            (&["w/a", "--rev=2", "-w", "fields"], ""),
-            (&["w/a", "w/b", "--rev=1", "--", "echo", "ran"], ""),
-            (&["w/b", "--rev=4"], ""),
-            (&["-i"], "watch w/a --rev=2\nwatch --rev=3 w/b -- echo typed\nwatch\n"),
+        // Arguments, and lines of input with the number of lines that are printed up to the next one.
+        type Steps = &'static [(&'static str, usize)];
+        let watches: [(&[&str], Steps); 6] = [
+            (&["--prefix", "w/", "--rev=1"], &[("", 15)]),
+            (&["--prefix", "w/", "--rev=2", "--prev-kv"], &[("", 21)]),
+            (&["w/a", "--rev=2", "-w", "fields"], &[("", 21)]),
+            (&["w/a", "w/b", "--rev=1", "--", "echo", "ran"], &[("", 12)]),
+            (&["w/b", "--rev=4"], &[("", 6)]),
+            (
+                &["-i"],
+                &[("watch w/a --rev=2\n", 9), ("watch --rev=3 w/b -- echo typed\nwatch\n", 17)],
+            ),
         ];
         let mut texts = Vec::new();
-        for (arguments, typed) in watches {
+        for (arguments, steps) in watches {
             let mut etcdctl = tokio::process::Command::new("etcdctl");
             etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &server.endpoint(), "watch"]);
             etcdctl.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
             let mut child = etcdctl.spawn().expect("start etcdctl");
             let mut input = child.stdin.take().expect("its input");
-            for line in typed.split_inclusive('\n') {
-                // The events of one watch come before those of the next.
-                input.write_all(line.as_bytes()).await.expect("type");
-                tokio::time::sleep(Duration::from_millis(500)).await;
-            }
             let mut out = child.stdout.take().expect("its output");
-            // It never ends by itself. The output is complete after a while without more.
             let mut text: Vec<u8> = Vec::new();
-            let mut wait = PATIENCE;
-            while let Ok(Ok(1..)) = tokio::time::timeout(wait, out.read_buf(&mut text)).await {
-                wait = Duration::from_millis(700);
+            for (typed, lines) in steps {
+                input.write_all(typed.as_bytes()).await.expect("type");
+                while without_ids(&text).lines().count() < *lines {
+                    let read = tokio::time::timeout(PATIENCE, out.read_buf(&mut text)).await;
+                    assert!(matches!(read, Ok(Ok(1..))), "{arguments:?}: {}", without_ids(&text));
+                }
             }
+            // It never ends by itself. The comparison finds lines that follow.
+            let quiet = Duration::from_millis(700);
+            while let Ok(Ok(1..)) = tokio::time::timeout(quiet, out.read_buf(&mut text)).await {}
             child.kill().await.expect("end etcdctl");
-            texts.push(without_ids(&String::from_utf8_lossy(&text)));
+            texts.push(without_ids(&text));
         }
         printed.push(texts);
     }
-    assert!(printed[0].iter().all(|text| !text.is_empty()), "{printed:?}");
     assert_eq!(printed[0], printed[1]);
 }
 
 /// Ids and terms may differ.
-fn without_ids(text: &str) -> String {
+fn without_ids(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(text);
     let ids = ["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\"", "\"Revision\""];
     let lines = text.lines().filter(|line| !ids.iter().any(|id| line.starts_with(id)));
     lines.map(|line| format!("{line}\n")).collect()

@@ -319,7 +319,7 @@ async fn no_password_or_token_is_shown_anywhere() {
     const SECRETS: [&str; 4] =
         ["tops3cret-one", "tops3cret-two", "tops3cret-wrong", "tops3cret-no"];
     let launch = fixture::launch(crate::harness::Program::Subject).argument("--log-level=debug");
-    let server = launch.start();
+    let mut server = launch.start();
     let mut client = Client::connect(&server.endpoint()).await;
     if fixture::is_old(&mut client).await {
         return;
@@ -349,6 +349,8 @@ async fn no_password_or_token_is_shown_anywhere() {
     let tokens = [root.token().expect("a token"), amy.token().expect("a token")];
     let tokens = tokens.iter().map(String::as_str);
     find_none(&shown(&server), SECRETS.into_iter().chain(tokens));
+    // A running server renames files.
+    server.kill();
     // The log distributes tokens to the other members.
     find_none(&files(server.data_directory()), SECRETS.into_iter());
 }

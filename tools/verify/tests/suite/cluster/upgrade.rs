@@ -1,8 +1,6 @@
 //! Two versions of the program in one cluster: an earlier release, and the one under test. Members that go back to the first
 //! release are tested in [`torture`](crate::torture).
 
-use std::time::Duration;
-
 use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -11,8 +9,8 @@ use urd_proto::etcdserverpb::response_op::Response;
 use super::load::Load;
 use crate::harness::grpc::prefix_request;
 use crate::harness::{
-    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, get_request, incompressible,
-    is_built, only_urd, put_request, wait_for,
+    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, STEADY_LEADER, get_request,
+    incompressible, is_built, only_urd, put_request, wait_for,
 };
 use crate::urdutl;
 
@@ -43,21 +41,6 @@ async fn exchange(cluster: &mut Cluster, load: &Load, name: &str, program: Progr
     assert!(failed <= 4 * WRITERS as u64, "{failed} requests failed as {name} was restarted");
 }
 
-/// Transfers the leadership to a member.
-async fn hand_over(cluster: &Cluster, to: &str) {
-    let target_id =
-        cluster.status(to).await.and_then(|status| status.header).map(|it| it.member_id);
-    let request = pb::MoveLeaderRequest { target_id: target_id.expect("it answers") };
-    let deadline = std::time::Instant::now() + SETTLE_TIMEOUT;
-    while cluster.wait_for_leader().await != to {
-        assert!(std::time::Instant::now() < deadline, "{to} does not come to lead");
-        let leader = cluster.wait_for_leader().await;
-        let path = "/etcdserverpb.Maintenance/MoveLeader";
-        let _: Option<pb::MoveLeaderResponse> = cluster.call(&leader, path, request).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 /// Writes so much that a stopped member needs a snapshot, and compacts it.
 async fn outrun(cluster: &Cluster, leader: &str, (value_bytes, puts): (usize, usize)) {
     let mut client = cluster.client(leader).await;
@@ -72,7 +55,7 @@ async fn outrun(cluster: &Cluster, leader: &str, (value_bytes, puts): (usize, us
 
 /// Stops `name` until it needs a snapshot after `puts`, which `leader` sends.
 async fn send_snapshot(cluster: &mut Cluster, leader: &str, name: &str, puts: (usize, usize)) {
-    hand_over(cluster, leader).await;
+    cluster.hand_over(leader).await;
     let before = cluster.log(name).len();
     cluster.kill(name);
     outrun(cluster, leader, puts).await;
@@ -111,9 +94,7 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::FirstRelease) {
         return;
     }
-    // A leader resigns if a write takes an election timeout. On a busy machine, those of large values take over a second.
-    let arguments = [FEW_ENTRIES, "--election-timeout=5000"];
-    let mut cluster = Cluster::start(Program::FirstRelease, 3, &arguments);
+    let mut cluster = Cluster::start(Program::FirstRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
 
@@ -217,7 +198,7 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
         return;
     }
-    let mut cluster = Cluster::start(Program::LastRelease, 3, &[FEW_ENTRIES]);
+    let mut cluster = Cluster::start(Program::LastRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
     cluster.wait_for_version(LAST_RELEASE_VERSION);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());

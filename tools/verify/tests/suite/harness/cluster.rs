@@ -24,6 +24,8 @@ use super::{
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A flag with which Urd's leader keeps few entries in memory. A member that was down for [`MANY_PUTS`] needs a snapshot.
 pub(crate) const FEW_ENTRIES: &str = "--snapshot-catchup-entries=100";
+/// For tests that an election would disturb. On a busy machine, a leader may be silent for the default of one second.
+pub(crate) const STEADY_LEADER: &str = "--election-timeout=5000";
 /// More puts than [`FEW_ENTRIES`], one after the other.
 pub(crate) const MANY_PUTS: usize = 150;
 /// Time for a response on a busy machine.
@@ -316,6 +318,23 @@ impl Cluster {
                 return leader;
             }
             assert!(begun.elapsed() < SETTLE_TIMEOUT, "nobody else than {former:?} leads");
+            tokio::time::sleep(poll_interval(begun)).await;
+        }
+    }
+
+    /// Transfers the leadership to a member. A transfer ends after one election timeout, so it may need several.
+    pub(crate) async fn hand_over(&self, to: &str) {
+        let header = self.status(to).await.and_then(|status| status.header);
+        let request = pb::MoveLeaderRequest { target_id: header.expect("it answers").member_id };
+        let begun = Instant::now();
+        loop {
+            let leader = self.wait_for_leader().await;
+            if leader == to {
+                return;
+            }
+            assert!(begun.elapsed() < SETTLE_TIMEOUT, "{to} does not come to lead");
+            let path = "/etcdserverpb.Maintenance/MoveLeader";
+            let _: Option<pb::MoveLeaderResponse> = self.call(&leader, path, request).await;
             tokio::time::sleep(poll_interval(begun)).await;
         }
     }

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use urd_verify::lab::disk::Disk;
 
-pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT};
+pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT, STEADY_LEADER};
 pub(crate) use grpc::{Client, get_request, put_request};
 pub(crate) use ignore::{has_loop_devices, has_namespaces, ignore};
 pub(crate) use network::{Network, in_network};

@@ -2,8 +2,8 @@
 
 use urd_proto::etcdserverpb as pb;
 
-use super::{Bench, keep_alives};
-use crate::harness::{Program, http};
+use super::{Bench, PATIENCE, keep_alives};
+use crate::harness::{Program, http, try_wait_for};
 
 /// A response without the ids and the term.
 type Answer = Result<(i64, i64, i64), (tonic::Code, String)>;
@@ -22,8 +22,17 @@ async fn unusual_requests_get_the_responses_of_etcd() {
     let found = answers(&mut urd).await;
     assert_eq!(expected, found);
     assert!(expected.iter().filter(|(_, answer)| answer.is_err()).count() > 5, "{expected:#?}");
-    assert_eq!(counters(&etcd), counters(&urd));
-    assert!(counters(&etcd).len() >= 4, "{:?}", counters(&etcd));
+    // Four leases have the minimum TTL of 2 s, so the counters are final only after their expiry.
+    let [of_etcd, of_urd] = [&etcd, &urd].map(|bench| {
+        let is_final = |lines: &Vec<String>| {
+            let has = |end: &str| lines.iter().any(|line| line.ends_with(end));
+            has("expired_total 4") && has("revoked_total 5")
+        };
+        let lines = try_wait_for(PATIENCE, || Some(counters(bench)).filter(is_final));
+        lines.unwrap_or_else(|| panic!("{:?}", counters(bench)))
+    });
+    assert_eq!(of_etcd, of_urd);
+    assert!(of_etcd.len() >= 4, "{of_etcd:?}");
 }
 
 /// The lines of `/metrics` that count leases.

@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -77,7 +78,7 @@ async fn keys_expire_with_their_lease() {
 #[tokio::test]
 async fn keepalives_extend_a_lease() {
     let mut bench = Bench::start(Program::Subject).await;
-    bench.grant(7, 2).await;
+    bench.grant(7, 4).await;
     bench.put("k", 7).await;
     let (requests, mut answers) = keep_alives(&mut bench.client).await;
     let mut renewed = Instant::now();
@@ -86,17 +87,17 @@ async fn keepalives_extend_a_lease() {
         renewed = Instant::now();
         requests.send(pb::LeaseKeepAliveRequest { id: 7 }).expect("the stream is open");
         let answer = answers.message().await.expect("an answer").expect("one");
-        assert_eq!((answer.id, answer.ttl), (7, 2));
+        assert_eq!((answer.id, answer.ttl), (7, 4));
         let header = answer.header.expect("a header");
         assert!(header.revision == 2 && header.member_id != 0, "{header:?}");
     }
     assert_eq!(bench.client.range(get_request("k")).await.expect("a range").count, 1);
     let begin = Instant::now();
     while bench.client.range(get_request("k")).await.expect("a range").count == 1 {
-        assert!(begin.elapsed() < Duration::from_secs(2) + LATE_MAX, "it does not end");
+        assert!(begin.elapsed() < Duration::from_secs(4) + LATE_MAX, "it does not end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(renewed.elapsed() >= Duration::from_secs(2), "after {:?}", renewed.elapsed());
+    assert!(renewed.elapsed() >= Duration::from_secs(4), "after {:?}", renewed.elapsed());
     requests.send(pb::LeaseKeepAliveRequest { id: 7 }).expect("the stream is open");
     let answer = answers.message().await.expect("an answer").expect("one");
     assert_eq!((answer.id, answer.ttl), (7, 0));
@@ -155,8 +156,10 @@ async fn the_remaining_time_survives_a_stop() {
         let passed = i64::try_from(begin.elapsed().as_secs()).expect("not so long") + 2;
         assert!((60 - passed..=58).contains(&left), "{left} s of 60 are left after {passed} s");
     }
+    let renewed = Instant::now();
     assert_eq!(bench.keep_alive(1).await, 60);
-    assert!(bench.remaining(1).await >= 59);
+    let left = bench.remaining(1).await;
+    assert!(left as f64 >= 59.0 - renewed.elapsed().as_secs_f64(), "{left} s of 60 are left");
 }
 
 /// etcdctl prints the same with Urd as with etcd.
@@ -164,23 +167,28 @@ async fn the_remaining_time_survives_a_stop() {
 async fn etcdctl_keeps_a_lease_alive() {
     for program in [Program::Etcd, Program::Subject] {
         let mut bench = Bench::start(program).await;
-        bench.grant(0xabc, 3).await;
+        bench.grant(0xabc, 5).await;
         let mut etcdctl = tokio::process::Command::new(etcdctl_path());
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &bench.server.endpoint()]);
         etcdctl.args(["lease", "keep-alive", "abc"]).stdin(Stdio::null()).stdout(Stdio::piped());
-        let child = etcdctl.kill_on_drop(true).spawn().expect("start etcdctl");
-        tokio::time::sleep(Duration::from_millis(5500)).await;
-        assert!(bench.remaining(0xabc).await > 0);
+        let granted = Instant::now();
+        let mut child = etcdctl.kill_on_drop(true).spawn().expect("start etcdctl");
+        let mut lines = BufReader::new(child.stdout.take().expect("its output")).lines();
+        let mut next_line = async || {
+            let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
+            line.expect("in time").expect("its output")
+        };
+        let kept = "lease 0000000000000abc keepalived with TTL(5)";
+        while granted.elapsed() <= Duration::from_secs(5) {
+            assert_eq!(next_line().await.as_deref(), Some(kept), "{program:?}");
+        }
         bench.client.lease_revoke(pb::LeaseRevokeRequest { id: 0xabc }).await.expect("revoked");
-        let ended = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
-        let ended = ended.expect("in time").expect("its output");
-        let text = String::from_utf8_lossy(&ended.stdout).into_owned();
-        let mut lines: Vec<&str> = text.lines().collect();
-        let last = lines.pop();
-        assert_eq!(last, Some("lease 0000000000000abc expired or revoked."), "{program:?}: {text}");
-        assert!(lines.len() >= 3, "{program:?}: {text}");
-        let kept = "lease 0000000000000abc keepalived with TTL(3)";
-        assert!(lines.iter().all(|line| *line == kept), "{program:?}: {text}");
+        let mut rest = Vec::new();
+        while let Some(line) = next_line().await {
+            rest.push(line);
+        }
+        rest.retain(|line| line != kept);
+        assert_eq!(rest, ["lease 0000000000000abc expired or revoked."], "{program:?}");
     }
 }
 

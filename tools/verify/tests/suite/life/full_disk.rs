@@ -85,13 +85,7 @@ pub(super) async fn led_from(disk: &Disk) -> (Cluster, String) {
     run(Command::new("mv").arg(&data).arg(&moved)).expect("move a data directory");
     std::os::unix::fs::symlink(&moved, &data).expect("link to a data directory");
     cluster.restart(&name);
-    let own =
-        cluster.status(&name).await.and_then(|status| status.header).map_or(0, |it| it.member_id);
-    let leader = cluster.wait_for_leader().await;
-    let request = pb::MoveLeaderRequest { target_id: own };
-    let path = "/etcdserverpb.Maintenance/MoveLeader";
-    let moved: Option<pb::MoveLeaderResponse> = cluster.call(&leader, path, request).await;
-    assert!(moved.is_some() && cluster.wait_for_leader().await == name);
+    cluster.hand_over(&name).await;
     (cluster, name)
 }
 

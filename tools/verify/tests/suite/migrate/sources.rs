@@ -16,6 +16,8 @@ async fn a_learner_among_the_endpoints_is_skipped() {
     let voter = etcd.names()[0].clone();
     etcd.client(&voter).await.put(put_request("a", b"1")).await.expect("put");
     etcd.add_learner_without_promotion(&voter, false).await;
+    let learner = &etcd.names()[1];
+    until("the learner answers", async || etcd.status(learner).await.is_some()).await;
     // The URLs are tried in sorted order, so the learner comes first.
     let [voter, learner] = &etcd.endpoints()[..] else { panic!("two members") };
     let voter = voter.replace("127.0.0.1", "localhost");

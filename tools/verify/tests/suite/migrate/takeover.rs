@@ -15,7 +15,7 @@ use super::link::Link;
 use super::load::{Watchers, Writers, Written, open_watch};
 use crate::harness::grpc::prefix_request;
 use crate::harness::{
-    Client, Cluster, Launch, Program, Server, get_request, only_urd, put_request,
+    Client, Cluster, Launch, Program, STEADY_LEADER, Server, get_request, only_urd, put_request,
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -35,8 +35,8 @@ struct Migration {
 }
 
 impl Migration {
-    async fn start() -> Migration {
-        let etcd = Cluster::start(Program::Etcd, 3, &[]);
+    async fn start(etcd_arguments: &[&str]) -> Migration {
+        let etcd = Cluster::start(Program::Etcd, 3, etcd_arguments);
         let mut client = Client::connect(&etcd.endpoints()[0]).await;
         for nth in 0..50 {
             let lease = client.lease_grant(pb::LeaseGrantRequest { ttl: 600 + nth, id: nth + 1 });
@@ -98,7 +98,7 @@ async fn a_cluster_takes_over_while_clients_write_and_watch() {
     if only_urd("etcd takes over from nobody") {
         return;
     }
-    let migration = Migration::start().await;
+    let migration = Migration::start(&[STEADY_LEADER]).await;
     let (etcd, urd) = (migration.etcd.endpoints(), migration.urd.endpoints());
     let revision = migration.can_write(&urd[0]).await.expect("write through Urd");
     let watchers = setting("URD_MIGRATE_WATCHERS", 30) as usize;
@@ -149,7 +149,7 @@ async fn a_migration_survives_lost_leaders_and_a_cut_link() {
     if only_urd("etcd takes over from nobody") {
         return;
     }
-    let mut migration = Migration::start().await;
+    let mut migration = Migration::start(&[]).await;
     let first = migration.urd.names()[0].clone();
     // Without the link, writes through Urd fail, and the checks report the reason.
     migration.links.iter().for_each(Link::cut);
@@ -211,7 +211,7 @@ async fn a_switch_is_undone_after_the_death_of_its_member() {
     if only_urd("etcd takes over from nobody") {
         return;
     }
-    let migration = Migration::start().await;
+    let migration = Migration::start(&[]).await;
     let etcd = migration.etcd.endpoints()[0].clone();
     // As after the death of a member in the first step: "urd", and an old time in milliseconds.
     let now = std::time::UNIX_EPOCH.elapsed().expect("a time after 1970").as_millis() as u64;
@@ -255,7 +255,7 @@ async fn an_aborted_migration_does_not_change_etcd() {
     if only_urd("etcd takes over from nobody") {
         return;
     }
-    let migration = Migration::start().await;
+    let migration = Migration::start(&[]).await;
     let (name, endpoint) = (migration.urd.names()[2].clone(), migration.urd.endpoints()[0].clone());
     migration.can_write(&endpoint).await.expect("write through Urd");
     let mut watching = Client::connect(&endpoint).await;

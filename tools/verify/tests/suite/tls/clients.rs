@@ -27,9 +27,9 @@ fn a_server_can_require_certificates_of_its_ca() {
     let secured = Secured::start_for_certificates(&files, &[]);
     let amy = files.issue("amy");
     assert_eq!(secured.ask(&files, Some(&amy), &["put", "a/1", "value"]), "OK\n");
-    secured.refused(&files, None, &["get", "a/1"]);
+    secured.assert_locked_out(&files, None);
     let stranger = Files::new().issue("amy");
-    secured.refused(&files, Some(&stranger), &["get", "a/1"]);
+    secured.assert_locked_out(&files, Some(&stranger));
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn a_revoked_certificate_is_refused_for_grpc_and_http() {
     assert_eq!(secured.ask(&files, Some(&amy), &["put", "a", "1"]), "OK\n");
     let answer = secured.http(&files, Some(&amy), HEALTH).expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    secured.refused(&files, Some(&bob), &["get", "a"]);
+    secured.assert_locked_out(&files, Some(&bob));
     let answer = secured.http(&files, Some(&bob), HEALTH);
     assert!(answer.is_err(), "{answer:?}");
 
@@ -31,7 +31,7 @@ fn a_revoked_certificate_is_refused_for_grpc_and_http() {
     wait_for("the new revocation list", RELOAD_TIMEOUT, || {
         secured.http(&files, Some(&amy), HEALTH).is_err().then_some(())
     });
-    secured.refused(&files, Some(&amy), &["get", "a"]);
+    secured.assert_locked_out(&files, Some(&amy));
     assert_eq!(secured.ask(&files, Some(&bob), &["get", "a"]), "a\n1\n");
 }
 

@@ -123,7 +123,7 @@ impl Secured {
             command.arg(format!("--cert={}", certificate.display()));
             command.arg(format!("--key={}", key.display()));
         }
-        command.args(["--dial-timeout=2s", "--command-timeout=5s"]).args(arguments);
+        command.args(["--dial-timeout=60s", "--command-timeout=60s"]).args(arguments);
         command.output().unwrap_or_else(|error| panic!("start {command:?}: {error}"))
     }
 
@@ -134,8 +134,7 @@ impl Secured {
         certificate: Option<&Certificate>,
         arguments: &[&str],
     ) -> String {
-        let patient = [&["--dial-timeout=60s", "--command-timeout=60s"], arguments].concat();
-        let output = self.etcdctl(files, certificate, &patient);
+        let output = self.etcdctl(files, certificate, arguments);
         let printed = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "etcdctl {arguments:?}: {printed}");
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -151,6 +150,15 @@ impl Secured {
         let output = self.etcdctl(files, certificate, arguments);
         assert!(!output.status.success(), "etcdctl {arguments:?} was not refused");
         String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
+    /// Checks that etcdctl gets no connection. It repeats the handshake until its timeout.
+    pub(super) fn assert_locked_out(&self, files: &Files, certificate: Option<&Certificate>) {
+        self.refused(
+            files,
+            certificate,
+            &["--dial-timeout=2s", "--command-timeout=5s", "get", "a"],
+        );
     }
 
     /// Adds the users root and amy, who may read and write the prefix `a/`, and enables authentication.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::pair::{ANSWER_TIMEOUT, Asked, index, index_at, set};
 use crate::harness::http::{self, Answer, RawRequest};
 use crate::harness::{
-    Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, assert_logged, try_wait_for, wait_for,
+    Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, STEADY_LEADER, assert_logged, try_wait_for,
+    wait_for,
 };
 
 const FLAGS: &[&str] = &["--enable-v2=true"];
@@ -125,7 +126,7 @@ async fn members_count_their_traffic() {
     if crate::harness::only_urd("etcd counts what it sends by its slower way only") {
         return;
     }
-    let cluster = Cluster::start(Program::Subject, 3, FLAGS);
+    let cluster = Cluster::start(Program::Subject, 3, &[FLAGS[0], STEADY_LEADER]);
     let leader = cluster.endpoint(&cluster.wait_for_leader().await);
     let follower = cluster.endpoint(&cluster.follower().await);
     (0..10).for_each(|nth| drop(set(&leader, &format!("/{nth}"), "x")));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::harness::http::{self, Answer, Poll, RawRequest};
-use crate::harness::{Cluster, Launch, Program, Server, wait_for};
+use crate::harness::{Cluster, Launch, Program, STEADY_LEADER, Server, wait_for};
 
 /// Time for a response on a cold, busy machine.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,7 +112,8 @@ impl Pair {
 
     /// Starts three members of each, and uses a follower.
     pub(super) async fn start_at_followers() -> Pair {
-        let etcd = Cluster::start(Program::Etcd, 3, &["--enable-v2=true"]);
+        // etcd loses forwarded writes in an election.
+        let etcd = Cluster::start(Program::Etcd, 3, &["--enable-v2=true", STEADY_LEADER]);
         let subject = Cluster::start(Program::Subject, 3, &["--enable-v2=true"]);
         let mut endpoints = Vec::new();
         for cluster in [&etcd, &subject] {
