@@ -232,7 +232,7 @@ impl Connections {
         }
     }
 
-    /// Handles what is due, and returns the time until the next run. `None`: until the alarm rings.
+    /// Handles the connections' timeouts. Returns the time until the next call, or `None` to wait for the [`Alarm`].
     fn on_time(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
         if tick != self.tick.replace(tick) {

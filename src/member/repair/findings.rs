@@ -57,7 +57,7 @@ impl LogState {
     /// The snapshots to ask for, the cheapest first. A leader's is preferred, since the leader keeps the entries after it.
     pub(super) fn snapshots(&self) -> Vec<Wanted> {
         let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
-        // A tail that was never committed may begin after the end of all other logs.
+        // A damaged log's tail may be uncommitted and begin after the end of all other logs. Then no snapshot reaches its floor.
         let fresh = (!matches!(self, Self::Sound { .. })).then_some(Wanted::FreshSnapshot);
         self.floor().into_iter().flat_map(of).chain(fresh).collect()
     }

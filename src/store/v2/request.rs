@@ -54,7 +54,7 @@ pub struct Request {
     /// How many events to keep: the proposer's `--v2-history`, because members may have different ones.
     #[prost(uint64, tag = "11")]
     pub history: u64,
-    /// The node is one of auth's, which clients' paths cannot name.
+    /// The node belongs to v2's users and roles, which clients' paths cannot name.
     #[prost(bool, tag = "12")]
     pub auth: bool,
     /// The request has no user of v3, and is rejected while only v3 has authentication. Needs
