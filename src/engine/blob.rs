@@ -257,7 +257,7 @@ pub(crate) struct Sealer {
     checksums: Vec<u8>,
     /// Bytes of the file so far.
     pub(crate) offset: u64,
-    /// Known after the last piece.
+    /// The checksum of the pages' checksums. It is set once the last piece is made.
     pub(crate) fingerprint: u32,
 }
 

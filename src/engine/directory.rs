@@ -94,7 +94,7 @@ pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
 /// A manifest with its file, and each file that it lists.
 pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
 
-/// `None` if there is no manifest.
+/// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
 pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loaded>, Failure> {
     let listed = disk.list().await.map_err(Failure::of(disk, "find", name))?;
     let load = |name: &str| {
@@ -236,7 +236,7 @@ pub(crate) async fn write_draft<D: Disk>(
     disk.sync_directory().await.map_err(&io)
 }
 
-/// Makes a draft the manifest `name`, durably. After an error it is not known which of the two a start finds.
+/// Renames `draft` to the manifest `name`, durably. After an error, a start may find the old manifest or the new one.
 pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result<(), Failure> {
     let io = Failure::of(disk, "replace", name);
     disk.rename(draft, name).await.map_err(&io)?;

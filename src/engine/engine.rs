@@ -145,7 +145,7 @@ impl Engine {
         }
     }
 
-    /// Inserts (`is_live`) or removes a record with an empty value, without a look-up. It must be absent, or present, before.
+    /// Inserts an absent record (`is_live`) or removes a present one, without a look-up. The record's value must be empty.
     pub fn flip(&mut self, key: &[u8], is_live: bool) {
         debug_assert_eq!(
             self.get(key),

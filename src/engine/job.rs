@@ -58,7 +58,7 @@ pub struct Job {
 pub struct Done {
     pub(crate) kind: Kind,
     pub(crate) number: u64,
-    /// The files that it has completed, even if it has failed later.
+    /// The files that the job has completed, even if it failed afterwards.
     pub(crate) files: Vec<(Output, Blob)>,
     pub(crate) compacted: Option<Compacted>,
     pub(crate) result: Result<(), Failure>,

@@ -11,7 +11,7 @@ use crate::output::Role;
 use crate::reader::Reader;
 use crate::run::Run;
 
-/// Earlier formats were one tree in a file of the manifest's name. It began alike, so earlier releases refuse this one.
+/// A manifest's first bytes. The tree files of earlier releases begin with them too, so those releases see a newer format.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
 pub(crate) const FORMAT: u32 = 4;
 
@@ -39,7 +39,7 @@ pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
 }
 
 impl Manifest {
-    /// The numbers of `data`, and its runs and segments that are in files.
+    /// A manifest with the counters of `data`, and those of its runs and segments that are in files.
     pub(crate) fn of(data: &Reader) -> Self {
         let segments = data.history.parts().map(|it| (Role::History, &it.segment.blob, &it.marks));
         let keys = data.keys.runs.iter().map(|run| (Role::Keys, &run.blob, &None));
@@ -106,7 +106,7 @@ impl Manifest {
         self.assemble_what_opens(own, blobs, Err)
     }
 
-    /// Like [`Manifest::assemble`]. It leaves a damaged file out if `on_damage` accepts that.
+    /// Builds a reader from `blobs`, the listed files. Leaves a damaged file out if `on_damage` returns `Ok`.
     pub(crate) fn assemble_what_opens(
         &self,
         own: &Blob,

@@ -15,7 +15,7 @@ pub(crate) type Read<'a> = (&'a File, Range<usize>);
 /// Mappings from this length on are removed by another thread.
 const LARGE_BYTES: usize = 1 << 20;
 
-/// Removing the last mapping of a deleted file frees all its pages and blocks, which would stop a shard for up to a second.
+/// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file can block for up to a second.
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
     let thread = std::thread::Builder::new().name("urd-unmap".to_owned());
@@ -55,7 +55,7 @@ impl Map {
         self.map.as_deref().unwrap_or_default()
     }
 
-    /// `None` if the file system has no direct reads, or if the file is deleted.
+    /// The file, opened with `O_DIRECT` at the first call. `None` if that failed: no direct I/O, or the file was deleted.
     pub(crate) fn direct(&self) -> Option<&File> {
         let open = || File::options().read(true).custom_flags(libc::O_DIRECT).open(&self.path).ok();
         self.direct.get_or_init(open).as_ref()

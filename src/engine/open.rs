@@ -10,8 +10,8 @@ use crate::directory::{
 };
 use crate::engine::Engine;
 
-/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without one, the engine is empty, and
-/// so is the manifest's file.
+/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without a checkpoint, creates an empty
+/// manifest file and returns an empty engine.
 pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
     let io = Failure::of(disk, "open", CHECKPOINT_FILE);
     create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io)?;

@@ -105,7 +105,7 @@ impl Output {
         Ok(Some((offset, piece)))
     }
 
-    /// `None` until the last piece is made.
+    /// The id of the finished file. `None` until its last piece is made.
     pub(crate) fn file(&self) -> Option<FileId> {
         let Sealer { offset: bytes, fingerprint, .. } = self.sealer;
         self.is_complete.then_some(FileId { number: self.number, bytes, fingerprint })

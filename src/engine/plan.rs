@@ -44,7 +44,7 @@ pub(crate) struct Plan {
     pub(crate) next_file: u64,
     /// The number of the newest durable checkpoint.
     pub(crate) checkpoint: u64,
-    /// Set if the manifest has another name than [`CHECKPOINT_FILE`](crate::CHECKPOINT_FILE).
+    /// The manifest's file name, if it is not [`CHECKPOINT_FILE`](crate::CHECKPOINT_FILE).
     pub(crate) manifest: Option<&'static str>,
     /// Files that are not used any more. The checkpoint under way deletes the first `deleting` of them.
     pub(crate) obsolete: Vec<(Role, FileId)>,

@@ -359,7 +359,7 @@ impl Engine {
         self.plan.unwritten_bytes >= LOAD_BYTES
     }
 
-    /// Writes what is in memory, if that is much. For loading data into a directory that no start will use before it is complete.
+    /// Writes a checkpoint if the engine is full. For loading data into a directory that no start uses before it is complete.
     pub async fn relieve<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
         let checkpoint = self.is_full();
         self.settle(disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await

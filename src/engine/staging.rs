@@ -96,7 +96,7 @@ impl<D: Disk> Incoming<D> {
         open(&self.0.disk).await
     }
 
-    /// Removes the files.
+    /// Removes the staged files instead of installing them.
     pub async fn discard(self) {
         self.0.discard().await;
     }

@@ -233,7 +233,7 @@ impl<D: Disk> Import<D> {
         Ok(disk.compute(move || snapshot.check()).await?)
     }
 
-    /// Removes the files.
+    /// Abandons the import, and removes the files received so far.
     pub async fn discard(self) {
         if let Some((file, _)) = self.file {
             file.close().await.ok();

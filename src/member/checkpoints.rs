@@ -22,11 +22,11 @@ const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
 /// Proposals are throttled when the engine has more than this many sorted runs.
 const RUNS: f64 = 32.0;
-/// The pause between two entries at twice [`CHECKPOINTS_IN_MEMORY`] or [`RUNS`], and the longest one.
+/// The longest pause between two throttled entries. It is reached at twice [`CHECKPOINTS_IN_MEMORY`] or twice [`RUNS`].
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
-    /// `--snapshot-count`.
+    /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
     entries: u64,
     /// Memory of unwritten changes after which a checkpoint begins.
     heap_bytes: u64,

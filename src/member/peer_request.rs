@@ -85,7 +85,7 @@ impl PeerRequest {
         }
     }
 
-    /// `None` if the request is malformed, or of a kind that needs no pass.
+    /// Decodes a peer's request. `None` if it is malformed, or of a kind that is served outside the member's passes.
     pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
         match kind {
             Kind::Leases => decode_leases(body).map(Self::Leases),
@@ -105,7 +105,7 @@ impl PeerResponse {
         }
     }
 
-    /// `None` if the response to a request of this kind is malformed.
+    /// Decodes the response to a request of `kind`. `None` if it is malformed, or if no `PeerRequest` has that kind.
     pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
         match kind {
             Kind::Leases => decode_lease_responses(body).map(Self::Leases),

@@ -154,7 +154,7 @@ impl Prefetch {
 /// Entries that are prefetched, in the log's order, until they are applied.
 #[derive(Debug, Default)]
 struct Entries {
-    /// Invariant: indexes are consecutive.
+    /// The entries whose prefetch has begun. Invariant: their indexes are consecutive.
     begun: VecDeque<Begun>,
 }
 

@@ -12,7 +12,7 @@ pub struct Published {
     pub view: View,
     /// Raft's current term.
     pub term: Term,
-    /// `None` while no leader is known.
+    /// The current leader, if this member knows one.
     pub leader: Option<MemberId>,
     pub committed: Index,
     /// Sizes of the store.

@@ -23,9 +23,9 @@ pub struct Settings {
     pub promotes_learners: bool,
     /// `--leader-priority`.
     pub priority: u32,
-    /// `--v2-history`.
+    /// Number of v2 events that the store keeps (`--v2-history`).
     pub v2_history: u64,
-    /// `--snapshot-count`.
+    /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
     pub checkpoint_entries: u64,
     pub quota: Quota,
     /// All members must have understood a higher cluster version for this long before the leader raises it.
@@ -67,6 +67,6 @@ pub struct Quota {
     pub bytes: i64,
     /// Upper bound of what a request costs; see `api::quota`.
     pub request_cost: u64,
-    /// `--auto-disarm`.
+    /// Whether the member disarms the NOSPACE alarm once the quota has free space (`--auto-disarm`).
     pub disarms: bool,
 }

@@ -19,7 +19,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Proposes the expiry of v2 nodes, one entry at a time.
 #[derive(Debug)]
 pub(crate) struct V2Expiry {
-    /// `--v2-history`.
+    /// Number of v2 events that the store keeps (`--v2-history`).
     history: u64,
     /// When the first node expires, in nanoseconds of Unix time, as of the index `as_of`.
     first: Option<i64>,
@@ -30,7 +30,7 @@ pub(crate) struct V2Expiry {
 }
 
 impl V2Expiry {
-    /// `history` is the number of events that the store keeps.
+    /// Starts with no expiry due. `history` is the number of v2 events that the store keeps.
     pub(crate) fn new(history: u64) -> Self {
         Self { history, first: None, as_of: None, under_way: false, propose_from: None }
     }

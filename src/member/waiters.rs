@@ -42,7 +42,7 @@ pub(super) enum Owner {
 /// An entry of this member whose outcome is not known yet.
 pub struct Proposal {
     pub(super) parts: Vec<Part>,
-    /// `None` for a change of the members.
+    /// When the entry was proposed, and what is in it. `None` for a membership change.
     pub(super) origin: Option<Origin>,
 }
 

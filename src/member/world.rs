@@ -68,7 +68,7 @@ pub enum Response {
         outcomes: Vec<Outcome>,
         /// The view that has published the entry. It has the key-values that [drafts](urd_store::Draft) lack.
         view: View,
-        /// `None` for a change of the members.
+        /// How long the batch's entry spent in each stage. `None` for a membership change.
         stages: Option<Stages>,
         /// The entry, if the batch may have been slow.
         slow: Option<Box<SlowEntry>>,

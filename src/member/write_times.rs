@@ -41,8 +41,8 @@ impl WriteTimes {
             || now.duration_since(self.waited) >= LONE_WRITE_TRIAL_INTERVAL
     }
 
-    /// Records the duration of a write. A task is never faster than the thread. So a fast write in a task also lowers the
-    /// thread's typical duration, and a slow write in the thread raises the task's.
+    /// Records the duration of a write. A write in a task is never faster than one that blocks the thread. So a fast write in a
+    /// task also lowers the estimate for blocking writes, and a slow blocking write raises the estimate for tasks.
     pub(super) fn record(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
         let (thread, task) = (self.thread.0, self.task.0);
         if waiting == Waiting::Thread {

@@ -50,7 +50,7 @@ pub(super) enum Malformed {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Head {
-    /// Not a [`Kind`], since a peer of a later version may send kinds that are unknown here.
+    /// The frame's kind as a number. Not a [`Kind`], since a peer of a later version may send kinds that are unknown here.
     kind: u8,
     length: usize,
     /// The highest version that the sender of a HELLO understands, and its inverse ([`HIGHEST_AT`]). Zeros in a HELLO of the
@@ -60,7 +60,7 @@ struct Head {
 }
 
 impl Head {
-    /// `max` limits the body's length before memory is reserved for it.
+    /// Decodes a frame's head. Refuses a body of more than `max` bytes, before memory is reserved for it.
     fn decode(bytes: [u8; HEAD_BYTES], max: usize) -> Result<Self, Malformed> {
         let mut bytes = &bytes[..];
         let length = bytes.get_u32_le() as usize;
@@ -127,7 +127,7 @@ pub(super) struct Hello {
     /// The versions that the sender's release understands.
     pub(super) understood: Range,
     pub(super) cluster: ClusterId,
-    /// 0 if the sender is not a member.
+    /// The sender's id; 0 if it is not a member.
     pub(super) from: MemberId,
     /// The member that the sender wants to reach; 0 for any.
     pub(super) to: MemberId,
@@ -148,7 +148,7 @@ impl Hello {
         out.put_u64_le(self.to.0);
     }
 
-    /// `highest` comes from the frame's head. Zeros mean that the version in the body is the only one.
+    /// Decodes a HELLO's body. `highest` is from the frame's head; zeros mean that the sender knows only the body's version.
     pub(super) fn decode(highest: [u8; 2], mut body: &[u8]) -> Result<Self, Malformed> {
         if body.len() < HELLO_BYTES || body[..8] != MAGIC {
             return Err(Malformed::Body("not a hello of a member"));

@@ -228,7 +228,7 @@ async fn take_messages(
     }
 }
 
-/// A pong has the ping's body. Its length is checked so that a client which reads nothing cannot fill memory with pongs.
+/// Checks a ping's length. The pong repeats the body, so long pings of a client that reads nothing could fill memory.
 fn check_ping(body: &[u8]) -> Result<(), Malformed> {
     if body.len() == frame::PING_BYTES {
         return Ok(());

@@ -10,7 +10,7 @@ use urd_client::tls::Failure;
 
 /// An error that has not occurred for this long is logged again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// Different errors that are logged in that time, so that unknown clients cannot fill the log.
+/// Most distinct errors that are logged within `FORGET_AFTER`, so that unknown clients cannot fill the log.
 const TEXTS_MAX: usize = 256;
 
 /// Errors that were logged. Members reconnect all the time, and a repeated error is logged once.
@@ -36,7 +36,7 @@ impl Logged {
         has_space
     }
 
-    /// A connection works again: the next error is new.
+    /// Forgets all errors, so that the next one is logged. Called when a connection works again.
     pub(super) fn clear(&self) {
         self.texts.borrow_mut().clear();
     }

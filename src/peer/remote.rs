@@ -22,7 +22,7 @@ use super::shared::Shared;
 pub(super) struct Remote {
     pub(super) id: MemberId,
     pub(super) addresses: RefCell<Vec<Address>>,
-    /// Small messages.
+    /// Small raft messages, such as heartbeats and votes, that wait for the control connection.
     pub(super) control: MessageQueue,
     /// Messages with entries, and others that must not overtake them.
     pub(super) bulk: MessageQueue,

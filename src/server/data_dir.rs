@@ -50,7 +50,7 @@ pub struct DataDir {
     layout: Layout,
     /// Whether other readers may hold the directory too.
     is_shared: bool,
-    /// Closing a file unlocks it.
+    /// The files and directories that this process has locked. Closing one releases its lock.
     locks: Vec<File>,
 }
 

@@ -41,7 +41,7 @@ pub enum FileError {
 }
 
 impl FileError {
-    /// `context` is the operation, such as "write".
+    /// The error for a failed operation on `path`. `context` names the operation, such as "write".
     pub fn new(context: &'static str, path: &Path, source: io::Error) -> Self {
         if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
         // `path` itself, or the first of its parents that exists.

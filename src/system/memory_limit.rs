@@ -22,7 +22,8 @@ pub fn of_this_process() -> Option<u64> {
     smallest(&groups, |file| fs::read_to_string(file).ok())
 }
 
-/// `groups` is a `/proc/PID/cgroup`: lines of a number, the controllers (none in version 2) and the group's path.
+/// The smallest memory limit of the cgroups in `groups` and their ancestors. `groups` is the text of a `/proc/PID/cgroup`: lines
+/// of a number, the controllers (none in version 2) and the cgroup's path.
 fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let mut files: Vec<PathBuf> = Vec::new();
     for line in groups.lines() {

@@ -24,11 +24,11 @@ pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
 /// faults are normal, for example for a page of the binary that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
-/// Prefetching this many writes takes a millisecond, about as long as a slow disk reads a page.
+/// Prefetching pays above one disk read per this many writes: it costs them 1 ms, about as much as a slow disk's read.
 const REVISIONS_PER_READ: u64 = 250;
 /// The time in which faults and reads are counted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Memory pressure ends after this long without a read. Prefetching ends after as long with too few.
+/// Memory pressure ends after this long without a disk read, and prefetching after this long without frequent reads.
 const QUIET: Duration = Duration::from_secs(2);
 /// Threads that prefetch for the member.
 const PREFETCH_THREADS: usize = 16;
@@ -94,9 +94,9 @@ struct Pressure {
     looked: Option<Instant>,
     /// The counters at the start of the current window.
     window: Option<Look>,
-    /// The last look that found a read; `None` without memory pressure.
+    /// The last sample of the counters that showed a disk read; `None` without memory pressure.
     read: Option<Look>,
-    /// The last look that found frequent reads; `None` if prefetching is off.
+    /// The last sample of the counters that showed frequent disk reads; `None` if prefetching is off.
     read_often: Option<Look>,
 }
 
@@ -142,7 +142,7 @@ pub struct Prefetcher {
 }
 
 impl Prefetcher {
-    /// `cpus` has the CPU of each shard, the log shard's first.
+    /// Creates the thread pools for prefetching and for reads. `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
         let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
         Self {

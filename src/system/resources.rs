@@ -69,7 +69,7 @@ pub fn raise_limits() {
     }
 }
 
-/// Checks whether so many shards can start.
+/// Checks that the limits on descriptors, address space, memory and threads allow `shards` shards.
 pub fn check(shards: usize) -> Result<(), Missing> {
     let needed = OTHER_DESCRIPTORS + DESCRIPTORS_PER_SHARD * shards as u64;
     if let Some(allowed) = getrlimit(Resource::Nofile).current

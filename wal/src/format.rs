@@ -436,7 +436,7 @@ pub(crate) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// `previous` is the checksum of the last frame of the write before.
+    /// An encoder at the start of `buffer`. `previous` is the checksum of the previous write's last frame.
     pub(crate) fn new(buffer: &'a mut [u8], stamp: Stamp, previous: u32) -> Encoder<'a> {
         Encoder { buffer, at: 0, stamp, previous }
     }

@@ -118,9 +118,8 @@ impl<F> Default for Files<F> {
 pub enum Waiting {
     /// Only the task that runs the write waits. Its thread continues with other tasks.
     Task,
-    /// The whole thread: the write completes at the future's first poll. This saves a pass of the
-    /// executor and, on many devices, a kernel worker, which is most of what a small write costs
-    /// besides the device.
+    /// The whole thread blocks, and the write completes at the future's first poll. This saves a pass of the executor and, on
+    /// many devices, a kernel worker, which is most of what a small write costs besides the device.
     Thread,
 }
 

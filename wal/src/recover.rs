@@ -32,8 +32,7 @@ use crate::segment::{self, Keep, Name};
 pub(crate) struct Scan {
     /// The segments that follow each other, oldest first.
     pub(crate) chain: Vec<SegmentScan>,
-    /// Segments with writes after the end of the chain, by id, and how the first of them relates to
-    /// it.
+    /// Segments with writes after the end of the chain, by id. `next` is how the first of them relates to the chain.
     pub(crate) later: Vec<SegmentScan>,
     pub(crate) next: Next,
     pub(crate) index: Index,
@@ -123,9 +122,9 @@ pub(crate) enum Next {
     Absent,
     /// A segment that holds writes, but not its first.
     Headless,
-    /// A segment that continues exactly there.
+    /// A segment that continues exactly at the end of the chain.
     Follows,
-    /// A segment whose writes continue something else.
+    /// A segment whose first write does not link to the end of the chain.
     Astray,
 }
 

@@ -55,9 +55,9 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) after: Position,
-    /// The checksum of the last frame there.
+    /// The checksum of the last frame before the segment.
     pub(crate) previous: u32,
-    /// The index of the last entry there.
+    /// The index of the last entry before the segment.
     pub(crate) last: u64,
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct SegmentScan {
     pub(crate) events: Vec<Event>,
     /// The sound writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
-    /// The content at the end of the run, and its fault.
+    /// What follows the last sound write. `fault` says why that is not a sound write.
     pub(crate) place: RunEnd,
     pub(crate) fault: String,
     /// The furthest sync marker among the writes of `run`.

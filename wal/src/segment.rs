@@ -231,7 +231,7 @@ pub(crate) struct Retired {
 /// The process that wrote a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// This process, all of whose writes to it have completed.
+    /// This process. All its writes to the segment have completed.
     This,
     /// An earlier process, whose delayed writes may still arrive. Such a file is never written to.
     Earlier,
@@ -264,8 +264,8 @@ pub struct Prepared<D: Disk> {
 }
 
 impl<D: Disk> Prepare<D> {
-    /// Does the work, on a background task queue. Awaits each chunk of zeros before the next, so that appends are
-    /// not held up.
+    /// Recycles trimmed segments and makes the next one. Run it on a background task queue. Awaits each chunk of zeros before the
+    /// next, so that appends are not held up.
     pub async fn run(mut self) -> Prepared<D> {
         let mut ready = None;
         let error = self.steps(&mut ready).await.err();

@@ -145,7 +145,7 @@ struct InFlight {
 }
 
 impl Window {
-    /// No writes in flight; everything before `durable_end` is durable.
+    /// A window with no write in flight. Everything before `durable_end` is durable.
     pub(crate) fn new(durable_end: Position) -> Window {
         Window { durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
     }

@@ -22,7 +22,7 @@ pub struct Replaced {
 }
 
 impl Replaced {
-    /// `changes_until` must not be before the compacted revision.
+    /// An empty set, which `collect` fills. `changes_until` must not be before the compacted revision.
     pub fn new(versions_until: u64, changes_until: u64) -> Self {
         let next = Some(ChangeId::default());
         Self { versions_until, changes_until, next, segments: Vec::new() }

@@ -8,7 +8,7 @@ use crate::damage::Damage;
 use crate::map::load_ahead;
 use crate::numbers::{Input, put_numbers, put_varint};
 
-/// A slot of the directory: the revision after the segment's first, the number in it, and the end of the record.
+/// Size of a directory slot: the revision relative to the segment's first, the change's `sub`, and the record's end offset.
 pub(crate) const SLOT_BYTES: usize = 12;
 const FOOTER_BYTES: usize = 16;
 /// The highest difference of two revisions in a segment.
@@ -84,7 +84,7 @@ pub(crate) struct Records<'a> {
     base: u64,
     data: &'a [u8],
     slots: &'a [[u8; SLOT_BYTES]],
-    /// Set if the bytes are in a file.
+    /// The file that has the records. `None` if they are in the heap.
     file: Option<&'a Blob>,
 }
 

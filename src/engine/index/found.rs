@@ -35,7 +35,7 @@ impl fmt::Debug for Found {
 }
 
 impl Found {
-    /// `None` if the key was not looked up.
+    /// The cached result of looking up `key`: `Some(None)` if it had no entry, `None` if it was not looked up.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: Hash) -> Option<Option<Entry<'_>>> {
         let found = &self.keys[self.hashes.iter().position(|other| *other == hash)?];

@@ -38,7 +38,7 @@ pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
 /// The unfinished merges of an index in memory.
 #[derive(Default)]
 pub(crate) struct Merges {
-    /// The oldest first, each with its output so far.
+    /// The unfinished merges, oldest first, each with its output so far.
     merges: Vec<(Merge, Vec<u8>)>,
     /// The newest run that a checkpoint is writing. It is not merged, nor are those before it.
     frozen: Option<Arc<Run>>,

@@ -7,13 +7,13 @@ use crate::change::ChangeId;
 const STEPS_BEFORE_SEEK: usize = 8;
 
 pub(crate) struct RunCursor<'a> {
-    /// `None` if the cursor reads a single leaf outside any run, such as the pending entries.
+    /// The run that the cursor reads. `None` for a single leaf outside any run, such as the pending entries.
     pub(crate) run: Option<&'a Run>,
     leaf: Node<'a>,
     index: usize,
     /// The offset of the node after the leaf.
     next: usize,
-    /// `None` before the first seek, and at the end.
+    /// The entry at the cursor. `None` before the first seek, and at the end.
     pub(crate) entry: Option<Entry<'a>>,
 }
 

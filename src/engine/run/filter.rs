@@ -1,7 +1,7 @@
 //! A split block Bloom filter: a key sets one bit in each of the eight words of one block, so a look-up has one cache miss.
 
 pub(super) const BLOCK_BYTES: usize = 32;
-/// One look-up in 200 of a missing key passes the filter.
+/// Filter bits for each key. At this size, one look-up in 200 of a missing key passes the filter.
 const BITS_PER_KEY: u64 = 12;
 /// Odd numbers that spread a hash over the words.
 const MULTIPLIERS: [u32; 8] = [

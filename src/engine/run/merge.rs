@@ -21,7 +21,7 @@ pub(crate) struct Merge {
 
 /// Reads a run in the order of its bytes, and verifies them.
 struct Scan<'a> {
-    /// `None` if the scan reads a single leaf outside any run, such as the pending entries.
+    /// The run that is scanned. `None` for a single leaf outside any run, such as the pending entries.
     run: Option<&'a Run>,
     node: Node<'a>,
     offset: usize,
@@ -78,7 +78,7 @@ impl<'a> Scan<'a> {
 }
 
 impl Merge {
-    /// The oldest run of an index needs no filter: nearly all look-ups that reach it find their key there.
+    /// Begins a merge of `inputs`. An index's oldest run needs no filter: nearly all look-ups that reach it find their key.
     pub(crate) fn new(inputs: Vec<Arc<Run>>, folded: u64, has_filter: bool) -> Self {
         let entries = inputs.iter().map(|run| run.footer.entries).sum();
         let builder = Builder::new(if has_filter { filter::bytes_for(entries) } else { 0 }, folded);

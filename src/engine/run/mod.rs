@@ -74,7 +74,7 @@ impl Footer {
 #[derive(Clone, Copy)]
 struct Child {
     offset: u64,
-    /// The sum of the weights below this cell and those before it.
+    /// The sum of the entries' weights in this child and in the branch's earlier children.
     through: i64,
     /// The lowest and the highest revision among the child's entries whose weight is not zero.
     oldest: u64,
@@ -160,7 +160,7 @@ impl Run {
         self.blob.len() - FOOTER_BYTES - bytes + hash.block(bytes)
     }
 
-    /// False if the run has no entry of the key.
+    /// Tests a key's hash against the run's filter. If false, the run certainly has no entry of that key.
     #[inline]
     pub(crate) fn may_have(&self, hash: Hash) -> bool {
         let block = self.filter_block(hash);

@@ -39,7 +39,7 @@ impl<'a> Entry<'a> {
         i64::from(self.is_live) - i64::from(self.was_live)
     }
 
-    /// Entries are sorted by key, the newest change first.
+    /// Compares this entry with `(key, id)` in the index's order: by key, then the newest change first.
     #[inline]
     pub(crate) fn order(&self, key: &[u8], id: ChangeId) -> Ordering {
         self.key.cmp(key).then(id.cmp(&self.id))

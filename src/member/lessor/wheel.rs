@@ -10,7 +10,7 @@
 /// Slots of a level, as a power of two.
 const SLOT_BITS: u32 = 6;
 const SLOTS: u64 = 1 << SLOT_BITS;
-/// With ticks of 100 ms, these levels reach 13,000 years ahead.
+/// Levels of the timer wheel. With ticks of 100 ms, they reach 13,000 years ahead.
 const LEVELS: usize = 7;
 /// Head node of the circular list of timers whose slot was reached. The nodes before it are the heads of the slots' lists.
 const REACHED: u32 = LEVELS as u32 * SLOTS as u32;
@@ -24,7 +24,7 @@ struct Node<T> {
     previous: u32,
     next: u32,
     deadline: u64,
-    /// `None` if the node is the head of a list, or is free.
+    /// The timer's payload. `None` if the node is the head of a list, or is free.
     item: Option<T>,
 }
 

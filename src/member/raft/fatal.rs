@@ -92,7 +92,6 @@ pub enum InvalidEntry {
         "a membership change must be the only request in its entry, and the entry an EntryConfChangeV2"
     )]
     Misplaced,
-    /// Terms in the log never decrease.
     #[error("its term is lower than the term of the entry before it")]
     Term,
 }

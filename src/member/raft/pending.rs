@@ -59,7 +59,7 @@ pub(super) struct Pending<P> {
     member: MemberId,
     start_id: u64,
     last_sequence: u64,
-    /// By sequence number. Invariant: ticks and terms never decrease.
+    /// The proposals without an outcome, by sequence number. Invariant: their ticks and terms never decrease.
     waiting: BTreeMap<u64, Waiting<P>>,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct FormerTerms<P> {
 }
 
 impl<P> Pending<P> {
-    /// `start_id` must differ at each start of this member.
+    /// An empty set of proposals. `start_id` keeps their ids unique, so it must differ at each start of this member.
     pub(super) fn new(member: MemberId, start_id: u64) -> Self {
         Self { member, start_id, last_sequence: 0, waiting: BTreeMap::new() }
     }

@@ -22,7 +22,7 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    /// `after` is how long all members must have been connected with a higher version.
+    /// A tracker that reports an upgrade as due once all members have been connected with a higher version for `after`.
     #[must_use]
     pub(crate) fn new(after: Duration) -> Self {
         Self { after, seen: None }

@@ -47,7 +47,7 @@ use urd_store::storage;
 
 use super::snapshots::Arrived;
 
-/// The surroundings of a member under repair.
+/// What a repair needs from the server: access to the other members, and to the record of the log's end.
 pub trait Surroundings {
     type Disk: Disk;
 

@@ -22,7 +22,7 @@ use super::log_end::LOG_END;
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
 const STAGING: &str = "member.moving";
-/// Earlier releases read this as the identity of a newer release. No identity may use format 4.
+/// Replaces the identity file during a move. Earlier releases take it for a newer format. No identity may use format 4.
 const MARKER: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
 /// The files and directories that move to `member/urd`, besides the identity.
 const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
@@ -129,7 +129,7 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
     sync(data_dir)
 }
 
-/// A mount point, a link of the operator and the directory of `--wal-dir` stay where they are, and get a link.
+/// Moves `from` into `staging`. A mount point, a symlink or a directory that contains `--wal-dir` stays, and is linked.
 fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) -> io::Result<()> {
     let to = staging.join(name);
     if to.symlink_metadata().is_ok() || from.symlink_metadata().is_err() {

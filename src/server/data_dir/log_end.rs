@@ -15,7 +15,7 @@ pub(super) const LOG_END: &str = "log-end";
 /// The beginning of the file: its kind, and the number of its format.
 const PREFIX: &str = "urd-log-end 1";
 
-/// The line has a fixed length within one sector, so that it can be overwritten in place.
+/// Encodes `end` as a line with a checksum. Its length is fixed and within one sector, so it can be overwritten in place.
 fn encode(end: Position) -> String {
     let line = format!("{PREFIX} {} {:08x}", end.segment, end.offset);
     format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
@@ -60,7 +60,7 @@ pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
     DataDirError::LostLogEnd { record: state_dir.join(LOG_END), lost }
 }
 
-/// The file, open for writing.
+/// The file that records the log's durable end, open for writing.
 pub(in crate::server) struct LogEndFile(File);
 
 impl LogEndFile {

@@ -17,7 +17,7 @@ use super::files::{has_log, is_of_log, make_private, names, replace, sync};
 use crate::config::log_dir;
 
 const TOKEN: &str = "log-token";
-/// Hidden, so that no release warns of an unknown file in the log.
+/// The file that records which member a log belongs to. Hidden, so that no release warns of an unknown file in the log.
 const OWNER: &str = ".owner";
 
 /// The content of [`OWNER`].

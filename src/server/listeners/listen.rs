@@ -102,7 +102,7 @@ fn bind(
     Ok(bound.unwrap_or_else(bind))
 }
 
-/// `0.0.0.0` includes IPv6, unless another URL has an IPv6 address with the same port.
+/// How the socket of `address` shares its port. `0.0.0.0` includes IPv6, unless an IPv6 URL has the same port.
 fn sharing(address: SocketAddr, config: &Config) -> Sharing {
     let urls = [
         &config.listen_client_urls,

@@ -16,7 +16,7 @@ use crate::server::data_dir::log_end::LogEndFile;
 pub struct EndRecorder {
     /// The last position that was sent to the writing thread.
     sent: Position,
-    /// `None` if the file cannot be written. The member runs without it, for example on a full disk.
+    /// The writing thread and its channel. `None` if the file cannot be written, as on a full disk: the member runs anyway.
     thread: Option<(Sender<Position>, JoinHandle<()>)>,
 }
 

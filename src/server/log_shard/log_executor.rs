@@ -239,7 +239,7 @@ impl LogExecutor {
         (transport, accepting)
     }
 
-    /// Starts the tasks that look for damage and for other data.
+    /// Starts the tasks that look for damaged files, and for data that differ between members.
     fn start_checks(
         &self,
         local: &Rc<Shard>,

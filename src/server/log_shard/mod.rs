@@ -25,7 +25,7 @@ use self::inbox::Inbox;
 use self::world::ServerWorld;
 use super::tasks::publish::is_published;
 
-/// The next pass that is due at a time.
+/// The time of the earliest scheduled pass, if there is one.
 #[derive(Default)]
 struct Timer(Cell<Option<Instant>>);
 

@@ -30,7 +30,7 @@ pub struct PeerService {
     pub shared: Arc<Shared>,
     pub snapshots: Rc<Receiver>,
     pub hasher: Rc<Hasher>,
-    /// `None` without `--auto-rejoin`.
+    /// Serves requests to rejoin the cluster. `None` without `--auto-rejoin`.
     pub rejoins: Option<Rc<Rejoins>>,
     pub stop: Stop,
 }
@@ -80,7 +80,7 @@ impl Handler for PeerService {
         }
     }
 
-    /// Always false on a learner: voters that do not know of the removal yet may need the removed member.
+    /// Whether to refuse `member` as removed. A learner never does: voters that do not know of the removal may need that member.
     fn was_removed(&self, member: MemberId) -> bool {
         let published = self.shared.published.load();
         let is_learner = published.view.members().is_learner(self.shared.identity.member);

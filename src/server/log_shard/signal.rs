@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// Any number of tasks set it, and one task waits for it.
+/// A wake-up flag within one executor. Any number of tasks set it, and one task waits for it.
 #[derive(Debug, Default)]
 pub struct Signal {
     set: Cell<bool>,

@@ -41,8 +41,8 @@ const PAUSES: u32 = 3;
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Pauses never slow a transfer below this rate (30 s a gigabyte): until it ends, the cluster tolerates one failure less.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
-/// The part of [`limits::CATCH_UP_BYTES_MAX`] that may be used up at the end of a transfer: the entries that follow the snapshot
-/// are sent from there, too, and the time that a transfer takes varies.
+/// Extra bytes of entries that may gather in memory during a paced transfer. It leaves a margin below
+/// [`limits::CATCH_UP_BYTES_MAX`]: more entries gather while the follower catches up, and transfer times vary.
 const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
@@ -72,7 +72,7 @@ impl Pace {
 }
 
 impl Receiver {
-    /// `disk` is the directory of the checkpoint.
+    /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
     pub fn new(disk: runtime::Disk, shared: Arc<Shared>) -> Rc<Self> {
         Rc::new(Self { disk, turn: Mutex::new(()), shared })
     }

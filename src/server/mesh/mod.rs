@@ -79,7 +79,7 @@ pub struct Outbox<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Outbox<T> {
-    /// Must be called on the executor that will post.
+    /// Connects the channel, and starts the task that sends queued messages. Call it on the executor that will post.
     pub async fn connect(sender: SendingEnd<T>) -> Self {
         let outbox = Self {
             sender: Rc::new(sender.connect().await),

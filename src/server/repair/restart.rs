@@ -41,7 +41,7 @@ pub enum Cause {
     Damaged,
     /// The member's files lack acknowledged entries.
     Outdated,
-    /// A majority has other data.
+    /// This member's data differ from those of a majority.
     Differs,
 }
 

@@ -118,7 +118,7 @@ pub fn run(
     }
 }
 
-/// Gives the files of a member whose data differ a second name, in a directory that `urdutl` reads.
+/// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let (state, marker) = (config.state_dir(), config.tree_dir().join(DIFFERS));
     if !marker.exists() {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
 
-/// A write to the log waits for one read at most, so reads are short.
+/// Size of one read. It is small, because a write to the log may have to wait for one read.
 const READ_BYTES: usize = 128 << 10;
 /// The shortest pause after a read. It limits the rate to 32 MB a second.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
@@ -19,7 +19,7 @@ const PAGE_BYTES: u64 = 4096;
 
 pub(super) struct SlowReader {
     file: File,
-    /// Aligned, as direct reads need it.
+    /// The read buffer. It is a mapping, because direct reads need aligned memory.
     buffer: MmapMut,
     pub(super) offset: u64,
 }

@@ -72,7 +72,7 @@ pub struct Shard {
     state: ShardState,
     uplink: Uplink,
     batches: RefCell<Batches<Waiter, Read>>,
-    /// Reads that need the state of the etcd that the cluster follows, too.
+    /// Reads that must wait until this member has caught up with the etcd that the cluster follows.
     reads_of_etcd: RefCell<Vec<Read>>,
     leases: LeaseRequests,
     /// Callers that wait for a transfer of leadership.
@@ -157,7 +157,7 @@ impl Shard {
                 let now = Instant::now();
                 shard.end_overdue(now);
                 let leader = shard.shared.published.load().leader;
-                // As in etcd.
+                // As in etcd, the leader counts as lost after three election timeouts without one.
                 let patience = 3 * shard.shared.limits.election_timeout;
                 shard.leader.record(leader, now, patience);
             }

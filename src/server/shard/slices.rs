@@ -31,7 +31,7 @@ pub(super) async fn pause() {
     runtime::sleep(PAUSE_MIN).await;
 }
 
-/// Grants a turn whenever nothing else can run.
+/// Lets a waiting large read run its next slice whenever no other task of the shard can run.
 pub(super) async fn grant_turns<N: State>(shard: Rc<N>) {
     let turns = &shard.state().turns;
     let (waits, mut pace) = (Waits::open(), Pace::new(Instant::now()));
@@ -55,7 +55,7 @@ struct Waits(Option<File>);
 impl Waits {
     /// Opens the kernel's counter for the calling thread.
     fn open() -> Self {
-        // Some kernels do not count it.
+        // Some kernels have no `schedstat`.
         Self(File::open("/proc/thread-self/schedstat").ok())
     }
 

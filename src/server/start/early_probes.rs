@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_millis(250);
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
-    /// `None` without listeners, or if the system refuses a descriptor or a thread. The start goes on in any case.
+    /// Starts the thread that answers probes. `None` without listeners, or if the system refuses a descriptor or a thread.
     pub fn start(
         listeners: &[Listening],
         reason: &'static str,

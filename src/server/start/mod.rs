@@ -166,7 +166,7 @@ fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     Ok(opened.unwrap_or_else(|| Err(DataDirError::InUse(config.data_dir.clone())))?)
 }
 
-/// Writes the last lines and sends the last spans when it is dropped.
+/// Flushes the audit log and the tracer when it is dropped.
 struct Flushing(Arc<Shared>);
 
 impl Drop for Flushing {
@@ -177,7 +177,7 @@ impl Drop for Flushing {
     }
 }
 
-/// Checked and opened before the executors start.
+/// Everything that a start has checked and opened before it starts the executors.
 struct Prepared {
     config: Config,
     claim: Claim,

@@ -80,7 +80,7 @@ pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error>
 pub struct NewMember {
     target: Target,
     building: PathBuf,
-    /// Keeps another process from building there.
+    /// The lock that keeps other processes out of the build directory.
     lock: DataDir,
 }
 
@@ -200,7 +200,7 @@ impl NewMember {
         self.building.starts_with(&self.target.data_dir)
     }
 
-    /// Returns whether the first release cannot read the checkpoint.
+    /// Writes a checkpoint of `store`; `None` removes the store's files. True if the first release cannot read the result.
     async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
         let disk = self.disk()?;
         let Some(mut store) = store else {

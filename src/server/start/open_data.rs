@@ -21,7 +21,7 @@ use crate::server::data_dir::{StoredIdentity, free_bytes, log_end};
 use crate::server::error::RunError;
 use crate::server::tasks::archiving::Feed;
 
-/// The kernel frees a killed process's files only some time after its end, so a full disk may have space at the next attempt.
+/// Attempts to open the log on a full disk. The kernel frees a killed process's files only some time after its end.
 const LOG_OPEN_ATTEMPTS: usize = 20;
 const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
 

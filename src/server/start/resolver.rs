@@ -24,7 +24,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Lookups end after [`PATIENCE`] from now, or after a signal.
+    /// A resolver whose lookups give up after [`PATIENCE`] from now, or after a signal.
     pub fn new(stop: &Stop) -> Self {
         Self { stop: stop.clone(), give_up: Instant::now() + PATIENCE, known: RefCell::default() }
     }
@@ -74,7 +74,7 @@ impl Resolver {
         self.known_or(url, |host| self.resolve(host))
     }
 
-    /// Like [`Self::addresses`], with a single attempt.
+    /// The IP addresses of the URL's host. A failed lookup is not retried.
     fn attempted(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
         self.known_or(url, |host| self.attempt(host))
     }

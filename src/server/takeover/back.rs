@@ -50,7 +50,7 @@ pub struct Member {
     pub hard_state: HardState,
     /// The store, with all entries applied that are known to be committed.
     pub store: Store,
-    /// The later entries.
+    /// The log's entries after the last one that `store` has applied.
     pub tail: Vec<Entry>,
 }
 

@@ -31,7 +31,7 @@ struct Proposal {
     outcome: oneshot::Sender<Outcome>,
 }
 
-/// The follower's view of the member.
+/// Lets the migration's follower of etcd read this member's published view, and propose entries.
 struct Link {
     shared: Arc<Shared>,
     proposals: mpsc::UnboundedSender<Proposal>,

@@ -57,7 +57,7 @@ pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Repo
     reports
 }
 
-/// Members of earlier versions respond with an error, as to any unknown kind of request.
+/// Requests the report of `member`. Earlier releases do not know this request, and respond with an error.
 pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberReport, String> {
     let response = transport.request(member, Kind::Report as u8, Bytes::new(), TIMEOUT).await;
     let body = response.map_err(|error| error.to_string())?;

@@ -66,7 +66,7 @@ impl Observers {
         }
     }
 
-    /// Waits a moment until everything is written and sent.
+    /// Waits briefly until the audit log's lines are written and the tracer's spans are sent.
     pub fn flush(&self) {
         if let Some(audit) = &self.audit {
             audit.flush();

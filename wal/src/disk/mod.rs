@@ -83,7 +83,7 @@ pub trait Disk: ReadDisk + Clone + 'static {
 
     fn remove(&self, name: &str) -> impl Future<Output = io::Result<()>>;
 
-    /// Like [`Disk::remove`], but the space may become free a little later; see [`gradual`].
+    /// Removes a file. Unlike with [`Disk::remove`], its space may become free a little later; see [`gradual`].
     fn remove_gradually(&self, name: &str) -> impl Future<Output = io::Result<()>> {
         self.remove(name)
     }
@@ -106,7 +106,7 @@ pub trait File: 'static {
     /// Writes the buffer at `offset` and returns how many bytes were written.
     fn write(&self, offset: u64, buffer: Self::Buffer) -> impl Future<Output = io::Result<usize>>;
 
-    /// Like [`write`](File::write), but blocks the thread.
+    /// Writes the buffer at `offset`, blocking the thread, and returns how many bytes were written.
     fn write_waiting(&self, offset: u64, buffer: &Self::Buffer) -> io::Result<usize>;
 
     /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on

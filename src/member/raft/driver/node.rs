@@ -137,7 +137,7 @@ impl Node {
         is_lagging || raft.state != StateRole::Leader && self.would_win_undurable()
     }
 
-    /// Whether this member is the only one.
+    /// Whether the cluster has no other member, neither voter nor learner.
     pub fn is_alone(&self) -> bool {
         let (own, prs) = (self.raw.raft.id, self.raw.raft.prs());
         prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
@@ -148,7 +148,7 @@ impl Node {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// False on a leader that has not committed an entry of its term.
+    /// Whether this member either does not lead, or has committed an entry of its term as the leader.
     fn is_ready_to_serve(&self) -> bool {
         self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }

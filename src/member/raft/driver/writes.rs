@@ -32,7 +32,7 @@ const _: () = assert!(
 /// The log and its writes in flight, each with the messages that may leave once it is durable.
 pub struct LogWriter<D: Disk> {
     pub(super) log: Log<D>,
-    /// Invariant: the numbers of writes and `Ready`s never decrease.
+    /// The `Ready`s and sync markers that are not durable. Invariant: their write and `Ready` numbers never decrease.
     in_flight: VecDeque<InFlight>,
     newest: WriteNumber,
     /// The tick of the newest write.
@@ -58,7 +58,7 @@ struct InFlight {
 }
 
 impl<D: Disk> LogWriter<D> {
-    /// `hard_state` is the one in the log.
+    /// A writer with no write in flight. `hard_state` must be the last hard state in `log`.
     pub(super) fn new(log: Log<D>, hard_state: &HardState) -> Self {
         let (in_flight, newest, durable) = Default::default();
         let vote = (hard_state.term, hard_state.vote);

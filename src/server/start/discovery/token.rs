@@ -168,7 +168,7 @@ impl Registration {
         std::thread::sleep(PAUSE_MIN);
     }
 
-    /// The keys of all members.
+    /// The key range in which members register at the discovery cluster.
     fn range(&self) -> (Bytes, Bytes) {
         // `0` is the character after `/`.
         (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into())
