@@ -65,5 +65,5 @@ package! {
     grpc_reflection_v1, "grpc.reflection.v1"
 }
 
-/// All of the above as an encoded `google.protobuf.FileDescriptorSet`, without source positions.
+/// This crate's `.proto` files as an encoded `google.protobuf.FileDescriptorSet`, without source positions.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

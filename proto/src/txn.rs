@@ -112,7 +112,7 @@ pub struct Census {
 }
 
 impl Census {
-    /// `None` if the request is malformed. prost may decode any number of operations before it finds that out.
+    /// Measures an encoded `TxnRequest`. `None` if it is malformed, which prost may notice only after any number of operations.
     pub fn of_request(message: &[u8]) -> Option<Self> {
         Self::of::<TxnRequest>(message, 0)
     }

@@ -25,7 +25,7 @@ const SAMPLES_MAX: u32 = 2048;
 const NAMES_MAX: usize = 64;
 /// The most prefixes, and the most clients, that are reported as the busiest.
 const SHOWN: usize = 8;
-/// Longer prefixes are cut.
+/// Longest key prefix for which calls are counted. Longer prefixes are truncated.
 const PREFIX_BYTES_MAX: usize = 256;
 
 /// Names with their calls a second, the busiest first.
@@ -123,7 +123,7 @@ pub struct Sampler {
 #[derive(Debug)]
 struct Open {
     begun: Instant,
-    /// Calls for each sample.
+    /// The sampling interval: one of this many calls is sampled.
     every: u32,
     samples: u32,
     prefixes: Counts,

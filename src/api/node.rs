@@ -28,7 +28,7 @@ use crate::fair::Share;
 use crate::rpc::Call;
 use crate::rpc::reply::{Reply, Respond};
 
-/// The member's newest state, and what the services keep.
+/// Access to the member's newest published state, and to the state that a shard's services share.
 pub trait State: Sized + 'static {
     fn state(&self) -> &ShardState;
     fn published(&self) -> Arc<Published>;
@@ -146,7 +146,7 @@ pub enum Measured {
 pub trait Upkeep: Tasks {
     /// Starts to defragment the member's file. Returns a number for [`Upkeep::defragmented`].
     fn defragment(&self) -> u64;
-    /// `None` until the defragmentation has ended, then whether it succeeded.
+    /// Whether the defragmentation with this number has succeeded. `None` until it has ended.
     fn defragmented(&self, number: u64) -> Option<bool>;
     /// The hash that a revision had when it was compacted. Only the last compactions are known.
     fn compaction_hash(&self, revision: i64) -> Option<HashKv>;

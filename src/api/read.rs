@@ -13,6 +13,6 @@ pub enum Read {
     /// A transaction that writes nothing.
     Txn(TxnRequest, Box<dyn Reply>),
     MemberList(Box<dyn Reply>),
-    /// A task that reads by itself.
+    /// Wakes a waiting task, which then does the read itself.
     Wake(oneshot::Sender<Result<(), Unavailable>>),
 }

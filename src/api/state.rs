@@ -42,6 +42,6 @@ pub struct ShardState {
     pub v2_tally: Arc<v2_hub::Tally>,
     /// Scrubs and damage. All shards share them.
     pub scrubs: Arc<Scrubs>,
-    /// Turns of large reads.
+    /// The queue in which this shard's large reads take turns, one slice at a time.
     pub turns: Turns,
 }

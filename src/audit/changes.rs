@@ -23,7 +23,7 @@ pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Opti
     is_change.then_some(fields.0)
 }
 
-/// Adds the fields. Returns whether the call may have changed something.
+/// Adds the JSON fields that describe a call to `fields`. Returns whether the call may have changed something.
 fn add(
     fields: &mut Fields,
     method: Method,

@@ -19,13 +19,13 @@ pub(super) struct Actor {
     pub(super) user: Option<Arc<str>>,
     /// The common name of the client's certificate.
     pub(super) certificate: Option<Arc<str>>,
-    /// `None` for a unix socket.
+    /// The client's address. `None` for a unix socket.
     pub(super) address: Option<SocketAddr>,
 }
 
 #[derive(Debug)]
 pub(super) enum AuditedRequest {
-    /// A call with its message, which is decoded by the thread.
+    /// A gRPC call with its encoded request, which the audit log's writer thread decodes.
     Call(Method, Bytes),
     /// A call whose fields are already JSON.
     Described(Method, String),
@@ -68,7 +68,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// A request that has its outcome now.
+    /// Creates the record of a finished request, with the current time.
     pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: Outcome) -> Self {
         Self { time: SystemTime::now(), actor, request, outcome }
     }

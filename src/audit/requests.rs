@@ -15,7 +15,7 @@ use crate::rpc::{Body, Client};
 /// A request without an outcome. If it is dropped, the client has gone, and the change may have been made.
 pub struct Entry {
     log: Arc<AuditLog>,
-    /// `None` once the line is written.
+    /// The sender and the request. `None` once their record is queued for the audit log.
     request: Option<(Actor, AuditedRequest)>,
     user: v2::ProvenUser,
 }

@@ -50,7 +50,7 @@ pub struct Now {
 }
 
 impl Authenticator {
-    /// `bcrypt_cost` is for new hashes.
+    /// Creates an authenticator with empty caches. `bcrypt_cost` is the cost of new password hashes.
     pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32) -> Self {
         let ttl = match &*tokens {
             Tokens::Simple { ttl } => *ttl,
@@ -72,7 +72,7 @@ impl Authenticator {
         if has_ended {
             simple.clear();
         }
-        // Members with another kind of tokens propose none.
+        // A member that is not configured for simple tokens ignores those in the log.
         if matches!(*self.tokens, Tokens::Simple { .. }) {
             let now = Instant::now();
             tokens.iter().for_each(|token| simple.insert(Arc::clone(token), now));

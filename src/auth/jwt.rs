@@ -94,7 +94,7 @@ pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
     verifying: Verifying,
-    /// `None` without a private key.
+    /// The key that signs tokens. `None` without a private key.
     signing: Option<Signing>,
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Default of `ttl`: etcd's.
+/// Lifetime of a JWT if `--auth-token` has no `ttl`, as in etcd.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ macro_rules! algorithms {
         }
 
         impl Algorithm {
-            /// All that etcd accepts.
+            /// All signing algorithms that etcd accepts.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
             /// The name in the header of a token.

@@ -22,7 +22,7 @@ const KNOWN_SECONDS: u64 = 300;
 /// Passwords that a shard has verified, for one set of users.
 #[derive(Default)]
 pub struct Passwords {
-    /// Two keys of 64 bits, so that clients cannot find another password with the same digest.
+    /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a collision.
     keys: [RandomState; 2],
     known: RefCell<HashMap<String, Known>>,
     /// Comparisons in progress.
@@ -51,7 +51,7 @@ impl Passwords {
     pub const COSTS: RangeInclusive<u32> = 4..=31;
     /// Default of `--bcrypt-cost`: etcd's.
     pub const COST_DEFAULT: u32 = 10;
-    /// bcrypt ignores the bytes after these. etcd rejects longer passwords.
+    /// Longest password. bcrypt ignores further bytes, and etcd rejects longer passwords.
     pub const BYTES_MAX: usize = 72;
 
     fn digest(&self, password: &[u8]) -> [u64; 2] {

@@ -62,7 +62,7 @@ impl fmt::Debug for SimpleToken {
 }
 
 impl SimpleToken {
-    /// `hash` is the bcrypt hash of the user.
+    /// Creates a token that is assigned at `now`. `password_hash` is the user's bcrypt hash.
     pub fn new(text: Secret<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
         Self { text: text.0.into(), user, password_hash, assigned: now, used: AtomicU64::new(0) }
     }
@@ -106,7 +106,7 @@ impl fmt::Debug for SimpleTokens {
 }
 
 impl SimpleTokens {
-    /// Tokens expire when they are not used for `ttl`.
+    /// Creates an empty set, whose tokens expire when they are not used for `ttl`.
     pub fn new(ttl: Duration) -> Self {
         Self { ttl, known: HashMap::new(), search_at: SEARCH_MIN }
     }
@@ -122,7 +122,7 @@ impl SimpleTokens {
         self.known.insert(token.text.clone(), token);
     }
 
-    /// Removes the half that was used least recently.
+    /// Removes the least recently used half of the tokens.
     fn forget_half(&mut self, now: Instant) {
         let mut unused: Vec<Duration> =
             self.known.values().map(|token| token.unused(now)).collect();

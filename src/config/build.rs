@@ -125,7 +125,7 @@ fn cluster_state(settings: &Settings) -> ClusterState {
     }
 }
 
-/// etcd compares hashes only if the feature gate is on. Here the flag without the gate is enough.
+/// Reads `--compact-hash-check-time`; zero means no checks. Unlike in etcd, the flag also works if its feature gate is not set.
 fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
     match features::value(settings, gates::COMPACT_HASH_CHECK)? {
         Some(false) => Ok(Duration::ZERO),
@@ -136,7 +136,7 @@ fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
     }
 }
 
-/// A value above the maximum is only a warning, because many unit files raise etcd's limit with this flag.
+/// Reads `--max-request-bytes`. Too large a value is lowered with a warning, because many unit files raise etcd's limit.
 fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<usize, Failure> {
     let bytes = number(settings, "max-request-bytes")?;
     if bytes > limits::REQUEST_BYTES_MAX {
@@ -158,7 +158,7 @@ fn warn_of_bound(
     warnings.push(format!("--{name}={value}{from} is {side} of {bound}, which is used instead"));
 }
 
-/// As in etcd, zero means the default, and there is a lower bound.
+/// Reads `--watch-progress-notify-interval`. As in etcd, zero means the default, and there is a lower bound.
 fn watch_progress_notify_interval(
     settings: &Settings,
     warnings: &mut Vec<String>,
@@ -212,7 +212,7 @@ fn v2_history(settings: &Settings) -> Result<u64, Failure> {
     })
 }
 
-/// A number without a unit means hours or revisions, depending on the mode. 0 turns compaction off.
+/// Reads `--auto-compaction-retention`. A plain number means hours or revisions, depending on the mode. 0 turns compaction off.
 fn auto_compaction(
     settings: &Settings,
     warnings: &mut Vec<String>,
@@ -263,8 +263,8 @@ fn listen(settings: &Settings, name: &'static str) -> Result<Vec<ListenUrl>, Fai
         .collect()
 }
 
-/// With other listen URLs than the default, clients need other URLs too, so the flag is required. As in etcd it is optional
-/// in a configuration file, which gives a warning.
+/// Reads `--advertise-client-urls`, which is required if `--listen-client-urls` is set. As in etcd, a configuration file may omit
+/// it. That gives a warning if the listen URLs differ from the default.
 fn advertise_client_urls(
     settings: &Settings,
     warnings: &mut Vec<String>,

@@ -146,7 +146,7 @@ fn registry(settings: &Settings, endpoints: &[String]) -> Result<Registry, Failu
     })
 }
 
-/// As in etcd, the flag for the user may contain the password after a colon.
+/// Reads the login for the discovery cluster. As in etcd, `--discovery-user` may contain the password after a colon.
 fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
     let (user, password) = (settings.text(USER), settings.text(PASSWORD));
     let (user, password) = match password {

@@ -162,7 +162,7 @@ impl Flag {
         matches!(self.support, Removed { .. } | Renamed { .. } | Gate { .. })
     }
 
-    /// Sets `harmless`.
+    /// Exempts these values of an unsupported flag from its warning or error.
     pub(super) const fn unless(mut self, harmless: &'static [&'static str]) -> Flag {
         self.harmless = harmless;
         self

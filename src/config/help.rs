@@ -23,7 +23,7 @@ Flags have the form --name=value or --name value. A boolean without a value is t
 Variables set flags too: ETCD_DATA_DIR sets --data-dir. The command line takes precedence.
 ";
 
-/// etcd's version is in the first line, because scripts use the third word of the first line with `Version`.
+/// The text of `--version`. etcd's version comes first, because scripts use the third word of the first line with `Version`.
 pub(super) fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {UNDERSTOOD}\n",

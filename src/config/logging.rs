@@ -47,7 +47,7 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<O
     })
 }
 
-/// Returns `None` if the outputs are not rotated.
+/// Reads the flags for log rotation. `None` if the outputs are not rotated.
 fn rotation(
     settings: &Settings,
     outputs: &[Output],

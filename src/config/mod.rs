@@ -97,7 +97,7 @@ pub struct Config {
     pub discovery: Option<Discovery>,
     /// Why the flags of discovery cannot start a member without data. A member with data does not need them.
     pub first_start_error: Option<String>,
-    /// Input of the ids, see [`urd_base::identity`].
+    /// `--initial-cluster-token`: an input of the ids of the cluster and its members, see [`urd_base::identity`].
     pub initial_cluster_token: String,
     /// Whether the first start creates the cluster or joins it.
     pub initial_cluster_state: ClusterState,
@@ -227,7 +227,7 @@ pub struct Keepalive {
 /// `--initial-cluster`: names of members and their peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// The URLs are sorted. Duplicates are kept, so that they can be reported.
+    /// The sorted peer URLs of each member, by name. Duplicates are kept, so that they can be reported.
     pub members: BTreeMap<String, Vec<Url>>,
     /// Why the flag is invalid. Only the first start uses the flag: see [`Config::validate_first_start`].
     pub malformed: Option<String>,

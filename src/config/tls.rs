@@ -12,9 +12,9 @@ use super::{Config, ListenUrl, features, gates};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// For client and metrics URLs with `https://`.
+    /// TLS settings for client and metrics URLs with `https://`.
     pub client: tls::Settings,
-    /// For peer URLs with `https://`, and for connections to other members.
+    /// TLS settings for peer URLs with `https://`, and for connections to other members.
     pub peer: tls::Settings,
     /// `--auto-tls`: this member generates the certificate of `client`.
     pub client_auto: bool,

@@ -199,7 +199,7 @@ impl Drop for Decoded {
     }
 }
 
-/// Responses that are smaller are not counted one by one.
+/// Smallest response that `counted` charges to the memory budget.
 const COUNTED_BYTES_MIN: usize = 64 * 1024;
 
 /// Counts a response that is sent as a whole until it is dropped.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// The user and the connection that pay for a piece of work.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// `None` while authentication is disabled.
+    /// The user's name. `None` while authentication is disabled.
     pub user: Option<Arc<str>>,
     /// The number of the connection on its shard. 0 for work without one.
     pub connection: u64,

@@ -34,7 +34,7 @@ pub struct Turns {
 }
 
 struct Waiting {
-    /// `None` after the grant.
+    /// Wakes the waiting task. `None` once its turn is granted.
     grant: Option<oneshot::Sender<()>>,
     memory: Arc<Memory>,
 }

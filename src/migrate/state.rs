@@ -13,13 +13,13 @@ use urd_store::mirror::Phase;
 
 /// Bytes that each request which waits for etcd counts in addition to its message.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
-/// How long an error of the follower counts as current. It tries again within 5 s, and an attempt may take 7 s.
+/// How long an error in copying from etcd counts as current. The next attempt begins within 5 s, and may take 7 s.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// A member's state of the migration from etcd. All shards share it.
 #[derive(Default)]
 pub struct Migration {
-    /// `None` without `--migrate-from`.
+    /// The connection to etcd. `None` without `--migrate-from`.
     client: Option<Client>,
     is_on: AtomicBool,
     /// Id of etcd's cluster. 0: not known yet.
@@ -28,7 +28,7 @@ pub struct Migration {
     has_copied: AtomicBool,
     /// Whether etcd's users have been copied, perhaps without the data.
     has_users: AtomicBool,
-    /// The last error of the follower on this member, and its time.
+    /// This member's last error in copying from etcd, and its time.
     failure: watch::Sender<Option<(Instant, String)>>,
     /// Bytes of requests that wait for etcd.
     waiting: AtomicUsize,
@@ -52,7 +52,7 @@ impl Drop for Waiting<'_> {
 /// Progress of the migration in the newest view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// `None`: there is no migration, and the cluster accepts writes.
+    /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.
     pub phase: Option<Phase>,
     /// The newest revision of this cluster.
     pub revision: i64,
@@ -68,7 +68,7 @@ impl Progress {
 }
 
 impl Migration {
-    /// With a client, an empty cluster accepts no writes until the migration begins.
+    /// Creates the initial state. With a `client` for etcd, an empty cluster accepts no writes until the migration begins.
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
         let phase = client.is_some().then_some(Phase::Copying);
@@ -115,7 +115,7 @@ impl Migration {
         self.failure.send_replace(Some((Instant::now(), text)));
     }
 
-    /// The error that has interrupted the follower in the last seconds. Only the leader has one.
+    /// The error that has interrupted copying from etcd in the last seconds. Only the leader has one.
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
         (time.elapsed() < FAILURE_AGE_MAX).then_some(text)

@@ -144,7 +144,7 @@ impl Assembler {
 #[derive(Debug, Default)]
 pub(super) struct Deframer {
     bytes: BytesMut,
-    /// `None`: the stream has no frames, and all bytes received so far are one message.
+    /// The encoding of the stream's gRPC frames. `None`: it has no frames, and all bytes received so far are one message.
     framed: Option<Encoding>,
 }
 

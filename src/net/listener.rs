@@ -92,7 +92,7 @@ impl BindError {
         }
     }
 
-    /// Whether another process listens there. It may be about to end.
+    /// Whether binding failed because another process listens on the address. That process may be about to end.
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::InUse { .. } | Self::SocketInUse { .. })
     }
@@ -104,7 +104,7 @@ pub struct Bound {
     /// The file of a unix socket. It is dropped before the listener.
     file: Option<SocketFile>,
     listener: OwnedFd,
-    /// `None` for a unix socket.
+    /// The bound TCP address. `None` for a unix socket.
     address: Option<SocketAddr>,
 }
 
@@ -119,7 +119,7 @@ impl Bound {
         Ok(Self { file: None, listener: self.listener.try_clone()?, address: self.address })
     }
 
-    /// As [`Bound::bind`], beside other listeners with the same port.
+    /// Binds `address`, whose port other listeners may use as far as `sharing` allows.
     pub fn bind_shared(address: SocketAddr, sharing: Sharing) -> Result<Self, BindError> {
         let error = |source| BindError::new(address, source);
         let listener = tcp::listen(address, sharing).map_err(error)?;
@@ -127,8 +127,8 @@ impl Bound {
         Ok(Self { listener: listener.into(), address: Some(address), file: None })
     }
 
-    /// As [`Bound::bind`], for a unix socket. As in etcd, the umask decides the file's permissions. The file is removed
-    /// when the listener is dropped.
+    /// Binds a unix socket at `path`. As in etcd, the umask decides the file's permissions. The file is removed when the listener
+    /// is dropped.
     pub fn bind_unix(path: &Path) -> Result<Self, BindError> {
         let error = |source| BindError::of_socket(path, source);
         let (listener, file) = socket::bind_unix(path).map_err(error)?;

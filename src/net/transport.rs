@@ -82,7 +82,7 @@ impl Transport {
         self.is_encrypted
     }
 
-    /// To be called at the begin of each poll of the connection's task.
+    /// Resets the receive limit of a poll. Must be called at the start of each poll of the connection's task.
     pub(super) fn begin_poll(&self) {
         let mut inner = self.inner.borrow_mut();
         inner.receive_left = POLL_RECEIVE_BYTES;

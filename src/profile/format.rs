@@ -40,7 +40,7 @@ pub(super) struct ValueType {
 /// A stack, and how often it was sampled.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Sample {
-    /// Innermost first.
+    /// The ids of the stack's locations, innermost first.
     #[prost(uint64, repeated, tag = "1")]
     pub(super) location_id: Vec<u64>,
     #[prost(int64, repeated, tag = "2")]
@@ -85,7 +85,7 @@ pub(super) struct Location {
     pub(super) mapping_id: u64,
     #[prost(uint64, tag = "3")]
     pub(super) address: u64,
-    /// An inlined function comes before its caller.
+    /// The source lines at this address. An inlined function comes before its caller.
     #[prost(message, repeated, tag = "4")]
     pub(super) line: Vec<Line>,
 }

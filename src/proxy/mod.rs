@@ -79,7 +79,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     if matches!(&command, Command::GrpcProxy(GrpcProxy::Start(options)) if options.debug) {
         config.log.level = logging::Level::Debug;
     }
-    // Dropping it at the end writes the queued lines.
+    // Dropping this guard at the end writes the queued log lines.
     let _log = match logging::init(&config.log) {
         Ok(guard) => guard,
         Err(error) => return failed(&error),

@@ -33,7 +33,7 @@ pub struct Executor(Kind);
 
 enum Kind {
     Uring(Box<LocalExecutor>),
-    /// The runtime is `None` only while the executor is dropped.
+    /// A tokio runtime with its timers. The runtime is `None` only while the executor is dropped.
     Epoll(Option<Box<LocalRuntime>>, Rc<Timers>),
 }
 

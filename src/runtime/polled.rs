@@ -9,7 +9,7 @@ use tokio::io::unix::AsyncFd;
 /// A socket or a timerfd. It is registered with epoll at its first wait, where an error can be returned.
 #[derive(Debug)]
 pub(super) struct Polled<F> {
-    /// Dropped before the file is closed.
+    /// The registration with epoll. Declared before `file`, so that it is dropped before the file is closed.
     registration: OnceCell<AsyncFd<RawFd>>,
     file: F,
 }

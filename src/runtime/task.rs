@@ -43,8 +43,8 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
     spawn_boxed(Box::pin(future))
 }
 
-/// With a box, the executors' tasks are compiled once for each type of output. Without it, each future would be compiled three
-/// times: twice for glommio, and once for tokio.
+/// Starts a task for a boxed future, so that the executors' task code is compiled once for each type of output. Without the box,
+/// each future would be compiled three times: twice for glommio, and once for tokio.
 fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> {
     Task(match current() {
         Io::Uring => Kind::Uring(glommio::spawn_local(future)),

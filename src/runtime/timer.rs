@@ -131,7 +131,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Must be called in the context of a runtime, which then runs [`Timers::drive`].
+    /// Creates the timers and their timerfd. Must be called in the context of a tokio runtime, which then runs [`Timers::drive`].
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let alarm = Polled::new(timerfd_create(TimerfdClockId::Monotonic, flags)?);

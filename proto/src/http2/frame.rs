@@ -53,7 +53,7 @@ pub struct Head {
     pub length: usize,
     pub kind: u8,
     pub flags: u8,
-    /// 0 is the connection itself.
+    /// The stream id. 0 for a frame about the whole connection.
     pub stream: u32,
 }
 

@@ -110,7 +110,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// For lists of at most `list_bytes_max` bytes as HTTP/2 counts them, with [`ENTRY_OVERHEAD_BYTES`] for each field.
+    /// Creates an empty list, limited to `list_bytes_max` bytes of names and values plus [`ENTRY_OVERHEAD_BYTES`] a field.
     #[must_use]
     pub fn new(list_bytes_max: usize) -> Self {
         Self { bytes: Vec::new(), ends: Vec::new(), list_bytes: 0, list_bytes_max }
@@ -200,7 +200,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// `table_bytes` is the advertised limit of the dynamic table.
+    /// Creates a decoder. `table_bytes` is the size limit of the dynamic table that this side has advertised.
     #[must_use]
     pub fn new(table_bytes: usize) -> Self {
         Self {

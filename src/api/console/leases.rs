@@ -29,7 +29,7 @@ const PAGE_LEASES: usize = 50;
 const COUNTED_KEYS_MAX: usize = 1000;
 /// Bytes of keys in the response for one lease.
 const LISTED_BYTES_MAX: usize = 32 * 1024;
-/// Longer keys are cut.
+/// Most bytes of a key that the console shows. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;
 
 pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {

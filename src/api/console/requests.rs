@@ -14,7 +14,7 @@ pub(super) fn number(request: &Request<Bytes>, name: &str) -> Option<i64> {
     pairs.find(|(known, _)| *known == name)?.1.parse().ok()
 }
 
-/// The rank of the user whose token a request has.
+/// The access level of the user whose token is in the request's `Authorization` header.
 pub(super) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
     let token = request.headers().get(header::AUTHORIZATION);
     rank(node, token.map(|token| Bytes::copy_from_slice(token.as_bytes()))).await

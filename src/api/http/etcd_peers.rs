@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::Request;
 
-/// etcd connects again several times a second. After this long without a request, the member does not run etcd any more.
+/// Time without a raft request of etcd after which no peer counts as running etcd. etcd reconnects several times a second.
 const SILENCE: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

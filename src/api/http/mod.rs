@@ -55,7 +55,7 @@ async fn serve_clients<N: Node>(
 ) -> Response<Body> {
     let (path, limits) = (request.uri().path(), &node.state().limits);
     let mut response = if request.method() == Method::OPTIONS {
-        // A browser asks for the header fields. The path does not matter.
+        // A browser's CORS preflight needs only the header fields. The path does not matter.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
         if v3::migration::is_closed(&**node) {

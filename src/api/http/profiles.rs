@@ -19,7 +19,7 @@ const SECONDS_MAX: u64 = 600;
 const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool pprof`\n\
                      /debug/pprof/cmdline             command line, its parts separated by zero bytes\n";
 
-/// Whether a path belongs to these routes.
+/// Whether a path is `/debug/pprof` or below it.
 pub(super) fn is_ours(path: &str) -> bool {
     below(path, ROOT).is_some()
 }

@@ -14,7 +14,7 @@ use crate::rpc::responses::{TEXT, not_found, text, with_type};
 use crate::rpc::scope::Scope;
 use crate::rpc::service::Service;
 
-/// The reason while the member repairs its files.
+/// The reason in a failed probe while the member repairs its files.
 pub const REPAIRING: &str = "the member repairs its files";
 
 const METRICS: &str = "\

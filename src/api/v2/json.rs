@@ -6,7 +6,7 @@ use urd_base::go::push_json;
 use urd_base::rfc3339::Time;
 use urd_store::v2::{Error, Event, Node};
 
-/// An event. Without its node if `bare`.
+/// An event as JSON. With `bare`, only its action: `node` and `prevNode` are left out.
 pub(super) fn event(event: &Event, bare: bool) -> String {
     let mut text = format!(r#"{{"action":"{}""#, event.action.name());
     if !bare {
@@ -32,7 +32,7 @@ pub(super) fn error(error: &Error) -> String {
     text
 }
 
-/// `{"message":...}`: an error of anything but a key.
+/// The JSON body `{"message":...}`, for errors that are not about a key.
 pub(super) fn message(text: &str) -> String {
     let mut body = r#"{"message":"#.to_owned();
     string(&mut body, text.as_bytes());

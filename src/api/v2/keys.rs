@@ -249,7 +249,7 @@ fn no_memory() -> Error {
     error_of(ErrorCode::RaftInternal, cause)
 }
 
-/// etcd reports failures of the server as errors of raft.
+/// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
 fn internal(status: &Status) -> Error {
     error_of(ErrorCode::RaftInternal, &*status.message)
 }

@@ -24,7 +24,7 @@ use crate::rpc::reply::response_to;
 use crate::rpc::responses;
 use crate::rpc::status::{REQUEST_TOO_LARGE, Status};
 
-/// `rest` is the path after `/v2/members`.
+/// Answers a request to `/v2/members`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: Log>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -216,7 +216,7 @@ async fn reconfigure<N: Log>(node: &Rc<N>, change: &Command) -> Result<Bytes, St
     response_to(|reply| node.reconfigure(batch.finish(), reply)).await.map(Encoded::into_payload)
 }
 
-/// etcd reports conflicts between members. Other errors are internal ones to the client.
+/// The v2 error for a failed membership change: a conflict, an unknown member, a request too large, or else an internal error.
 fn failure(status: &Status, member: &str) -> Refusal {
     let is = |rejected: Rejected| *status == Status::from(rejected);
     if is(Rejected::PeerUrlExists) {

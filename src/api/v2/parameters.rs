@@ -24,7 +24,7 @@ pub(super) struct Parameters {
     pub quorum: bool,
     pub stream: bool,
     pub no_value_on_success: bool,
-    /// Seconds. `None`: the key does not expire.
+    /// The key's TTL in seconds. `None`: the key does not expire.
     pub ttl: Option<u64>,
     pub prev_exist: Option<bool>,
     pub refresh: bool,

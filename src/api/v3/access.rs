@@ -40,7 +40,7 @@ enum Need {
     CheckedLater,
     /// Any user or none, but credentials must be valid. The service checks permissions.
     Anybody,
-    /// As [`Need::Anybody`], for each request of the stream.
+    /// Any user or none. The service checks credentials and permissions for each request of the stream.
     AnybodyEachTime,
     /// Any user.
     User,

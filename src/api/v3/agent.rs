@@ -149,7 +149,7 @@ impl Watching {
 /// Connects an agent with the service that it calls.
 #[derive(Default)]
 struct Pipe {
-    /// The request of a call that streams them.
+    /// The only request of a streaming call, until the service takes it.
     request: Option<Bytes>,
     /// Responses that the agent has not read.
     messages: VecDeque<Bytes>,

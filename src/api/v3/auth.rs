@@ -36,7 +36,7 @@ use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 /// Attempts to log in while users change.
 const LOGIN_ATTEMPTS: usize = 16;
 
-/// Serves all methods of the service.
+/// Serves all methods of the Auth service.
 pub fn call<N: Log>(
     node: &Rc<N>,
     method: Method,

@@ -29,7 +29,7 @@ const REQUEST_ITEM_BYTES: usize = 512;
 /// A transaction with at most this many items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 
-// A transaction that is too deep is heavy.
+// A transaction that is nested too deeply must have enough items to reach `count_txn`, which rejects it.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
 /// Passes a call on, or fails it because of the items in its request.

@@ -177,7 +177,7 @@ pub(super) fn observe<N: Node>(
 /// The leaders of an election, one after the other.
 struct Leaders {
     prefix: Bytes,
-    /// Watches the leader's key, or all keys while there is no leader.
+    /// The watch, and whether there is a leader. It covers the leader's key, or without a leader all keys of the election.
     watching: Option<(Watching, bool)>,
     found: VecDeque<LeaderResponse>,
 }

@@ -17,8 +17,8 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{Code, Status};
 
-/// As in etcd, a member without a leader is serving: it has serializable reads, and probes would otherwise restart the remaining
-/// members of a cluster that has lost its quorum. A member without a complete copy of etcd refuses all reads.
+/// The health status: serving, unless a migration's copy of etcd is incomplete. As in etcd, no leader is needed: serializable
+/// reads still work, and probes would otherwise restart the remaining members of a cluster that has lost its quorum.
 fn response(is_incomplete: bool) -> HealthCheckResponse {
     let status = if is_incomplete { ServingStatus::NotServing } else { ServingStatus::Serving };
     HealthCheckResponse { status: status.into() }

@@ -68,7 +68,7 @@ struct KeepAlives<N> {
 }
 
 impl<N: Leader> KeepAlives<N> {
-    /// One pass. Ready when the stream ends: with its status, or with `None` if the client has gone.
+    /// Answers a batch of keep-alives. Ready when the stream ends: with its status, or with `None` if the client has gone.
     fn pass(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
         for _ in 0..KEEP_ALIVES_PER_PASS {
             if let Some(status) = self.read(context) {
@@ -124,7 +124,7 @@ impl<N: Leader> KeepAlives<N> {
         self.waiting.push_back((response, answer));
     }
 
-    /// As in etcd, the user must be allowed to write all keys of the lease.
+    /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys of the lease.
     fn permit(&self, view: &View, id: LeaseId) -> Result<(), Status> {
         let auth = view.auth();
         if !auth.is_enabled() {

@@ -169,7 +169,7 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     });
 }
 
-/// As in etcd, the caller must be allowed to read all keys of all leases.
+/// Checks that the caller may list the leases. As in etcd, that needs read permission for all keys of all leases.
 pub(super) async fn permit_list<N: Tasks>(
     node: &N,
     view: &View,

@@ -24,7 +24,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::ReplyStream;
 use crate::rpc::status::{Code, Status};
 
-/// A request has a name or two. Its response repeats it, so this limit also bounds the response.
+/// Largest reflection request, which has only a name or two. The response repeats the request, so this also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;
 
 static INDEX: LazyLock<Index> = LazyLock::new(Index::new);
@@ -67,7 +67,7 @@ impl Index {
         }
     }
 
-    /// No message has extensions. The error says what was not found.
+    /// Answers a reflection request. No message has protobuf extensions. The error says what was not found.
     fn find(&self, request: &MessageRequest) -> Result<MessageResponse, String> {
         let file = |name: &String| {
             let file_descriptor_proto = self.files.get(name)?.clone();

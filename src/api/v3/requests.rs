@@ -35,7 +35,7 @@ pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
 /// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
 pub(super) const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
 
-/// An item takes two bytes or more, so a message of this size is not heavy.
+/// Largest message that cannot exceed `LIGHT_REQUEST_ITEMS_MAX`: each operation, compare or URL takes two bytes or more.
 pub(super) const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
 
 /// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] items, or may have because it is malformed.

@@ -74,7 +74,7 @@ fn step(mut read: TxnRead) -> (TxnRead, Poll<Result<Draft, Rejected>>) {
     (read, draft)
 }
 
-/// Continues with long compares, or many operations. The shard does other work between the slices.
+/// Continues a read-only transaction with long compares or many operations in slices. The shard does other work between them.
 async fn draft_in_turns<N: Tasks>(
     node: &N,
     mut read: TxnRead,

@@ -10,11 +10,11 @@ use urd_store::mirror::{Change, Changes};
 
 /// Size of an entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
-/// A larger revision is split into entries of about this size.
+/// Approximate size of the entries into which a larger revision is split.
 const PART_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_BYTES: usize = 48;
-/// A larger change is cut into pieces. The rest of a request is for the other fields of [`Changes`].
+/// Largest change that is not cut into pieces. The margin is for the other fields of [`Changes`].
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 
 #[derive(Debug, Default)]

@@ -27,7 +27,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: Member> Follower<M> {
-    /// Runs until the hold has ended, or the member stops. Only the leader acts.
+    /// Releases held leases once they expire at etcd, until the hold has ended or the member stops. Only the leader acts.
     pub(super) async fn release_leases(&self) {
         let is_on = || self.member.view().hold().is_some() && !self.member.is_stopping();
         while is_on() {

@@ -39,7 +39,7 @@ use super::is_empty;
 
 /// Most proposals that may be in progress at once.
 const UNDER_WAY_MAX: usize = 4;
-/// How often the follower checks whether this member is the leader.
+/// How often the task that copies from etcd checks whether this member is the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks of the cluster version before a warning: 30 s.
 const VERSION_WAITS: u32 = 300;
@@ -70,10 +70,10 @@ pub trait Member: Send + Sync + 'static {
     fn record_watchers(&self, watchers: i64);
 }
 
-/// Why the follower interrupts its work.
+/// Why copying from etcd is interrupted.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
-    /// Another member continues.
+    /// The leader continues the migration instead of this member.
     #[error("this member is not the leader")]
     NotLeading,
     /// The migration was aborted, or is finished.
@@ -81,7 +81,7 @@ enum Interruption {
     Ended,
     #[error("the migration has entered another phase")]
     Phase,
-    /// The copy starts again.
+    /// Changes are missing, so the copy starts again from a new snapshot of etcd.
     #[error("etcd has compacted revisions that are not copied yet")]
     Compacted,
     #[error("etcd: {}", .0.message())]

@@ -24,7 +24,7 @@ use urd_store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
 
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member};
 
-/// Shortest time between two comparisons.
+/// Shortest time between two comparisons of compactions, leases and users with etcd's.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// This many leases make the time between comparisons a second longer, so that long lists do not load etcd.
 const LEASES_PER_SECOND: usize = 10_000;
@@ -121,7 +121,7 @@ impl<M: Member> Follower<M> {
         self.propose_all([Step::Compaction(Compaction { revision: readable })]).await
     }
 
-    /// Returns true if this cluster has the same leases as etcd.
+    /// Compares the leases with etcd's, and copies the differences. Returns whether both have the same leases afterwards.
     async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
         let known = ttls(&self.member.view());
         let listed: pb::LeaseLeasesResponse =

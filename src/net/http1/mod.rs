@@ -100,7 +100,7 @@ pub(super) async fn serve<S: Service>(
 fn builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder.max_buf_size(HEAD_BYTES_MAX);
-    // As in Go. Scripts search the output of `curl -i` for names such as `X-Etcd-Index`.
+    // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as `X-Etcd-Index`.
     builder.title_case_headers(true);
     builder
 }
@@ -195,7 +195,7 @@ async fn whole(
     memory: &Arc<Memory>,
 ) -> Result<Request<Bytes>, Response<Bytes>> {
     let (parts, mut body) = request.into_parts();
-    // `None` after a refusal. The rest is read all the same: a client that still sends would miss the response.
+    // The body so far; `None` after a refusal. The rest is still read, or a client that is sending would miss the response.
     let mut kept = Some(BytesMut::new());
     let (mut held, mut bytes) = (Held::new(Arc::clone(memory)), 0);
     while let Some(frame) = body.frame().await {

@@ -311,7 +311,7 @@ impl Socket<'_> {
     }
 }
 
-/// False if the operation has to wait for the socket.
+/// Whether a websocket operation has completed. False if it has to wait for the socket. Any other error ends the connection.
 fn is_done(result: Result<(), Error>) -> Result<bool, Ended> {
     match result {
         Ok(()) => Ok(true),

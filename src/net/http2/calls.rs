@@ -85,7 +85,7 @@ impl Calls {
         session
     }
 
-    /// To be called at the begin of each poll of the connection's task.
+    /// Lets calls wake the connection's task again. Must be called at the start of each poll of that task.
     pub(super) fn begin_poll(&self) {
         self.woken.set(false);
     }
@@ -177,7 +177,7 @@ impl Calls {
         self.release(key, status.code);
     }
 
-    /// The service gets a plain request with a body of `bytes`. [`Calls::respond_http`] must follow.
+    /// Records that the service gets a plain HTTP request with a body of `bytes`. [`Calls::respond_http`] must follow.
     pub(super) fn start_http(&self, key: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
             stream.call.handed = true;

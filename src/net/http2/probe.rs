@@ -52,7 +52,7 @@ pub fn unframe_stream<'a>(
     (messages, None)
 }
 
-/// The effect of received frames. Numbers are slots.
+/// The effect of received frames. Each `usize` is the stream's key in `Session::streams`.
 #[derive(Debug)]
 pub enum Effect {
     /// A complete request.

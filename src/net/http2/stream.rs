@@ -46,7 +46,7 @@ impl Window {
     }
 }
 
-/// A stream has its slot from its first frame until it is closed *and* the service has dropped the call.
+/// An HTTP/2 stream. The session keeps it from its first frame until it is closed *and* the service has dropped the call.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) id: u32,
@@ -114,7 +114,7 @@ pub(super) struct CallState {
     pub(super) held: usize,
     /// The service has got the request.
     pub(super) handed: bool,
-    /// `None` for a plain request.
+    /// The gRPC method. `None` for a plain HTTP request.
     pub(super) method: Option<Method>,
     /// When the service got the call.
     pub(super) start: Moment,

@@ -16,14 +16,14 @@ use urd_proto::etcdserverpb::{
 use crate::api::v3::requests::is_heavy;
 use crate::rpc::Method;
 
-/// Largest number of responses, as in etcd's proxy.
+/// Largest number of cached responses, as in etcd's proxy.
 const RESPONSES_MAX: usize = 2048;
 const BYTES_MAX: usize = 64 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Writes that are remembered for concurrent reads.
 const WRITES_MAX: usize = 256;
 
-/// Token and request.
+/// The key of a cached response: the client's token and the encoded request.
 type Key = (Option<Bytes>, Bytes);
 
 /// One key if `end` is empty, or the keys from `begin` to `end`. An end of one zero byte means all later keys.

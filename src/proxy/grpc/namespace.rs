@@ -17,7 +17,7 @@ use urd_proto::txn;
 use crate::api::v3::cost;
 use crate::rpc::{Code, Method, Status};
 
-/// The prefix. Without one, messages are not changed.
+/// The prefix that the proxy adds to all keys of clients (`--namespace`). If it is empty, messages are not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Namespace(Bytes);
 

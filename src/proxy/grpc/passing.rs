@@ -62,7 +62,7 @@ enum Next {
 
 struct Passing {
     responses: Responses<Raw>,
-    /// `None` after the caller's last request.
+    /// Sends the caller's requests to the cluster. `None` after the last one.
     requests: Option<Requests<Raw>>,
 }
 

@@ -18,7 +18,7 @@ use crate::rpc::method::Streaming;
 use crate::rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 
 impl Proxy {
-    /// As in etcd's proxy, the list has proxies instead of members, so that clients stay connected to proxies.
+    /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that clients stay connected to proxies.
     async fn member_list(&self) -> Result<Encoded, Status> {
         let mut members = match &self.settings.resolver {
             Some(resolver) => registration::members(self, resolver).await?,

@@ -21,7 +21,7 @@ pub struct Settings {
     pub advertised: String,
     /// `--namespace`.
     pub namespace: Namespace,
-    /// `None`: the list of members has only this proxy.
+    /// Where proxies register for the list of members. `None`: the list has no other proxies.
     pub resolver: Option<Resolver>,
     /// `--experimental-serializable-ordering`.
     pub is_ordered: bool,

@@ -25,7 +25,7 @@ const ATTEMPTS: usize = 16;
 
 type Outcome = Result<Response<Bytes>, Refusal>;
 
-/// `rest` is the path after `/v2/auth`.
+/// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: Log>(
     node: &Rc<N>,
     request: &Request<Bytes>,

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use crate::api::v2::json;
 use crate::api::v2::refusal::{Refusal, refusal};
 
-/// A user, and a role with all permissions. The role has no record and cannot be changed.
+/// The name of the root user, and of the role with all permissions. The role has no record and cannot be changed.
 pub(super) const ROOT: &str = "root";
 /// The role of requests without credentials.
 pub(super) const GUEST: &str = "guest";
@@ -19,9 +19,9 @@ type Names = Option<Vec<String>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct User {
     pub name: String,
-    /// A hash in a record, the password itself in a request.
+    /// The password: hashed in a stored record, in plain text in a request.
     pub password: String,
-    /// `None` is written as `null`, like Go's `nil`.
+    /// The names of the user's roles. `None` is written as `null`, like Go's `nil`.
     pub roles: Names,
     pub grant: Vec<String>,
     pub revoke: Vec<String>,
@@ -216,7 +216,7 @@ fn push_names(text: &mut String, names: &Names) {
     json::strings(text, names);
 }
 
-/// Go's decoder reads one value and ignores the rest.
+/// Parses the first JSON value of a body and ignores the rest, as Go's decoder does.
 fn first_value(body: &[u8]) -> Result<Value, Malformed> {
     crate::rpc::body::check_json_values(body).map_err(|_| Malformed)?;
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
@@ -232,7 +232,7 @@ fn fields(value: &Value) -> Result<Map<String, Value>, Malformed> {
     }
 }
 
-/// As in Go, the case of the name does not matter.
+/// The value of a JSON field, unless it is missing or `null`. As in Go, the case of the name does not matter.
 fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     let mut found = fields.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
     found.next_back().map(|(_, value)| value).filter(|value| !value.is_null())

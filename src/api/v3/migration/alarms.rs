@@ -38,7 +38,7 @@ pub(super) fn age<N: Tasks>(node: &N, id: u64) -> Duration {
     Duration::from_millis(if age > !MARK_MASK / 2 { 0 } else { age })
 }
 
-/// The lower half of an alarm's member id.
+/// The lower 32 bits of the Unix time in milliseconds. They form the lower half of an alarm's member id.
 fn milliseconds<N: Tasks>(node: &N) -> u64 {
     (node.unix_nanoseconds() / 1_000_000) as u64 & !MARK_MASK
 }

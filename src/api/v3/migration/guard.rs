@@ -29,7 +29,7 @@ pub async fn guard<N: Log>(node: Rc<N>) {
         if node.published().leader != Some(node.state().identity.member) {
             continue;
         }
-        // Errors are ignored: the follower reports that etcd is unreachable.
+        // Errors are ignored: the task that copies from etcd (`migrate::follow`) reports that etcd is unreachable.
         match phase {
             None => {
                 let is_disarmed = keep_stopped(&client).await == Ok(false);

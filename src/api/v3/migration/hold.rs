@@ -75,7 +75,7 @@ fn remaining_here<N: Leader>(node: &N, id: LeaseId) -> impl Future<Output = Leas
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
 }
 
-/// The number of held leases.
+/// The number of held leases: those that do not expire here after the switch, because clients may still renew them at etcd.
 pub(super) async fn count<N: Tasks>(node: &N) -> i64 {
     let view = node.published().view.clone();
     node.compute(move || view.held_leases().len() as i64).await
@@ -111,7 +111,7 @@ pub(super) async fn examine<N: Leader>(
     Ok(())
 }
 
-/// Ends the hold, unless etcd still responds and can renew held leases. Returns the number of leases that were held.
+/// Ends the hold on etcd's leases, unless etcd still responds and can renew them. Returns the number of leases that were held.
 pub(super) async fn release<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     if node.published().view.hold().is_none() {
         return Err(refused(match node.state().migration.is_on() {

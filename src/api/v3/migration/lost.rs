@@ -36,7 +36,7 @@ pub(super) async fn finish<N: Log>(
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
         tracing::warn!(revision, raised, "the source is declared lost: this cluster takes writes");
     }
-    // The follower asks for the TTL of a lease up to a second after it has copied the first key.
+    // Find the leases whose TTL is unknown: a TTL is copied up to a second after the lease's first key.
     let mut endless_leases = Vec::new();
     node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         endless_leases.extend((lease.ttl == LEASE_TTL_MAX).then_some(id.0));

@@ -80,7 +80,7 @@ pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'stat
     })
 }
 
-/// Serves all methods of the service.
+/// Serves all methods of the Migration service.
 pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     // Continues if the caller has gone, so that a switch is finished or undone.

@@ -338,7 +338,7 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
     if is_alone { Err(text) } else { Ok(text) }
 }
 
-/// Whether all members understand the hold on etcd's leases, and the second alarm.
+/// Whether all members understand the hold on etcd's leases, and the `NOSPACE` alarm that a switch raises besides `CORRUPT`.
 fn can_hold<N: State>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }

@@ -27,7 +27,7 @@ pub(super) struct Member {
 pub(super) struct Group {
     pub(super) range: Range,
     pub(super) options: Options,
-    /// Number of its watchers, synced or not.
+    /// Number of the group's watchers, synced or not.
     watchers: u32,
     pub(super) synced: Few<Member>,
     /// Events that are being read for the synced watchers.

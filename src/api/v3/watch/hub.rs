@@ -68,7 +68,7 @@ pub struct Hub {
     pub(super) progress_wanted: Vec<usize>,
     /// Responses of this size are sent in fragments to watchers that accept them.
     pub(super) fragment_bytes: usize,
-    /// [`OUTBOX_BYTES_MAX`], except in tests.
+    /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests.
     outbox_bytes_max: usize,
     /// The budget in which encoded events count.
     pub(super) memory: Arc<Memory>,
@@ -80,7 +80,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// `fragment_bytes` is the size above which responses are sent in fragments.
+    /// Creates a hub without streams. `fragment_bytes` is the size above which responses are sent in fragments.
     pub fn new(fragment_bytes: usize) -> Self {
         Self {
             next: Revision(0),

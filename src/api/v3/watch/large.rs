@@ -33,7 +33,7 @@ pub struct Large {
     options: Options,
     /// The responses without their events.
     head: WatchResponse,
-    /// A response has fewer bytes of events, unless it has only one. `None`: the watcher accepts no fragments.
+    /// Limit of the bytes of events in a fragment, which only a single event may exceed. `None`: the watcher takes no fragments.
     fragment_bytes: Option<usize>,
     /// The first change that is not measured. `None` after the last one.
     unmeasured: Option<Position>,

@@ -97,7 +97,7 @@ pub fn watch<N: Leader + Watching>(
 
 /// The requests of a stream.
 struct Requests {
-    /// All requests have the credentials of the stream.
+    /// The stream's credentials, which apply to all its requests.
     credentials: Credentials,
     /// The client has closed its sending side.
     has_ended: bool,
@@ -127,7 +127,7 @@ impl Prefetch {
     }
 }
 
-/// The turns of a stream whose watchers have to catch up.
+/// Makes a stream whose watchers catch up take turns with the shard's other large reads.
 struct Turn {
     share: Share,
     waits: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -163,8 +163,8 @@ pub fn deliver_events<N: Watching>(node: &N) -> bool {
     more
 }
 
-/// One pass of a stream. Ready when a large revision is to be sent, or when the stream ends. After the client has closed its
-/// sending side, its watchers continue until it cancels the call.
+/// Handles a stream's requests and sends its responses. Ready when a large revision is to be sent, or when the stream ends. After
+/// the client has closed its sending side, its watchers continue until it cancels the call.
 fn pass<N: Tasks + Watching>(
     node: &Rc<N>,
     key: usize,
@@ -287,7 +287,7 @@ fn take<N: Tasks + Watching>(
             hub.cancel(key, cancel.watch_id, published.view.revision());
         }
         Some(RequestUnion::ProgressRequest(_)) => hub.progress(key),
-        // As etcd does with unknown requests.
+        // As in etcd, unknown requests are ignored.
         None => {}
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! How much the hub reads and queues at once.
 
-/// Bytes in an outbox. Beyond that, the watchers of the stream fall behind.
+/// Limit of the bytes of responses queued for one watch stream. Beyond it, the stream's watchers fall behind.
 pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of events that a hub handles at once. A change counts a fixed amount besides its events.

@@ -151,7 +151,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Begins at revision `start`, or now if that is 0.
+    /// Creates a feed: one watch at the cluster, which watchers share. It begins at revision `start`, or now if that is 0.
     pub(super) fn new(topic: Topic, start: i64) -> Feed {
         Feed {
             topic,

@@ -77,7 +77,7 @@ impl Stream {
     }
 }
 
-/// A stream to the cluster.
+/// A watch stream to the cluster, which the client streams of one identity share.
 #[derive(Default)]
 pub(super) struct Upstream {
     pub(super) identity: Identity,
@@ -125,7 +125,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Clients see only the keys of `namespace`.
+    /// Creates a hub without streams, whose clients see only the keys of `namespace`.
     pub fn new(namespace: Namespace) -> Hub {
         Hub { namespace, ..Hub::default() }
     }
