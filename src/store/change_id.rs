@@ -14,7 +14,7 @@ impl ChangeId {
         Self { main, sub: 0 }
     }
 
-    /// No change of revision `main` comes after this one.
+    /// The highest possible change id in revision `main`.
     pub(super) const fn last_of(main: Revision) -> Self {
         Self { main, sub: u32::MAX }
     }
@@ -28,7 +28,7 @@ impl From<urd_engine::ChangeId> for ChangeId {
 }
 
 impl From<ChangeId> for urd_engine::ChangeId {
-    /// A client may name a negative revision, which is before all changes.
+    /// Maps a negative revision, which a client may request, to an id before all changes.
     #[inline]
     fn from(id: ChangeId) -> Self {
         id.main.0.try_into().map_or(Self::default(), |revision| Self { revision, sub: id.sub })

@@ -43,9 +43,9 @@ impl ChangePlace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block {
     pub first: ChangePlace,
-    /// At least 1.
+    /// Number of changes in the block; at least 1.
     pub changes: usize,
-    /// The length of their `mvccpb.KeyValue` messages.
+    /// Total length of the `mvccpb.KeyValue` messages of the block's changes.
     pub bytes: u64,
 }
 

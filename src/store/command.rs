@@ -103,7 +103,7 @@ pub enum Command {
     DeleteRange(DeleteRangeRequest),
     Txn(TxnRequest),
     Compaction(CompactionRequest),
-    /// The proposer has chosen the id and raised a TTL that is too short.
+    /// Grants a lease. The proposer has already chosen the id, and raised a TTL that is too short.
     LeaseGrant(LeaseGrantRequest),
     LeaseRevoke(LeaseRevokeRequest),
     LeaseCheckpoints(LeaseCheckpoints),
@@ -117,7 +117,7 @@ pub enum Command {
     MemberPublish(Member),
     V2(V2Request),
     V2Expiry(V2Expiry),
-    /// The only request of its entry.
+    /// Raises the cluster version. Must be the only request of its entry.
     ClusterVersion(ClusterVersion),
     Auth(AuthRequest),
     Mirror(mirror::Request),
@@ -186,7 +186,7 @@ struct CallerRecord {
 pub struct MemberAdd {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Sorted.
+    /// The new member's peer URLs, sorted.
     #[prost(string, repeated, tag = "2")]
     pub peer_urls: Vec<String>,
     #[prost(bool, tag = "3")]
@@ -299,7 +299,7 @@ impl Command {
         }
     }
 
-    /// `None` if this version does not know the request.
+    /// Decodes the protobuf message of a request. `None` if this release does not know the request.
     fn decode(kind: Kind, message: Bytes) -> Result<Option<Self>, prost::DecodeError> {
         Ok(Some(match kind {
             Kind::Put => Self::Put(PutRequest::decode(message)?),
@@ -545,7 +545,7 @@ impl Batch {
         if is_readable { Ok((requests, changes)) } else { Err(DecodeError::Value) }
     }
 
-    /// Returns the entry's origin, if it has one.
+    /// Decodes an entry, and calls `each` with each request and its caller. Returns the entry's origin, if it has one.
     fn for_each_request(
         mut entry: Bytes,
         mut each: impl FnMut(Command, Option<Caller>),

@@ -12,9 +12,9 @@ use urd_engine::{Count, Reader};
 use super::change_id::ChangeId;
 use super::walk::Bounds;
 
-/// Counts that are remembered. Each list under way needs one.
+/// The most range counts in the cache. Each paginated list in progress needs one.
 const RECENT_MAX: usize = 512;
-/// A range whose bounds have more bytes is not remembered.
+/// The count of a range is not cached if its bounds have more bytes than this.
 const BOUNDS_BYTES_MAX: usize = 8 * 1024;
 /// Cost of one cell of the index in a slice's budget.
 const CELL_COST_BYTES: usize = 8;

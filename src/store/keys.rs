@@ -76,7 +76,7 @@ pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {
     [&[ALARM][..], &kind.to_be_bytes(), &member.to_be_bytes()].concat()
 }
 
-/// `None` if the key is of another table.
+/// The alarm type and the member id in an `alarm` key; `None` if the key is of another table.
 pub(super) fn alarm_key(key: &[u8]) -> Option<(i32, u64)> {
     let (table, rest) = key.split_first()?;
     let (kind, member) = rest.split_first_chunk::<4>()?;
@@ -88,7 +88,7 @@ pub(super) fn member(id: MemberId) -> [u8; 9] {
     numbered(MEMBER, id.0)
 }
 
-/// `None` if the key is of another table.
+/// The member id in a `member` key; `None` if the key is of another table.
 pub(super) fn member_key(key: &[u8]) -> Option<MemberId> {
     number(MEMBER, key).map(MemberId)
 }
@@ -97,7 +97,7 @@ pub(super) fn removed(id: MemberId) -> [u8; 9] {
     numbered(REMOVED, id.0)
 }
 
-/// `None` if the key is of another table.
+/// The member id in a `removed` key; `None` if the key is of another table.
 pub(super) fn removed_key(key: &[u8]) -> Option<MemberId> {
     number(REMOVED, key).map(MemberId)
 }
@@ -119,7 +119,7 @@ pub(super) fn user(name: &[u8]) -> Vec<u8> {
     [&[USER], name].concat()
 }
 
-/// `None` if the key is of another table.
+/// The user's name in a key of the table `user`; `None` if the key is of another table.
 pub(super) fn user_key(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[USER])
 }
@@ -128,7 +128,7 @@ pub(super) fn role(name: &[u8]) -> Vec<u8> {
     [&[ROLE], name].concat()
 }
 
-/// `None` if the key is of another table.
+/// The role's name in a `role` key; `None` if the key is of another table.
 pub(super) fn role_key(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[ROLE])
 }
@@ -163,7 +163,7 @@ pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// A lease's id may be negative. Its sign is flipped, so that byte order is the order of numbers.
+/// The key of lease `id` in `table`. An id may be negative: its sign bit is flipped, so that byte order is numeric order.
 fn table_and_lease(table: u8, id: LeaseId) -> [u8; LEASE_KEY_BYTES] {
     numbered(table, (id.0 ^ i64::MIN).cast_unsigned())
 }
@@ -172,7 +172,7 @@ pub(super) fn lease(id: LeaseId) -> [u8; LEASE_KEY_BYTES] {
     table_and_lease(LEASE, id)
 }
 
-/// `None` if the key is of another table.
+/// The lease id in a `lease` key; `None` if the key is of another table.
 pub(super) fn lease_key(key: &[u8]) -> Option<LeaseId> {
     lease_and_rest(key, LEASE).map(|(id, _)| id)
 }
@@ -190,7 +190,7 @@ pub(super) fn attached_end(id: LeaseId) -> Vec<u8> {
         .map_or(ATTACHED_END.to_vec(), |next| table_and_lease(ATTACHED, LeaseId(next)).to_vec())
 }
 
-/// `None` if the key is of another table.
+/// The lease id and the user key in an `attached` key; `None` if the key is of another table.
 pub(super) fn attached_key(key: &[u8]) -> Option<(LeaseId, &[u8])> {
     lease_and_rest(key, ATTACHED)
 }

@@ -23,7 +23,7 @@ use super::work::{self, spend};
 
 /// Budget of the walk for one part, which limits the records that it skips.
 const PART_WORK_BYTES: usize = 512 * 1024;
-/// `TxnResponse.responses`.
+/// Field number of `TxnResponse.responses`.
 const RESPONSES_FIELD: u32 = 3;
 /// Tags of `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`: fields 2 and 3, length-delimited.
 const PREV_KV_TAG: u8 = 2 << 3 | 2;

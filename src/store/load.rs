@@ -28,7 +28,7 @@ pub struct Change<'a> {
     /// The revision, and the number of the change in it.
     pub revision: (i64, i64),
     pub key: &'a [u8],
-    /// `None`: the key was deleted.
+    /// The version that the change wrote. `None`: the key was deleted.
     pub put: Option<Record<'a>>,
 }
 

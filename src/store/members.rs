@@ -36,7 +36,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// `None` if a record is invalid.
+    /// Reads the members, the cluster version and the downgrade target from the tables. `None` if a record is invalid.
     pub(super) fn read(reader: &Reader) -> Option<Self> {
         let mut members = Vec::new();
         for (key, value) in reader.cursor_at(&keys::member(MemberId(0))) {

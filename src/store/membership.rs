@@ -56,7 +56,7 @@ impl Change<'_> {
         Ok(member)
     }
 
-    /// Raft needs at least one voter.
+    /// Removes a member, unless it is the last voter: raft needs at least one.
     fn remove(&mut self, id: u64) -> Result<(), Rejected> {
         let member = self.find(id)?;
         if !member.is_learner && self.members.voters().count() == 1 {

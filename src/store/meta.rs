@@ -21,9 +21,9 @@ pub(super) struct Meta {
     pub(super) applied: Index,
     pub(super) term: Term,
     pub(super) revision: Revision,
-    /// Invariant: at most `revision`.
+    /// The revision of the last compaction. Invariant: at most `revision`.
     pub(super) compacted: Revision,
-    /// Invariant: at most `compacted`.
+    /// Superseded changes up to this revision have been removed. Invariant: at most `compacted`.
     pub(super) finished_compaction: Revision,
 }
 
@@ -51,7 +51,7 @@ impl Meta {
         numbers.as_flattened().try_into().expect("invariant: five numbers")
     }
 
-    /// `None` if the bytes are invalid.
+    /// Decodes the store's meta record. `None` if the bytes are invalid.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; META_BYTES] = bytes.try_into().ok()?;
         let (numbers, _) = bytes.as_chunks::<8>();

@@ -49,7 +49,7 @@ pub struct RangeTail {
 }
 
 impl RangeScan {
-    /// Fails for compacted and future revisions.
+    /// Prepares a scan of the request's range. Fails for compacted and future revisions.
     pub fn new(view: View, request: &RangeRequest) -> Result<Self, Rejected> {
         Ok(Self { scan: scan(&view, request)?, view })
     }

@@ -27,7 +27,7 @@ pub struct Record<'a> {
     pub create_revision: Revision,
     /// Counts the puts since the key was created, from 1.
     pub version: i64,
-    /// 0: none.
+    /// The id of the key's lease, or 0 without a lease.
     pub lease: i64,
     pub value: Value<'a>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Live<'a> {
 }
 
 impl<'a> Live<'a> {
-    /// `None` for a deletion. The value is read when it is needed.
+    /// The version that an index entry describes; `None` for a deletion. The value is read when it is needed.
     #[inline]
     pub(super) fn of_entry(reader: &'a Reader, entry: Entry<'a>) -> Option<Self> {
         let id = ChangeId::from(entry.id);
@@ -57,7 +57,7 @@ impl<'a> Live<'a> {
         Some(Self { key: entry.key, id, record })
     }
 
-    /// `None` for a deletion.
+    /// The version that a change wrote; `None` for a deletion.
     #[inline]
     pub(super) fn of_change(change: &Change<'a>) -> Option<Self> {
         let (id, value) = (ChangeId::from(change.id), |form, _| Value::stored(form, change.value));

@@ -113,7 +113,7 @@ impl Sorted {
         }
     }
 
-    /// After the last key: frees the sort keys, until `budget` is spent.
+    /// Moves the keys to `sorted` and frees their sort keys, until `budget` is spent. Call it after the last insertion.
     pub(super) fn settle(&mut self, budget: &mut usize) -> Progress {
         while let Some(((sort_key, _), key)) = self.sorting.pop_first() {
             self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();

@@ -146,7 +146,8 @@ impl FromTree {
         Ok(true)
     }
 
-    /// `None` if the change has no valid record, `Some(None)` if it is left out, and `Some(Some(None))` for a deletion.
+    /// Reads the version that change `at` wrote from the tree. `None` if the change has no valid record, `Some(None)` if it is
+    /// left out as compacted, and `Some(Some(None))` for a deletion.
     fn version(&self, at: ChangeId, user_key: &[u8]) -> Option<Option<Option<Record<'_>>>> {
         let (wanted, is_old) = (kv_key(user_key, at), at.main <= self.compacted);
         let newest = is_old.then(|| kv_key(user_key, ChangeId::last_of(self.compacted)));

@@ -43,7 +43,7 @@ pub struct Value<'a> {
 #[derive(Clone, Copy, Debug)]
 enum Source<'a> {
     Stored(&'a [u8]),
-    /// `len` is the length of the user's value.
+    /// The value of change `id`, read from the history on demand. `len` is its uncompressed length.
     History {
         len: usize,
         reader: &'a Reader,
@@ -70,7 +70,7 @@ impl<'a> Value<'a> {
         Self::stored(Form::Plain, bytes)
     }
 
-    /// The bytes must be [sound](Value::is_sound).
+    /// Wraps the bytes of a value that is stored in `form`. They must be [sound](Value::is_sound).
     pub(super) const fn stored(form: Form, bytes: &'a [u8]) -> Self {
         Self { form, source: Source::Stored(bytes) }
     }

@@ -15,7 +15,7 @@ pub struct Version<'a> {
     pub mod_revision: Revision,
     /// The number of the change in its revision.
     pub sub: u32,
-    /// `None`: the key was deleted.
+    /// The version that the change wrote. `None`: the key was deleted.
     pub value: Option<Record<'a>>,
 }
 

@@ -105,7 +105,7 @@ pub fn walk_changes(
 /// An event as a field of a `WatchResponse`. Its size is known before its values are copied or decompressed.
 pub struct EventField<'a> {
     change: Change<'a>,
-    /// `None` for a deletion.
+    /// The key-value that a put wrote. `None` for a deletion.
     kv: Option<KeyValueFields<'a>>,
     prev_kv: Option<KeyValueFields<'a>>,
 }

@@ -26,7 +26,7 @@ use super::time::Time;
 const BASE: &str = "base";
 const LOG: &str = "log";
 
-/// The content of a file.
+/// The kind of an archive file: a log of entries, or a base (a snapshot).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Log,

@@ -91,7 +91,7 @@ pub(super) const UNKNOWN: Revision = Revision(0);
 /// An applied entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The index, and revision and time after the entry.
+    /// The entry's index, with the revision and the time after it was applied.
     pub moment: Moment,
     pub term: Term,
     /// The requests: see [`store::command`](urd_store::command).

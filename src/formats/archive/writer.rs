@@ -194,7 +194,7 @@ impl Writer {
         }
     }
 
-    /// Compares an entry that the archive should already have.
+    /// Checks an entry that should already be archived against the archive's last one. A conflict begins a new timeline.
     fn compare(&mut self, record: &Record) {
         let (last, term) = self.last;
         let Moment { index, revision, .. } = record.moment;

@@ -47,9 +47,9 @@ pub mod auth {
 
 /// Keys in the bucket `cluster`.
 pub mod cluster {
-    /// Since etcd 3.5.
+    /// Key of the cluster version. Since etcd 3.5.
     pub const VERSION: &[u8] = b"clusterVersion";
-    /// Since etcd 3.5.
+    /// Key of the downgrade state. Since etcd 3.5.
     pub const DOWNGRADE: &[u8] = b"downgrade";
 }
 
@@ -61,7 +61,7 @@ pub mod meta {
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
     /// A [`number`](super::number): the last raft entry that is in the database.
     pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-    /// A [`number`](super::number): that entry's term. Since etcd 3.5.
+    /// A [`number`](super::number): the term of the last raft entry that is in the database. Since etcd 3.5.
     pub const TERM: &[u8] = b"term";
     /// raft's `ConfState` as JSON. Since etcd 3.5.
     pub(crate) const CONF_STATE: &[u8] = b"confState";
@@ -127,7 +127,7 @@ pub struct KeyValue<'a> {
 }
 
 impl<'a> KeyValue<'a> {
-    /// `None` if the message is invalid.
+    /// Decodes an `mvccpb.KeyValue` without copying. `None` if the message is invalid.
     pub fn decode(mut message: &'a [u8]) -> Option<Self> {
         let mut record = Self::default();
         while message.has_remaining() {

@@ -37,7 +37,7 @@ const CHANGE_KEY_BYTES: u64 = 18;
 enum Source {
     Changes,
     Table(Table),
-    /// Sorted by key.
+    /// Keys and values in memory, sorted by key.
     Listed(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
@@ -61,7 +61,7 @@ pub fn to_bytes(view: View) -> BytesMut {
 pub struct Plan {
     view: View,
     changes: Measure,
-    /// Sorted by name.
+    /// The snapshot's buckets, sorted by name.
     buckets: Vec<Measured>,
     /// The next bucket to measure.
     next_bucket: usize,
@@ -213,7 +213,7 @@ fn value<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
 pub struct Export {
     view: View,
     layout: Layout,
-    /// One for each bucket of the layout.
+    /// The source of the entries of each bucket in `layout`.
     sources: Vec<Source>,
     /// The next leaf's number among those of all buckets.
     next_leaf: usize,

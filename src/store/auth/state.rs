@@ -76,7 +76,7 @@ pub struct User {
     name: Arc<str>,
     password_hash: Bytes,
     no_password: bool,
-    /// Sorted.
+    /// The names of the user's roles, sorted.
     roles: Arc<[String]>,
     is_root: bool,
     /// Index of the user's set of roles in [`Auth::combinations`].
@@ -91,7 +91,7 @@ pub struct Role {
 }
 
 impl User {
-    /// `None` unless the record is that of a user with this name.
+    /// Decodes an `authpb.User`. `None` if it is invalid, or if its name is not `name`.
     pub(super) fn decode(name: &[u8], record: Bytes) -> Option<Self> {
         let authpb::User { name: found, password, roles, options } =
             authpb::User::decode(record).ok()?;
@@ -129,7 +129,7 @@ impl User {
         self.no_password
     }
 
-    /// Sorted.
+    /// The names of the user's roles, sorted.
     pub fn roles(&self) -> &[String] {
         &self.roles
     }
@@ -153,7 +153,7 @@ impl fmt::Debug for User {
 }
 
 impl Role {
-    /// `None` unless the record is that of a role with this name.
+    /// Decodes an `authpb.Role`. `None` if it is invalid, or if its name is not `name`.
     pub(super) fn decode(name: &[u8], record: Bytes) -> Option<Self> {
         let authpb::Role { name: found, key_permission: permissions } =
             authpb::Role::decode(record).ok()?;
@@ -177,7 +177,7 @@ impl Role {
         &self.name
     }
 
-    /// Sorted by key. `root` has all permissions, whatever was granted to it.
+    /// The role's permissions, sorted by key. `root` has all permissions, whatever was granted to it.
     pub fn permissions(&self) -> Vec<Permission> {
         if &*self.name == ROOT {
             let range_end = Bytes::from_static(OPEN_END);
@@ -240,12 +240,12 @@ impl Auth {
         self.roles.get(name).map(|role| &**role)
     }
 
-    /// Sorted by name.
+    /// All users, sorted by name.
     pub fn users(&self) -> impl ExactSizeIterator<Item = &User> {
         self.users.values().map(|user| &**user)
     }
 
-    /// Sorted by name.
+    /// All roles, sorted by name.
     pub fn roles(&self) -> impl ExactSizeIterator<Item = &Role> {
         self.roles.values().map(|role| &**role)
     }
@@ -401,7 +401,7 @@ impl Auth {
         record
     }
 
-    /// `None` if a record is invalid.
+    /// Reads the auth state, with all users and roles, from the tables. `None` if a record is invalid.
     pub(crate) fn read(reader: &Reader) -> Option<Self> {
         let mut auth = Self::default();
         if let Some(numbers) = reader.get(keys::AUTH_KEY) {

@@ -50,7 +50,7 @@ pub struct Mirror {
     /// The revision of the latest snapshot.
     #[prost(int64, tag = "5")]
     pub snapshot_revision: i64,
-    /// The compacted revision of that snapshot, negative if there was no compaction.
+    /// The compacted revision of the latest snapshot, negative if there was no compaction.
     #[prost(int64, tag = "6")]
     pub snapshot_compacted: i64,
     /// In [`Phase::Switching`]: whether compactions, leases and users match etcd's.
@@ -83,7 +83,7 @@ pub enum Phase {
 /// A step of the migration, proposed by the leader.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// `None` if this release does not know the step.
+    /// The migration step to apply. `None` if this release does not know it.
     #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub step: Option<Step>,
 }
@@ -222,7 +222,7 @@ pub struct Change {
     /// Counts the puts since the key was created, from 1. 0: the change deletes the key.
     #[prost(int64, tag = "6")]
     pub version: i64,
-    /// 0: none.
+    /// The id of the key's lease, or 0 without a lease.
     #[prost(int64, tag = "7")]
     pub lease: i64,
     /// How the value is stored. Other forms than the plain one need `Feature::CompressedValues`.
@@ -243,7 +243,7 @@ impl Change {
         }
     }
 
-    /// `None` if this release cannot read it.
+    /// The change's value in its stored form. `None` if this release cannot read it.
     pub(super) fn stored_value(&self) -> Option<Value<'_>> {
         let form = Form::from_number(u8::try_from(self.form).ok()?)?;
         Some(Value::stored(form, &self.value)).filter(|value| value.is_sound())
@@ -343,7 +343,7 @@ pub struct Finish {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Failover {
-    /// Must be [`Mirror::revision`].
+    /// The last revision that was copied. Must equal [`Mirror::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// The new revision. All revisions before it are compacted.

@@ -9,10 +9,11 @@ use crate::tree;
 /// A received tree until it is converted. Opening the directory removes it.
 const TREE_FILE: &str = "checkpoint.incoming";
 
-/// Only one import may use a directory at a time. After an error its files are removed, and the directory is as before.
+/// Writes a received snapshot to the store's directory. Only one import may use a directory at a time. After an error its files
+/// are removed, and the directory is as before.
 pub struct Import<D: Disk> {
     disk: D,
-    /// `None` before the first chunk.
+    /// The importer for the snapshot's format. `None` before the first chunk.
     stream: Option<Stream<D>>,
 }
 

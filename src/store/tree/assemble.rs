@@ -272,7 +272,7 @@ impl Frame {
 
 struct Builder {
     header: Header,
-    /// `None` once the root is complete.
+    /// The page or run that the stream must have next. `None` once the root is complete.
     wanted: Option<Wanted>,
     /// The nodes that are not complete yet, from the root down.
     stack: Vec<Frame>,

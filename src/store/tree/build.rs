@@ -73,7 +73,7 @@ pub struct Part {
     last: Vec<u8>,
     /// The current branch above the leaves.
     branch: Branch,
-    /// Earlier branches.
+    /// The completed branches above this part's leaves.
     full: Vec<Child>,
 }
 

@@ -10,11 +10,11 @@ use super::layout::{u16_at, u32_at, u64_at};
 /// Bytes of a long key that are also in its cell. The whole key is in a run.
 pub(super) const KEY_PREFIX_BYTES: usize = 128;
 
-/// Flags (1), key part length (2), value part length (2).
+/// Size of a leaf cell's head: flags (1), key part length (2), value part length (2).
 pub(super) const LEAF_HEAD_BYTES: usize = 5;
-/// Flags (1), key part length (2), child page (8), counted records beneath (8).
+/// Size of a branch cell's head: flags (1), key part length (2), child page (8), counted records beneath (8).
 pub(super) const BRANCH_HEAD_BYTES: usize = 19;
-/// First page (8), length (4).
+/// Size of a reference to a run of pages: first page (8), length (4).
 pub(super) const RUN_REF_BYTES: usize = 12;
 
 pub(super) const FLAG_COUNTED: u8 = 1;

@@ -24,7 +24,7 @@ use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
 pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;
 /// Bytes before the slots. The `*_AT` constants are the offsets of their fields.
 pub(super) const HEADER_BYTES: usize = 26;
-/// Head (4), offset (2).
+/// Size of a slot: the key's head (4), the cell's offset (2).
 pub(super) const SLOT_BYTES: usize = 6;
 pub(super) const SLOT_HEAD_AT: usize = 0;
 pub(super) const SLOT_OFFSET_AT: usize = 4;
@@ -33,9 +33,9 @@ pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
 
 /// The longest cell: two always fit, so a page that overflows by one cell always splits into two that do not.
 pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
-/// Longer keys of records are in runs.
+/// The longest key that a leaf cell holds inline. Longer keys are in runs of pages.
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
-/// Longer separators are in runs. So a branch has space for 14 children at least, which bounds the depth.
+/// The longest separator that a branch cell holds inline. So a branch has space for at least 14 children, which bounds the depth.
 pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
 /// Length limit of the common prefix: a head must lie within the part that a cell keeps of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;

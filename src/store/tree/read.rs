@@ -4,7 +4,7 @@ use super::cell::{CellKey, CellValue};
 use super::open::Tree;
 use super::page::{Kind, Node};
 
-/// Yields keys and values.
+/// An iterator over a tree's keys and values, in key order.
 pub struct Cursor<'a> {
     tree: &'a Tree,
     /// The pages from the root to a leaf, each with the index of its next cell.

@@ -7,7 +7,7 @@ use urd_base::ids::PageId;
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal};
 use super::page::{KIND_AT, KIND_RUN};
 
-/// Kind (1), zero (3), length (4), version (8).
+/// Size of a run's header: kind (1), zero (3), length (4), version (8).
 pub(super) const RUN_HEADER_BYTES: usize = 16;
 pub(super) const RUN_LEN_AT: usize = 4;
 pub(super) const RUN_VERSION_AT: usize = 8;

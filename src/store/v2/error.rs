@@ -72,7 +72,7 @@ impl ErrorCode {
 #[error("{}: {} ({cause}) [{index}]", code.number(), code.message())]
 pub struct Error {
     pub code: ErrorCode,
-    /// Mostly a path.
+    /// The field `cause` in etcd's JSON of the error; usually a node's path.
     pub cause: String,
     /// The index at which the request failed.
     pub index: u64,

@@ -47,7 +47,7 @@ pub struct Node {
     pub value: Option<Bytes>,
     #[prost(bool, tag = "2")]
     pub dir: bool,
-    /// Nanoseconds of Unix time.
+    /// When the node expires, in nanoseconds of Unix time.
     #[prost(sint64, optional, tag = "3")]
     pub expiration: Option<i64>,
     /// Seconds until the expiration, rounded up. 0 without one, and then omitted in JSON.
@@ -56,10 +56,10 @@ pub struct Node {
     /// A directory's contents, sorted by name, if requested.
     #[prost(message, repeated, tag = "8")]
     pub nodes: Vec<Node>,
-    /// 0 for the root.
+    /// The v2 index at which the node was last modified; 0 for the root.
     #[prost(uint64, tag = "5")]
     pub modified_index: u64,
-    /// 0 for the root.
+    /// The v2 index at which the node was created; 0 for the root.
     #[prost(uint64, tag = "6")]
     pub created_index: u64,
 }

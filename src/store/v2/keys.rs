@@ -108,7 +108,7 @@ pub(super) fn history(index: u64) -> [u8; 9] {
     numbered(V2_HISTORY, index)
 }
 
-/// `None` if the key is of another table.
+/// The event's index in a `history` key; `None` if the key is of another table.
 pub(super) fn history_key(key: &[u8]) -> Option<u64> {
     number(V2_HISTORY, key)
 }

@@ -99,7 +99,7 @@ impl Numbers {
         }
     }
 
-    /// `None` if the bytes are invalid.
+    /// Decodes the record with v2's index and counters. `None` if the bytes are invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; NUMBERS_BYTES] = bytes.try_into().ok()?;
         let (numbers, _) = bytes.as_chunks::<8>();

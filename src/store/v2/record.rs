@@ -25,7 +25,7 @@ pub(super) struct Record {
     pub(super) modified: u64,
     pub(super) created: u64,
     pub(super) expiration: Option<i64>,
-    /// Empty for a directory.
+    /// A file's value. Empty for a directory.
     pub(super) value: Bytes,
 }
 
@@ -39,7 +39,7 @@ impl Record {
         Self { modified: index, created: index, ..Self::ROOT }
     }
 
-    /// `None` if the record is invalid.
+    /// Decodes a node's record. `None` if it is invalid.
     pub(super) fn read(mut bytes: &[u8]) -> Option<Self> {
         let (&flags, rest) = bytes.split_first()?;
         bytes = rest;

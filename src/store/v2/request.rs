@@ -8,7 +8,7 @@ use super::path::Path;
 pub enum Action {
     /// Writes a file, or creates a directory, and replaces an existing file.
     Set = 0,
-    /// Like [`Action::Set`], but fails if the node exists.
+    /// Creates a file or a directory. Fails if the node exists.
     Create = 1,
     /// Creates a node in directory `path`, named by the index.
     CreateInOrder = 2,
@@ -39,13 +39,13 @@ pub struct Request {
     /// Keeps the value and sets the expiration; watchers are not notified.
     #[prost(bool, tag = "6")]
     pub refresh: bool,
-    /// Empty: any.
+    /// The value that a compare-and-swap or compare-and-delete expects. Empty: any.
     #[prost(bytes = "bytes", tag = "7")]
     pub prev_value: bytes::Bytes,
-    /// 0: any.
+    /// The modified index that a compare-and-swap or compare-and-delete expects. 0: any.
     #[prost(uint64, tag = "8")]
     pub prev_index: u64,
-    /// Nanoseconds of Unix time: `now` plus the TTL. `None`: never.
+    /// When the node expires, in nanoseconds of Unix time: `now` plus the TTL. `None`: never.
     #[prost(sint64, optional, tag = "9")]
     pub expiration: Option<i64>,
     /// The proposer's time in nanoseconds of Unix time, for remaining TTLs.

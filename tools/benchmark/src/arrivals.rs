@@ -41,7 +41,7 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// The run ends at `total` requests or after `duration`. `None` and zero are no limit.
+    /// The schedule of a run that ends at `total` requests or after `duration`. `None` and a zero duration are no limit.
     pub(crate) fn new(total: Option<u64>, rate: u64, duration: Duration) -> Arrivals {
         let duration_ns = if duration.is_zero() { u64::MAX } else { nanoseconds(duration) };
         let total = total.unwrap_or(u64::MAX);

@@ -46,7 +46,7 @@ pub(crate) struct Load {
     workload: RefCell<Workload>,
     record: RefCell<Record>,
     lines: Vec<Line>,
-    /// `None`: failed requests are not repeated at another member.
+    /// The state of `--survive-failover`. `None`: failed requests are not repeated at another member.
     failover: Option<Failover>,
     /// The lines of idle clients. The longest idle one is first. Open loop only.
     idle: RefCell<VecDeque<usize>>,

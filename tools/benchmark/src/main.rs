@@ -74,7 +74,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the numbers of errors and of successful requests.
+/// Runs the workload and prints its report. Returns the numbers of errors and of successful requests.
 fn benchmark(
     cli: &Cli,
     endpoints: Vec<Endpoint>,

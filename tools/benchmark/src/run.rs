@@ -60,7 +60,7 @@ struct Compaction {
 }
 
 impl Task {
-    /// Fails for an invalid combination of flags.
+    /// The task that the command line describes. Fails for an invalid combination of flags.
     pub(crate) fn new(cli: &Cli) -> Result<Task, String> {
         let alike = match &cli.workload {
             WorkloadArgs::Put(put) => Some(Workload::put(put, cli.common.seed)?),
@@ -133,7 +133,7 @@ pub(crate) fn run(
     Ok(Finished { report, latencies, begin: arrivals.start() })
 }
 
-/// Runs each job on its own thread, and adds up.
+/// Runs each job on its own thread, and merges their records.
 fn on_threads(jobs: Vec<Job>, arrivals: &Arc<Arrivals>) -> Result<(Record, Begin), String> {
     let gate = Arc::new(Gate::new(jobs.len()));
     let start = |job: Job| {

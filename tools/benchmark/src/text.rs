@@ -13,9 +13,9 @@ const MILLISECOND_NS: f64 = 1e6;
 /// A report and how to print it.
 pub(crate) struct Text<'a> {
     pub(crate) report: &'a Report,
-    /// `--precise`
+    /// `--precise`: print full floating point precision.
     pub(crate) precise: bool,
-    /// `--sample`
+    /// `--sample`: print a line of figures for every second.
     pub(crate) sample: bool,
 }
 

@@ -95,7 +95,7 @@ pub fn ask_password(question: &str) -> io::Result<Secret> {
     let shown = tcgetattr(&stdin)?;
     let mut hidden = shown.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
-    // Before the question, as the user may type at once.
+    // Turn off the echo before the prompt, as the user may type at once.
     tcsetattr(&stdin, OptionalActions::Now, &hidden)?;
     let response = ask(question);
     // The terminal must show later input again, even if reading failed.

@@ -123,7 +123,7 @@ pub struct Stat {
 }
 
 impl Stat {
-    /// `None` if there is no such process.
+    /// Reads `/proc/PID/stat`. `None` if there is no such process.
     pub fn of(pid: i32) -> Option<Stat> {
         Stat::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }

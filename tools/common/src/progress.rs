@@ -12,7 +12,7 @@ const WIDTH: usize = 40;
 pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 
 impl Progress {
-    /// `state` returns the finished part, from 0 to 1, and the number of requests so far.
+    /// Shows the bar if stderr is a terminal. `state` returns the finished part, from 0 to 1, and the number of requests so far.
     pub fn start(state: impl Fn() -> (f64, u64) + Send + 'static) -> Progress {
         if !stderr().is_terminal() {
             return Progress(None);

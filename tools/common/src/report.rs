@@ -68,7 +68,7 @@ pub struct Report {
 pub struct Failover {
     /// Errors after which the request, or the connection, was tried at another member.
     pub errors: u64,
-    /// The number of these errors by text.
+    /// The number of tolerated errors by text.
     pub error_counts: BTreeMap<String, u64>,
     /// The longest time without a successful response, in nanoseconds.
     pub longest_without_answer_ns: u64,
@@ -140,7 +140,7 @@ impl Latency {
         }
     }
 
-    /// Labels and nanoseconds.
+    /// The percentiles, each with its label and its latency in nanoseconds.
     pub fn distribution(&self) -> [(&'static str, u64); 10] {
         [
             ("10%", self.p10),

@@ -25,7 +25,7 @@ pub struct Target {
 pub enum Security {
     Always,
     Never,
-    /// If the flags configure TLS.
+    /// TLS is used if the flags configure it.
     IfConfigured,
 }
 

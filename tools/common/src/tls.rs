@@ -36,7 +36,7 @@ pub struct TlsFlags {
 pub struct ClientTls {
     /// The configuration from the TLS flags. `None` if no flag is set.
     configured: Option<Arc<ClientConfig>>,
-    /// For endpoints that require TLS although no flag configures it. Loaded at the first use.
+    /// The default configuration, for endpoints that require TLS although no flag configures it. Loaded at the first use.
     plain: Arc<OnceLock<Arc<ClientConfig>>>,
     protocol: &'static [u8],
 }

@@ -62,7 +62,7 @@ impl Process {
         }
     }
 
-    /// Returns false if the process has ended.
+    /// Sends the signals for `action`. Returns false if the process has already ended.
     pub(crate) fn signal(&self, action: Action) -> Result<bool, String> {
         let failed = |errno: Errno| format!("process {}: {errno}", self.pid);
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// How long to wait for a signal's effect. A process that waits for the disk handles signals late.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-// Arguments of the three commands. A doc comment would become the help text of all three.
+// Arguments of `kill`, `pause` and `resume`. A doc comment would become the help text of all three.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The member

@@ -7,7 +7,7 @@ use urd_formats::archive::restore::RestoreError;
 
 use crate::failure::Failure;
 
-// A doc comment would become the help text of every command.
+// The archive to read, and its key. A doc comment would become the help text of every command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Location {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url

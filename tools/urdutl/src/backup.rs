@@ -17,7 +17,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, Member, check_store};
 
-/// `accepts_loss`: also opens a checkpoint without its log, with a warning.
+/// Opens a backup, or a member's data, as an etcd database. `accepts_loss` allows a checkpoint without its log, with a warning.
 pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
     let error = match Database::open(file) {
         Err(error @ etcd::Error::NotEtcd(_)) => error,

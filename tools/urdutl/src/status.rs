@@ -42,11 +42,11 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 
 #[derive(Debug, Serialize)]
 struct Status {
-    /// Missing if no member was ever started.
+    /// The ids of the cluster and the member. Missing if no member was ever started.
     identity: Option<Identity>,
     /// A release that does not support this version cannot use the data.
     cluster_version: u8,
-    /// Missing before the first checkpoint.
+    /// The newest checkpoint, if there is one.
     checkpoint: Option<Checkpoint>,
     /// The store's numbers at the checkpoint, without the later entries of the log.
     store: StoreNumbers,
@@ -69,7 +69,7 @@ fn cluster_version(view: &View, log: &Log) -> Result<Version, Failure> {
 struct Identity {
     cluster_id: String,
     member_id: String,
-    /// Empty if the member joined an existing cluster.
+    /// The members that the cluster began with. Empty if the member joined an existing cluster.
     initial_members: Vec<String>,
 }
 
@@ -89,7 +89,7 @@ impl Identity {
 
 #[derive(Debug, Serialize)]
 struct Checkpoint {
-    /// 0 in a directory of an earlier release, whose sizes are those after a conversion.
+    /// The checkpoint's sequence number. 0 in a directory of an earlier release, whose sizes are those after a conversion.
     number: u64,
     applied_index: u64,
     applied_term: u64,
@@ -130,7 +130,7 @@ impl Checkpoint {
 #[derive(Debug, Serialize)]
 struct StoreNumbers {
     revision: i64,
-    /// -1 before the first compaction.
+    /// The revision of the last compaction; -1 before the first.
     compacted_revision: i64,
     live_keys: u64,
 }
@@ -148,7 +148,7 @@ impl StoreNumbers {
 #[derive(Debug, Serialize)]
 struct LogNumbers {
     first_index: u64,
-    /// One less than the first index if there are no entries.
+    /// The index of the log's last entry; `first_index - 1` if there are no entries.
     last_index: u64,
     segments: usize,
     /// Size of the segments.

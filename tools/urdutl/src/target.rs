@@ -11,7 +11,7 @@ use urd_base::url;
 
 use crate::failure::{Failure, is_etcdutl};
 
-// Names and defaults are those of etcdutl. A doc comment would become the help text of every command.
+// The member to create, with etcdutl's flag names and defaults. A doc comment would become the help text of every command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Target {
     /// The data directory to create. It must be new or empty [default: the name with `.urd`; as etcdutl, with `.etcd`]

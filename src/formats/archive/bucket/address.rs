@@ -8,11 +8,11 @@ use rusty_s3::{Bucket, Credentials, UrlStyle};
 const SCHEME: &str = "s3://";
 const REGION_DEFAULT: &str = "us-east-1";
 
-/// `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. It has no secrets.
+/// The location of an archive in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. It has no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     bucket: String,
-    /// Empty, or ends with a slash.
+    /// The prefix of all object names. Empty, or ends with a slash.
     pub(super) prefix: String,
     endpoint: Option<String>,
     region: Option<String>,
@@ -91,7 +91,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The first of these variables that is set.
+/// The value of the first environment variable in `names` that is set and not empty.
 pub(super) fn variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()))
 }

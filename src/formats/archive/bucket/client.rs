@@ -20,7 +20,7 @@ use super::address::{Address, credentials, variable};
 use crate::archive::file::Error;
 
 const ATTEMPTS: u32 = 4;
-/// The pause after the first attempt. It doubles, and half of it is random.
+/// The longest pause before the first retry. It doubles with each retry, and jitter shortens a pause by up to half.
 const BACKOFF: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a response's head, and the time after which a request is not retried. `TIMEOUT` limits a whole attempt.

@@ -12,7 +12,7 @@ use super::listing::ENCRYPTED;
 use crate::archive::catalogue::Piece;
 use crate::archive::file::Error;
 
-/// S3 takes 10,000 parts, each but the last of at least 5 MiB.
+/// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
 const PARTS: u64 = 5_000;
 
@@ -110,8 +110,8 @@ impl Upload {
         .expect(IN_MEMORY);
     }
 
-    /// Sends a part, if there is a whole one. Some stores want all but the last one to be equally long. After an error it can be
-    /// called again.
+    /// Sends one part if more than a part is pending, and returns whether it did. Some object stores need all parts but the last
+    /// to be equally long. May be called again after an error.
     pub(super) fn send(&mut self) -> Result<bool, Error> {
         let has_part = self.pending.0.borrow().len() > self.part_bytes;
         has_part.then(|| self.send_part(self.part_bytes)).transpose().map(|_| has_part)
@@ -130,7 +130,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Returns the object's name and size.
+    /// Sends the pending bytes and completes the upload. Returns the object's name and size.
     pub(super) fn finish(mut self) -> Result<(String, u64), Error> {
         self.encrypting.take().map(StreamWriter::finish).transpose().expect(IN_MEMORY);
         while self.send()? {}

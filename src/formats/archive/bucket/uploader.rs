@@ -309,7 +309,7 @@ impl Uploader {
     fn begin(&self, piece: &Piece, bytes: u64) -> Upload {
         let (listing, _) = self.listing.as_ref().expect("invariant: the bucket is listed first");
         let mut upload = Upload::begin(&listing.client, &self.settings.recipients, piece, bytes);
-        // Any member may write the next object.
+        // The head names no member, because any member may write the next object.
         let owner = Owner { cluster: self.settings.cluster, member: MemberId(0) };
         upload.write(&file::encode_head(owner, piece.timeline, piece.kind, piece.first));
         upload

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::etcd::map;
 
-/// Levels of a tree. A branch has two pages below it at least, so no database that fits on a disk has more.
+/// Depth limit of a bucket's tree. A branch has at least two children, so no database that fits on a disk is deeper.
 const DEPTH_MAX: usize = 64;
 
 /// A database that is mapped into memory.

@@ -29,7 +29,7 @@ pub const PAGE_BYTES: usize = 4096;
 /// Exclusive upper bound of a leaf's entries: older versions of bbolt interpret a count of 0xFFFF differently.
 pub const ENTRIES_MAX: usize = u16::MAX as usize;
 
-/// Children of a branch. With keys of up to 18 bytes, as most have, it takes one page.
+/// The most children of a branch. With keys of up to 18 bytes, as most are, a full branch takes one page.
 const CHILDREN_MAX: usize = 120;
 
 /// The kind of the page that lists free pages.
@@ -62,7 +62,7 @@ impl Leaf {
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub name: &'static str,
-    /// Sorted by key.
+    /// The bucket's leaves, sorted by key.
     pub leaves: Vec<Leaf>,
 }
 

@@ -38,7 +38,7 @@ pub enum Error {
         damaged.as_ref().map_or(String::new(), |error| format!(" ({error})"))
     )]
     NoSnapshot { first: u64, damaged: Option<snap::Error> },
-    /// The database has less than the snapshot before the log.
+    /// The database ends before the snapshot that the log follows.
     #[error(
         "{}: the database ends with entry {found}, and the log begins after entry {expected}: they do not belong together",
         path.display()
@@ -49,7 +49,7 @@ pub enum Error {
         path.display()
     )]
     OtherCluster { path: PathBuf, owner: u64 },
-    /// The log has less than was committed.
+    /// The log ends before the commit index.
     #[error(
         "the log ends with entry {last}, but entry {committed} was committed: its last file is cut short"
     )]

@@ -133,7 +133,7 @@ impl Source {
         Ok(continuation)
     }
 
-    /// Refuses a database and a log that have no member in common. The log has its owner, and the ids that `is_in_log` accepts.
+    /// Refuses a database and a log without a common member. The log's members are its owner and those that `is_in_log` accepts.
     fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
         // A restore by etcd 3.4 leaves the former members in the database, until the new ones have run.
         if self.consistent_index <= self.begin && !self.is_log_cut() {

@@ -22,7 +22,7 @@ pub struct Stored<'a> {
     expire_time: Cow<'a, str>,
     #[serde(borrow)]
     value: Cow<'a, str>,
-    /// `None` for a file.
+    /// A directory's nodes by name. `None` for a file.
     children: Option<BTreeMap<String, Stored<'a>>>,
 }
 

@@ -28,7 +28,7 @@ pub struct Request {
     pub prev_index: u64,
     #[prost(bool, optional, tag = "8")]
     pub prev_exist: Option<bool>,
-    /// Nanoseconds of Unix time; 0: never.
+    /// When the node expires, in nanoseconds of Unix time; 0: never.
     #[prost(int64, tag = "9")]
     pub expiration: i64,
     // The next two fields distinguish a request from an `InternalRaftRequest` with the same first bytes.

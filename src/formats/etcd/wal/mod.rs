@@ -207,7 +207,7 @@ impl Log {
         Ok(())
     }
 
-    /// Returns false for a record of an unknown kind, or of another owner.
+    /// Decodes a record and adds it to the log. Returns false for a record of an unknown kind, or of another owner.
     fn add(&mut self, kind: u64, data: Bytes) -> Result<bool, DecodeError> {
         match kind {
             OWNER => {
@@ -251,7 +251,7 @@ fn find(bytes: &[u8], at: usize) -> Found {
     Found::Record { message: begin..end, next: end + padding as usize }
 }
 
-/// Whether a part of a file has only zeros in one sector, or in its share of one.
+/// Whether `part` of a file, split at sector boundaries, has a piece with only zeros.
 fn has_empty_sector(bytes: &[u8], part: Range<usize>) -> bool {
     let mut at = part.start;
     while at < part.end {

@@ -34,7 +34,7 @@ pub(super) struct Run {
     /// The report, without its histograms and `over_time`.
     pub(super) report: Report,
     pub(super) curve: Curve,
-    /// In the order of the report's kinds.
+    /// The latency curve of each kind of request, in the order of `report.kinds`.
     pub(super) kind_curves: Vec<Curve>,
     pub(super) timeline: Timeline,
     pub(super) members: Vec<Member>,

@@ -37,7 +37,7 @@ struct Samples {
     program: String,
     /// The first error.
     error: Option<String>,
-    /// In the order of time. `None` for an error.
+    /// The samples with their times, oldest first. `None` where sampling failed.
     samples: Vec<(Instant, Option<Sample>)>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Returns when each server has responded, or its timeout is over.
+    /// Starts a sampling thread for each server. Returns once each has its first sample, or has failed to get it.
     pub(crate) fn start(common: &Common, endpoints: &[Endpoint]) -> Result<Watch, String> {
         let tls = common.tls(HTTP_1)?;
         let (ready, all_ready) = mpsc::channel();

@@ -30,7 +30,8 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// `None` without `--report`. Fails if the page could not be written, or if there is nothing to compare with.
+    /// Prepares the HTML report, and starts sampling the servers. `None` without `--report`. Fails if its file is not writable,
+    /// or if `--report-compare` is unusable.
     pub(crate) fn prepare(common: &Common, endpoints: &[Endpoint]) -> Result<Option<Page>, String> {
         let PageArgs { report, report_compare } = &common.page;
         let Some(file) = report.clone() else {

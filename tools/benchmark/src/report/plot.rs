@@ -17,7 +17,7 @@ const MANY: usize = 600;
 pub(super) struct Series {
     /// The run's number, which determines the colour.
     pub(super) run: usize,
-    /// 0 is the darkest line of the run.
+    /// The shade of the run's colour; 0 is the darkest.
     pub(super) shade: usize,
     pub(super) name: String,
     /// The path to the values in the run's JSON, with dots between the keys. The page's script reads it.

@@ -105,7 +105,7 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// `seconds` has a row for each second of the run, which took `duration` seconds.
+    /// Groups a run of `duration` seconds into intervals. `seconds` has a row for each second.
     pub(crate) fn new(seconds: &[Second], mut latencies: Latencies, duration: f64) -> Timeline {
         while seconds.len().div_ceil(latencies.interval) > INTERVALS_MAX {
             latencies.double();

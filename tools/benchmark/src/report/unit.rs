@@ -24,12 +24,12 @@ impl Unit {
         }
     }
 
-    /// Three digits, and the unit where it depends on the size.
+    /// Formats `value` with at least three digits, and with the unit if that depends on the magnitude.
     pub(super) fn show(self, value: f64) -> String {
         self.scaled(value, digits)
     }
 
-    /// A round number at an axis.
+    /// Formats `value` as the label of a tick on an axis.
     pub(super) fn tick(self, value: f64) -> String {
         match self {
             Unit::PerSecond if value >= 1e4 => format!("{}k", grouped(value / 1e3)),

@@ -87,7 +87,7 @@ impl Gateway {
 
 /// A client's connection.
 struct Connection {
-    /// `None` while a request is open, and after a failed one.
+    /// The idle socket. `None` while a request is open, and after a failed one.
     stream: RefCell<Option<TcpStream>>,
     /// The number of the next request.
     sent: Cell<u64>,

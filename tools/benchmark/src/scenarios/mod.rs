@@ -26,7 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The running part of one thread.
+/// The future that runs one thread's part of a scenario.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 pub(crate) trait Scenario: Send + Sync {

@@ -34,7 +34,7 @@ pub(crate) enum Method {
 }
 
 impl Method {
-    /// In the order of the variants.
+    /// The gRPC path of each method, in the order of the variants.
     pub(crate) const PATHS: [&'static str; 8] = [
         "/etcdserverpb.KV/Range",
         "/etcdserverpb.KV/RangeStream",
@@ -59,7 +59,7 @@ pub(crate) struct SitePlan {
     /// The number of connections of all threads together.
     pub(crate) conns: usize,
     pub(crate) lines: Vec<LinePlan>,
-    /// `None`: failed requests are not repeated at another member.
+    /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
     /// An empty record for the thread's results.
     pub(crate) record: Record,

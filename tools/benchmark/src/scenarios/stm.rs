@@ -27,7 +27,7 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRespon
 
 /// Bytes of a key, as in etcd's benchmark tool.
 const KEY_SIZE: u32 = 16;
-/// An attempt fails only if another client's succeeded. This many failures in a row indicate a fault of the server.
+/// The most attempts at one transaction. An attempt fails only if another client's succeeded, so more indicate a server fault.
 const ATTEMPTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Args)]

@@ -78,7 +78,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Keeps other keys of the store out of prefix watches.
+    /// The prefix of all watched keys. It keeps other keys of the store out of prefix watches.
     const PREFIX: &str = "benchmark-watch/";
 
     pub(crate) fn new(args: &WatchArgs, seed: u64) -> Result<Watch, String> {

@@ -24,7 +24,7 @@ use urd_tools::grpc::channel::Channel;
 use urd_tools::runtime::Timer;
 
 const PUT: &str = "put";
-/// From when a put was due until all watchers have its event.
+/// The report's name for the time from when a put was due until all watchers have its event.
 const ALL_EVENTS: &str = "all-events";
 /// Pause between checks whether all events of a put have arrived. Latencies are taken when events arrive.
 const LOOK: Duration = Duration::from_micros(100);

@@ -68,7 +68,7 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    /// `targets`: the number of different keys or prefixes that are watched.
+    /// Creates the write counters for `targets` different watched keys or prefixes.
     pub(super) fn new(targets: usize, measure: Measure) -> Writes {
         Writes {
             measure,

@@ -322,7 +322,7 @@ impl<T> Connection<T> {
     }
 
     fn data(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
-        // Padding and data of ended streams count too.
+        // The whole payload counts for flow control, including padding and data of ended streams.
         self.windows.on_data(head.length as u32, &mut self.output);
         let payload = without_padding(head, payload)?;
         let Some(incoming) = self.streams.get_mut(&head.stream) else { return Ok(()) };

@@ -27,7 +27,7 @@ pub struct Dial {
     pub name: Option<String>,
     pub head: RequestHead,
     pub timeout: Duration,
-    /// `None` for a connection without TLS.
+    /// The TLS settings. `None` for a connection without TLS.
     pub encryption: Option<Encryption>,
     /// The login whose token is sent with each request.
     pub login: Option<Arc<Login>>,

@@ -23,7 +23,7 @@ pub(super) struct State {
 /// A token with its number: the first one of a login has number 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
-    /// `None` while authentication is disabled.
+    /// The token that requests carry. `None` while authentication is disabled.
     pub text: Option<Arc<Secret>>,
     pub number: u64,
 }

@@ -101,7 +101,7 @@ pub struct HeadEncoder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Table {
     Usual,
-    /// No table, and the peer must be informed once.
+    /// The dynamic table is no longer used. The next header block must set its size to 0.
     ToBeEmptied,
     None,
 }
@@ -135,7 +135,7 @@ impl HeadEncoder {
         self.head.token.number
     }
 
-    /// The peer allows a dynamic table of `bytes`.
+    /// Handles the peer's limit for the dynamic table. Below the default size, the encoder stops using the table.
     pub(super) fn table_size(&mut self, bytes: usize) {
         if bytes < TABLE_BYTES_DEFAULT && self.table == Table::Usual {
             self.table = Table::ToBeEmptied;

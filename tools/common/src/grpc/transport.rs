@@ -89,7 +89,7 @@ impl Transport {
         output.clear();
         self.sent = 0;
         if let Stream::Tls(_) = &self.stream {
-            // Records that the socket has not taken yet.
+            // Flush the TLS records that the socket has not taken yet.
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(TransportError::Io)?;
         }
         Poll::Ready(Ok(()))

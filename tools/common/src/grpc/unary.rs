@@ -18,7 +18,7 @@ use super::status::CallError;
 use super::transport::TransportError;
 use crate::login::{Credentials, Secret};
 
-/// For a login the server hashes a password. Many clients may log in at the same time.
+/// Timeout of a login. It is long because the server hashes a password, and many clients may log in at the same time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a task checks whether another task's login has ended.
 const LOGIN_PAUSE: Duration = Duration::from_millis(2);

@@ -16,7 +16,7 @@ const WINDOW_GROWN_MAX: u32 = 16 << 20;
 const FULL: f64 = 0.66;
 /// The first round trips, fewer than this, have equal weights in the average.
 const AVERAGED: u64 = 10;
-/// Weight of each later round trip.
+/// Weight of a new sample in the average round-trip time, from sample number `AVERAGED` on.
 const NEWER: f64 = 0.9;
 /// A sample has the data of up to this many round trips.
 const SAMPLED_TRIPS: f64 = 1.5;

@@ -240,7 +240,7 @@ impl Message {
     }
 }
 
-/// The field numbers are those of `k8s.io.api.core.v1.Pod`.
+/// A random Pod in protobuf, as an API server stores it. The field numbers are those of `k8s.io.api.core.v1.Pod`.
 fn pod(random: &mut Random, containers: u64) -> Vec<u8> {
     let containers: Vec<_> = (0..containers).map(|_| Container::new(random)).collect();
     let pod = Message::default()

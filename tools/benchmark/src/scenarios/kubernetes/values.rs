@@ -7,7 +7,7 @@ use super::manifests;
 use crate::generate::mixed;
 use bytes::Bytes;
 
-/// Most objects in a real cluster have sizes in this range. Small ones are more frequent.
+/// Most objects in a real cluster have sizes from `BYTES_MIN` to `BYTES_MAX`. Small ones are more frequent.
 const BYTES_MIN: f64 = 1024.0;
 const BYTES_MAX: f64 = 20.0 * 1024.0;
 const MANIFESTS: usize = 256;
