@@ -9,7 +9,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 pub struct SplitMix64(u64);
 
 impl SplitMix64 {
-    /// The same seed gives the same numbers.
+    /// Creates a generator. Equal seeds give equal sequences.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }

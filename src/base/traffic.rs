@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::durations::{Attempts, Histogram, doubling};
 use crate::ids::MemberId;
 
-/// Upper bounds of the histogram's buckets, as in etcd.
+/// Bucket bounds for round-trip times to a peer, as in etcd.
 const ROUND_TRIP_BOUNDS: [Duration; 16] = doubling(Duration::from_micros(100));
-/// Upper bounds of the histogram's buckets, as in etcd.
+/// Bucket bounds for the durations of sending and receiving a snapshot, as in etcd.
 const SNAPSHOT_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));
 
 /// The traffic with a peer since this member's start.
@@ -27,7 +27,7 @@ pub struct PeerTraffic {
     pub failures: u64,
     /// Times that an established connection was lost.
     pub disconnects: u64,
-    /// Measured with pings, not with raft's messages.
+    /// Round-trip times to the peer, measured with pings, not with raft's messages.
     pub round_trips: RoundTrips,
     pub round_trip_times: Histogram<16>,
     /// Snapshots sent to the member.
@@ -81,7 +81,7 @@ pub struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// The standard deviation.
+    /// The standard deviation of the round-trip times.
     #[must_use]
     pub fn deviation(&self) -> Duration {
         let count = self.count.max(1) as f64;

@@ -92,7 +92,7 @@ pub trait Policy {
 
 /// Why there is no connection to an endpoint.
 pub enum Unusable<E> {
-    /// Another endpoint may work.
+    /// This endpoint has failed for the given reason. Another endpoint may work.
     Endpoint(String),
     /// The call ends with this error, for example after a wrong password.
     Refused(E),
@@ -104,7 +104,7 @@ pub enum Failed<P: Policy> {
     Ended(P::Error),
     /// The server has responded with this error.
     Refused(Status),
-    /// The request may have been carried out.
+    /// No response arrived in time on this link. The request may have been carried out.
     TimedOut(Box<Link<P::Target>>),
     /// The connection broke for this reason during a write, which may have been carried out.
     Broken(P::Target, String),
@@ -153,7 +153,7 @@ pub struct Failover<P: Policy> {
 }
 
 impl<P: Policy> Failover<P> {
-    /// Does not connect: the first call does.
+    /// Creates the client without a connection: the first call connects.
     pub fn new(policy: P) -> Self {
         Failover {
             policy,

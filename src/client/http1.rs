@@ -65,7 +65,7 @@ pub enum Error {
     /// Nothing was sent.
     #[error("{0}")]
     NotSent(Cause),
-    /// The server may have handled the request.
+    /// The request failed after the connection was opened. The server may have handled it.
     #[error("{0}")]
     Broken(Cause),
 }

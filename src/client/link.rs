@@ -98,7 +98,7 @@ pub(super) struct ServerPolicy {
 }
 
 impl ServerPolicy {
-    /// Reads the certificates.
+    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS.
     pub(super) fn new(source: &Source, passes: bool, timing: Timing) -> Result<Self, StartError> {
         let is_encrypted = source.endpoints.iter().any(Url::is_encrypted);
         let config = if is_encrypted {
@@ -404,7 +404,7 @@ fn unusable(reason: impl Into<String>) -> Unusable<Status> {
     Unusable::Endpoint(reason.into())
 }
 
-/// An endpoint that has not responded by the deadline is unusable.
+/// Runs `work` until `deadline`. A timeout reports the endpoint as unusable.
 async fn within_or_unusable<T>(
     deadline: Instant,
     work: impl Future<Output = Result<T, Unusable<Status>>>,

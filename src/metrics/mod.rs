@@ -55,7 +55,7 @@ pub struct Metrics {
     features: Vec<features::Feature>,
     pub migration: migration::Migration,
     pub observers: observers::Observers,
-    /// Updated every [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
+    /// The traffic with each peer, updated every [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
     pub peers: ArcSwap<Vec<PeerTraffic>>,
     reads: reads::Reads,
     pub scrubs: Arc<Scrubs>,

@@ -20,7 +20,7 @@ pub struct Server {
     pub(super) proposals_pending: AtomicU64,
     pub(super) proposals_failed: AtomicU64,
     pub(super) entries_prefetched: AtomicU64,
-    /// As in etcd, a change counts only if the new leader is known.
+    /// Changes of the leader. As in etcd, a change counts only if the new leader is known.
     pub leader_changes: AtomicU64,
     pub heartbeats_late: AtomicU64,
     pub(super) reads_failed: AtomicU64,
@@ -28,7 +28,7 @@ pub struct Server {
     pub(super) is_installing: AtomicU64,
     pub learners_promoted: AtomicU64,
     pub(super) quota_nearly_used: AtomicU64,
-    /// By endpoint and check. Checks are few and rare, so each change copies the map.
+    /// Outcomes of health checks, by endpoint and check. Checks are few and rare, so each change copies the map.
     checks: ArcSwap<BTreeMap<(&'static str, &'static str), Checks>>,
 }
 

@@ -29,7 +29,7 @@ pub struct StageCounts([Counts; 5]);
 
 #[derive(Clone, Copy, Debug)]
 struct Counts {
-    /// Includes the durations above the last bound.
+    /// The number of all durations, those above the last bound included.
     all: u64,
     buckets: [u64; 24],
 }
@@ -45,7 +45,7 @@ impl StageCounts {
 }
 
 impl Counts {
-    /// Interpolates within a bucket, as Prometheus does.
+    /// The quantile `part` (0 to 1) of the durations since `before`, in seconds. Interpolated in a bucket, as in Prometheus.
     fn quantile_since(&self, before: &Self, part: f64) -> Option<f32> {
         let all = self.all.checked_sub(before.all).filter(|all| *all > 0)?;
         let (mut rank, mut lower) = (all as f64 * part, 0.0);

@@ -44,7 +44,7 @@ pub(super) struct Counts {
     leases_expired: AtomicU64,
     pub(super) leases_renewed: AtomicU64,
     pub(super) changes_compacted: AtomicU64,
-    /// Unix time in seconds.
+    /// When the last compaction ended, in seconds of Unix time.
     pub(super) last_compaction: AtomicU64,
 }
 

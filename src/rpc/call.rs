@@ -17,7 +17,7 @@ use crate::auth::Secret;
 /// The client of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
-    /// `None` for a unix socket, or if the connection has ended.
+    /// The client's address. `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
     /// The common name of the client's certificate, which was verified during the TLS handshake.
     pub common_name: Option<Arc<str>>,

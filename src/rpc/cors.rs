@@ -22,7 +22,7 @@ impl Origins {
         self.0.iter().any(|known| known.as_bytes() == origin.as_bytes()).then(|| origin.clone())
     }
 
-    /// The header fields of the response. None if the origin is not allowed.
+    /// The CORS header fields of the response. Empty if the request's origin is not allowed.
     pub fn fields(
         &self,
         request: &HeaderMap,

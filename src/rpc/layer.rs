@@ -25,9 +25,9 @@ pub enum Step<'a> {
     Status(&'a Status),
 }
 
-/// Follows a call. It is dropped after the wrapped reply has taken the response.
+/// Observes the steps of a call. It is dropped after the wrapped reply has taken the response.
 pub trait Layer: Sized + 'static {
-    /// Whether it also follows a stream. Otherwise it is dropped when the stream begins.
+    /// Whether the layer observes the call's stream. Otherwise the layer is dropped when the stream begins.
     const FOLLOWS_STREAM: bool;
 
     fn observe(&mut self, step: Step<'_>);

@@ -15,7 +15,7 @@ pub enum End<'a> {
     Dropped,
 }
 
-/// Follows one call.
+/// Is notified of the steps and the end of one call.
 pub trait Observer: Sized + 'static {
     /// Called for each step before the end.
     fn observe(&mut self, _: Step<'_>) {}

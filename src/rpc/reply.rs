@@ -62,11 +62,11 @@ pub trait Respond {
     fn record(&mut self, event: Event<'_>);
 }
 
-/// The way back to the client of a call.
+/// Sends the response of a call to its client, as one message or as a stream.
 pub trait Reply: Respond {
     /// The number of the client's connection on this shard.
     fn connection(&self) -> u64;
-    /// The user and the connection that pay for a large response.
+    /// The user and the connection to which a large response is accounted.
     fn share(&self) -> Share {
         let user = self.caller().map(|caller| Arc::clone(&caller.user));
         Share { user, connection: self.connection() }

@@ -30,7 +30,7 @@ pub fn json(status: StatusCode, body: String) -> Response<Bytes> {
     with_type(status, JSON, body)
 }
 
-/// A text that browsers must not interpret as anything else.
+/// A plain-text response with `nosniff`, so that browsers do not guess another content type.
 pub fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = with_type(status, TEXT, body);
     let headers = response.headers_mut();

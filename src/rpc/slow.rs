@@ -24,7 +24,7 @@ use super::method::{Method, Streaming};
 /// The most log lines of each kind in a second. Further ones are only counted, and the next line has their number.
 const LINES_PER_SECOND: u64 = 10;
 
-/// The thresholds, and the number of recent lines.
+/// The thresholds and rate limits of the warnings about slow requests.
 #[derive(Debug)]
 pub struct SlowLog {
     /// `--warning-apply-duration`.
@@ -109,7 +109,7 @@ impl Budget {
         Self { begun: Instant::now(), second: zero(), lines: zero(), left_out: zero() }
     }
 
-    /// Whether a line may be written, and the number of lines left out before it.
+    /// Counts a log line. `None` if it exceeds the rate limit; otherwise the number of lines left out before it, if any.
     fn take(&self) -> Option<Option<u64>> {
         self.take_in(self.begun.elapsed().as_secs())
     }
@@ -132,7 +132,7 @@ pub struct SlowCall {
     pub method: Method,
     /// Time from the arrival of the whole request to the response, with the precision of the metrics' clock.
     pub took: Duration,
-    /// `None` for a unix socket.
+    /// The client's address. `None` for a unix socket.
     pub client: Option<SocketAddr>,
     /// Bytes of the request message.
     pub request_bytes: usize,
@@ -219,7 +219,7 @@ impl SlowCalls {
         }
     }
 
-    /// Takes a call whose response was just sent. Streams are ignored.
+    /// Logs a slow call whose response was just sent, or keeps it until the service adds details. Ignores streams.
     #[cold]
     pub fn record(&self, call: SlowCall) {
         if call.method.streaming() != Streaming::Unary {
@@ -242,8 +242,8 @@ impl SlowCalls {
         self.answer_measured(None, answer, details);
     }
 
-    /// Runs `answer`, which sends the response of a call, and can replace the duration that the codec measures. The codec's
-    /// includes the time in which the client read the response.
+    /// Runs `answer`, which sends the response of a call. If the call was slow, `took` replaces the duration that the codec has
+    /// measured, which includes the time in which the client read the response.
     #[inline]
     pub fn answer_measured(
         &self,
@@ -268,7 +268,7 @@ impl SlowCalls {
     }
 
     fn warn(&self, call: &SlowCall, details: impl Fn() -> Details) {
-        // The log shard measures commands.
+        // Only ranges get the warning about a slow apply here: the log shard measures writes.
         if call.method == Method::Range && call.took > self.log.apply {
             let response_bytes = Some(call.response_bytes);
             let details = || Details { response_bytes, ..details() };

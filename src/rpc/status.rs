@@ -30,7 +30,7 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-/// The end of a call.
+/// The gRPC status code and text with which a call ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,

@@ -42,7 +42,7 @@ enum Message {
     Flush(blocking::Sender<()>),
 }
 
-/// Takes spans. Clones share one channel.
+/// Queues spans for the thread that sends them to the collector. Clones share one channel.
 #[derive(Clone, Debug)]
 pub(super) struct Exporter {
     sender: Sender<Message>,

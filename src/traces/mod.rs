@@ -35,7 +35,7 @@ pub const MILLION: u32 = 1_000_000;
 /// Decides which calls are traced. All shards share it.
 #[derive(Debug)]
 pub struct Tracer {
-    /// A trace is recorded if the last 63 bits of its id are below this.
+    /// A trace is recorded if the last 64 bits of its id, shifted right by one, are below this.
     ids_below: u64,
     exporter: Exporter,
 }
@@ -73,7 +73,7 @@ impl Tracer {
         is_sampled(trace, self.ids_below).then_some(SpanContext { trace, parent: None })
     }
 
-    /// Sends the last spans, for a moment at most.
+    /// Sends the queued spans, and blocks for at most `export::FLUSH_TIMEOUT`.
     pub fn flush(&self) {
         self.exporter.flush();
     }
@@ -84,7 +84,7 @@ fn ids_below(rate: u32) -> u64 {
     u64::try_from(below).unwrap_or(u64::MAX)
 }
 
-/// All members and programs with the same rate sample the same traces, because the id alone decides.
+/// Whether a trace is recorded. The id alone decides, so all processes with equal rates sample the same traces.
 fn is_sampled(trace: [u8; 16], ids_below: u64) -> bool {
     let id = u128::from_be_bytes(trace) as u64;
     id >> 1 < ids_below

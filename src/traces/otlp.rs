@@ -67,7 +67,7 @@ pub(super) struct Span {
     pub(super) name: String,
     #[prost(enumeration = "SpanKind", tag = "6")]
     pub(super) kind: i32,
-    /// Nanoseconds of Unix time.
+    /// When the span began, in nanoseconds of Unix time.
     #[prost(fixed64, tag = "7")]
     pub(super) start: u64,
     #[prost(fixed64, tag = "8")]
@@ -128,7 +128,7 @@ impl Attribute {
         Self::new(key, AnyValue::Text(value.into()))
     }
 
-    /// Protobuf's strings are UTF-8, so other bytes are replaced.
+    /// A string attribute made from bytes. Invalid UTF-8 is replaced, because protobuf's strings must be UTF-8.
     pub(super) fn bytes(key: &str, value: &[u8]) -> Self {
         Self::text(key, String::from_utf8_lossy(value))
     }

@@ -13,7 +13,7 @@ use crate::rpc::observed::{End, Observer};
 use crate::rpc::slow::Stages;
 use crate::rpc::{Call, Code, Event, Method, Status};
 
-/// Requests of a stream that may wait for their response. The spans of others end at once.
+/// Most requests of a stream whose spans wait for a response. A further request ends the oldest span.
 const WAITING_MAX: usize = 16;
 
 /// The span of one sampled call, from its beginning to its end.
@@ -47,7 +47,7 @@ impl Span {
         }
     }
 
-    /// Nanoseconds of Unix time.
+    /// Converts `at` to nanoseconds of Unix time.
     fn unix(&self, at: Instant) -> u64 {
         let (time, instant) = self.begun;
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -64,7 +64,7 @@ impl From<Violation> for rustls::Error {
 /// The fields of a certificate. All are DER, except for the contents in `serial` and `signature`.
 struct Fields<'a> {
     signed: &'a [u8],
-    /// 0 for version 1.
+    /// The X.509 version as it is encoded: 0 means version 1.
     version: u8,
     serial: &'a [u8],
     /// The signature's algorithm within the signed part, and after it.

@@ -114,7 +114,7 @@ impl<'a> Search<'a> {
         Ok(true)
     }
 
-    /// The rules for every certificate of a chain.
+    /// Checks the validity period, the critical extensions and the extended key usage of one certificate of a chain.
     fn check_use(&self, certificate: &Certificate) -> Result<(), Violation> {
         let Certificate { period, extensions, .. } = certificate;
         period.check(self.now).map_err(|cause| certificate.violation(cause.to_string()))?;
@@ -125,7 +125,7 @@ impl<'a> Search<'a> {
         extensions.check_purpose(self.purpose).map_err(|reason| certificate.violation(reason))
     }
 
-    /// The name constraints of each CA hold for all certificates below it.
+    /// Checks the name constraints of each CA in `chain` against all certificates below that CA.
     fn check_names(&mut self, chain: &[&Certificate]) -> Result<(), Violation> {
         for (position, issuer) in chain.iter().enumerate() {
             let Some(constraints) = &issuer.extensions.constraints else { continue };
@@ -148,7 +148,7 @@ fn is_same(one: &Certificate, other: &Certificate) -> bool {
         && one.extensions.names == other.extensions.names
 }
 
-/// The rules for an issuer that has so many intermediate CAs below it.
+/// Checks that `issuer` may issue certificates, with `intermediates` intermediate CAs below it.
 fn check_issuer(
     issuer: &Certificate,
     is_trusted: bool,

@@ -15,7 +15,7 @@ const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 /// The nine bits of a key usage that X.509 defines.
 const KEY_USAGE_BITS: u16 = 0x1ff;
 
-/// The side of a connection that a certificate has to prove.
+/// Whether a certificate is used to authenticate a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Client,
@@ -36,7 +36,7 @@ pub(super) struct Extensions {
     pub(super) names: Vec<Name>,
     pub(super) constraints: Option<NameConstraints>,
     pub(super) policies: Policies,
-    /// Key identifiers decide only which issuer is tried first.
+    /// The subject key identifier. It decides only which issuer is tried first.
     pub(super) key_id: Vec<u8>,
     pub(super) issuer_key_id: Vec<u8>,
     /// The identifier of a critical extension that is not understood. The certificate is invalid in any chain.

@@ -57,7 +57,8 @@ impl Names {
     }
 }
 
-/// A `*` matches exactly the first label, and the host may end with a dot. Invalid host names match only literally.
+/// Whether `host` matches `pattern`, a name in a certificate. A `*` matches exactly the first label, and the host may end with a
+/// dot. Invalid host names match only literally.
 fn is_match(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     let parent = pattern.strip_prefix("*.");

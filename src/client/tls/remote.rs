@@ -57,7 +57,7 @@ where
     ))
 }
 
-/// As in etcd, a wildcard matches any number of labels here.
+/// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number of labels here.
 fn includes(names: &Names, host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     names.dns.iter().any(|name| {

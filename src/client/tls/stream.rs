@@ -268,7 +268,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     }
 }
 
-/// The socket for `rustls`.
+/// Adapts an asynchronous stream to the `std::io::Write` that `rustls` needs.
 struct Socket<'a, 'b, S> {
     stream: &'a mut S,
     context: &'a mut Context<'b>,

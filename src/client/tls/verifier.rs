@@ -102,7 +102,7 @@ pub(super) struct ClientVerifier {
 }
 
 impl ClientVerifier {
-    /// Without `trusted`, the system's CAs are used. As in Go, their names are not sent to clients.
+    /// A verifier of client certificates. Without `trusted` it uses the system's CAs and, like Go, does not send their names.
     pub(super) fn new(trusted: Option<Trusted>, rules: Rules) -> Self {
         let listed = trusted.iter().flat_map(|trusted| trusted.iter());
         let subjects = listed.map(|certificate| certificate.subject.clone().into()).collect();
@@ -113,7 +113,7 @@ impl ClientVerifier {
         }
     }
 
-    /// In TLS 1.2 a client signs all messages so far, which begin with its `ClientHello`.
+    /// The bytes that a client has signed in TLS 1.2: all messages so far, with its `ClientHello` as it was sent.
     fn signed(message: &[u8]) -> Cow<'_, [u8]> {
         server_name::restored(message)
     }

@@ -14,7 +14,7 @@ use super::error::{Cause, Error, Flaw, Warning};
 use super::identity::Identity;
 use super::period::{OutOfDate, Time};
 
-/// Interval between checks.
+/// Interval between checks for changed TLS files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Device, inode, size, and the times of the last changes of content and metadata. `None` if the file is missing.

@@ -257,7 +257,7 @@ impl Reply for GatewayReply {
     }
 }
 
-/// Several messages, or the parts of a large one.
+/// The service's end of a gateway response that has several messages, or a large one in parts.
 struct GatewayStream {
     sender: Sender,
     requests: Option<Requests>,

@@ -49,7 +49,7 @@ pub(super) fn read_again(
         let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser()));
         let Some(Ok(mut value)) = value else { return Err(error) };
         lenient::normalize(&message, &mut value);
-        // Only the first error has a place in the text.
+        // Keep the earlier error: only it has a line and a column in the JSON text.
         DynamicMessage::deserialize_with_options(message, value, &options).map_err(|_| error)
     });
     Ok(read?.encode_to_vec())

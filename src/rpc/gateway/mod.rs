@@ -143,8 +143,8 @@ fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     fields.find_map(|(field, value)| is_it(field.as_str()).then_some(value))
 }
 
-/// The token, from the same fields as in etcd. There the gateway is a separate client, so its clients' certificates
-/// prove no user.
+/// The credentials of a request: its token, from the header fields that etcd reads. The client's certificate proves no user,
+/// because etcd's gateway is a separate gRPC client.
 fn credentials(headers: &HeaderMap, client: &Rc<Client>) -> Credentials {
     let token = metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))

@@ -22,12 +22,12 @@ impl Failure {
         Failure::with_code(2, text)
     }
 
-    /// Standard input of `txn` or `watch` is invalid.
+    /// The failure for invalid standard input of `txn` or `watch`.
     pub(crate) fn invalid_input(text: impl Display) -> Failure {
         Failure::with_code(3, text)
     }
 
-    /// The flag exists, and its value is invalid.
+    /// The failure for an invalid value of a flag.
     pub(crate) fn bad_feature(text: impl Display) -> Failure {
         Failure::with_code(4, text)
     }
@@ -40,7 +40,7 @@ impl Failure {
         Failure::with_code(128, text)
     }
 
-    /// The error is printed already.
+    /// A failure with only an exit code, for an error that is printed already.
     pub(crate) fn silent(code: u8) -> Failure {
         Failure { code, text: None }
     }
@@ -76,7 +76,7 @@ impl Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Only for errors of standard output. Other I/O errors need a context, such as a path.
+    /// Converts an error of writing to standard output. Other I/O errors need a context, such as a path.
     fn from(error: io::Error) -> Failure {
         Failure::error(format!("cannot write the result: {error}"))
     }

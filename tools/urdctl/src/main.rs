@@ -30,7 +30,7 @@ use failure::Failure;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    // Not a command of clap's, which would make `urdctl ma`, short for `make-mirror`, ambiguous.
+    // `manual` is not a clap command, since that would make `urdctl ma`, short for `make-mirror`, ambiguous.
     let words = arguments.get(1..).unwrap_or_default();
     if words.first().is_some_and(|command| command == "manual") {
         return urd_base::manual::run(v3::command(), words);

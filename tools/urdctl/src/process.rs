@@ -37,7 +37,7 @@ pub(crate) async fn run_in_thread(
 }
 
 impl Ended {
-    /// The exit code of the program, or one for a failure.
+    /// The exit code of the program, or 1 if it did not start or a signal ended it.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Ended::Well => 0,

@@ -12,7 +12,7 @@ pub(crate) fn password(question: &str) -> Result<Secret, Failure> {
         .map_err(|error| Failure::error(format!("failed to ask password: {error}")))
 }
 
-/// Asks on the terminal.
+/// Asks for a password. Fails if standard input is not a terminal.
 fn typed_password(question: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::bad_arguments(

@@ -141,7 +141,7 @@ pub(super) fn plainly(prefix: &str) -> impl Fn(Failure) -> Failure {
     move |failure| plain_error(format!("{prefix}{}", failure.to_string().trim_start()))
 }
 
-/// Wrong arguments.
+/// The failure for wrong arguments, with exit code 1.
 pub(super) fn wrong(text: &str) -> Failure {
     // etcdctl prints two spaces after the colon.
     Failure::with_code(1, format!(" {text}"))

@@ -137,7 +137,7 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
     }
 }
 
-/// Ctrl-C ends a watch with success.
+/// Makes Ctrl-C end the process with exit code 0.
 fn end_on_interrupt() -> Result<(), Failure> {
     let signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGINT]);
     let mut signals = signals

@@ -105,7 +105,7 @@ async fn prepare_root(client: &Client) -> Result<(), Failure> {
     }
 }
 
-/// Like etcdctl, first gives the user root its role if it is missing.
+/// Enables authentication. Like etcdctl, gives the user root the role root if the user lacks it.
 async fn enable(client: &Client) -> Result<(), Failure> {
     let request = pb::AuthEnableRequest {};
     let Err(failure) = client.call(&AUTH_ENABLE, &request).await else { return Ok(()) };

@@ -208,7 +208,8 @@ impl CommandPolicy {
         Timeout::Each { connect: self.timing.dial_timeout, response }
     }
 
-    /// A server that requires TLS or a client certificate may end a connection without a reason.
+    /// A hint to append to a connection error, empty if the server has responded. A server that requires TLS or a client
+    /// certificate may end a connection without a reason.
     fn advice_on_tls(&self, endpoint: &str) -> &'static str {
         let is_plain = |target: Target| matches!(self.encryption(&target), Ok(None));
         match (self.answered.get(), endpoint.parse().is_ok_and(is_plain)) {

@@ -149,7 +149,7 @@ pub(crate) fn file(flag: &str, value: Option<&str>) -> Result<Option<PathBuf>, F
     }
 }
 
-/// `user` may contain the password after a colon.
+/// The credentials from the flags for a user and a password. `user` may contain the password after a colon.
 pub(crate) fn credentials(
     user: Option<&Secret>,
     password: Option<&Secret>,

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
 
-/// A server reports progress only after it has sent all events, and ignores earlier requests. So the request is repeated.
+/// Interval of a watch's progress requests. They are repeated because a server ignores them until it has sent all events.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// List the changes of a key, or of all keys with a prefix, oldest first

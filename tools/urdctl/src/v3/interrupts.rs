@@ -6,8 +6,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// Receives the signals since its creation. A signal that arrives while the command is busy is kept and does not end
-/// it.
+/// Receives SIGINT and SIGTERM from its creation on. A signal that arrives while the command is busy is kept, and does not end
+/// the process.
 #[derive(Debug)]
 pub(crate) struct Interrupts {
     interrupt: Signal,

@@ -296,7 +296,7 @@ impl GetArgs {
             "VERSION" => SortTarget::Version,
             _ => return Err(Failure::bad_feature(format!("bad sort target {}", self.sort_by))),
         };
-        // Keys are in that order anyway, and a sorting server reads all of them before it applies the limit.
+        // Keys are in ascending order anyway, and a sorting server reads all of them before it applies the limit.
         match (target, order) {
             (SortTarget::Key, SortOrder::Ascend) => Ok((target, SortOrder::None)),
             other => Ok(other),

@@ -142,7 +142,7 @@ async fn add(
     ))
 }
 
-/// The line after a change of a member.
+/// The line of simple output that reports a change of a member.
 fn line(id: u64, verb: &str, header: &Option<pb::ResponseHeader>) -> String {
     format!("Member {id:16x} {verb} cluster {:16x}\n", header.unwrap_or_default().cluster_id)
 }

@@ -27,7 +27,7 @@ enum LineRequest {
     Del(DelArgs),
 }
 
-/// `TARGET("KEY") OP "VALUE"`.
+/// Parses a comparison: `TARGET("KEY") OP "VALUE"`.
 pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     let text = String::from_utf8_lossy(line);
     let malformed = || {

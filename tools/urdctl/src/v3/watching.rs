@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Capacity of a watch's request queue, which holds the create request and progress requests.
 const REQUESTS_QUEUED_MAX: usize = 16;
 
-/// One watch.
+/// A watch that resumes after its stream breaks.
 pub(crate) struct Watching {
     client: Rc<Client>,
     /// The request. Its revision is that of the next event.

@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb as pb;
 pub(crate) struct Health {
     pub endpoint: String,
     pub took: String,
-    /// `None` if the endpoint is healthy.
+    /// Why the endpoint is unhealthy. `None` if it is healthy.
     pub error: Option<String>,
 }
 

@@ -20,7 +20,7 @@ const PAGE_KEYS: i64 = 1000;
 
 #[derive(Default)]
 pub(super) struct Plan {
-    /// Sorted by key.
+    /// The puts and deletions that revert the keys, sorted by key.
     pub(super) changes: Vec<Change>,
     /// Keys that are not put back, because their lease has ended. They may be locks or registrations of dead clients.
     pub(super) ended: Vec<Bytes>,
@@ -55,7 +55,7 @@ impl Change {
     }
 }
 
-/// With `drops_leases`, keys whose lease has ended are put back without one.
+/// Plans the revert of `span` to `revision`. With `drops_leases`, keys whose lease has ended are put back without one.
 pub(super) async fn read(
     client: &Client,
     span: &Span,

@@ -46,7 +46,7 @@ impl Writer {
         Ok(Self { pieces, written })
     }
 
-    /// Writes a piece when there is space for it.
+    /// Queues a piece of the snapshot for the writing thread. Waits while the queue is full.
     pub(super) async fn write(&mut self, piece: Bytes) -> Result<(), Failure> {
         match self.pieces.send(piece).await {
             Ok(()) => Ok(()),

@@ -43,7 +43,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// An error must begin on a new line.
+    /// Ends the line of an unfinished progress bar, so that an error begins on a new line.
     fn drop(&mut self) {
         if self.shown.is_some() && self.done < self.all {
             eprintln!();
@@ -51,7 +51,7 @@ impl Drop for Progress {
     }
 }
 
-/// `[===>  ]  45 %  1.2 GB of 2.7 GB, 310 MB/s`
+/// Formats the progress bar: `[===>  ]  45 %  1.2 GB of 2.7 GB, 310 MB/s`.
 fn line(done: u64, all: u64, took: Duration) -> String {
     let part = if all == 0 { 0.0 } else { done as f64 / all as f64 };
     let filled = (part * BAR_CHARACTERS as f64) as usize;
