@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A histogram of durations with `N` bounds. Any thread can add to it, but it is fastest with a single writer.
+/// A histogram of durations with `N` bounds, which threads can share.
 #[derive(Debug)]
 pub struct Histogram<const N: usize> {
     /// Upper bounds, ascending.
     pub bounds: &'static [Duration; N],
     buckets: [AtomicU64; N],
-    count: AtomicU64,
+    /// Number of durations above the last bound.
+    above: AtomicU64,
     nanoseconds: AtomicU64,
 }
 
@@ -18,7 +19,7 @@ impl<const N: usize> Histogram<N> {
         Self {
             bounds,
             buckets: [const { AtomicU64::new(0) }; N],
-            count: AtomicU64::new(0),
+            above: AtomicU64::new(0),
             nanoseconds: AtomicU64::new(0),
         }
     }
@@ -29,18 +30,25 @@ impl<const N: usize> Histogram<N> {
 
     /// Counts `count` events that took `duration` each.
     pub fn observe_many(&self, duration: Duration, count: u64) {
-        let bucket = self.bounds.partition_point(|bound| *bound < duration);
-        if let Some(bucket) = self.buckets.get(bucket) {
-            bucket.fetch_add(count, Relaxed);
-        }
-        self.count.fetch_add(count, Relaxed);
-        let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        self.nanoseconds.fetch_add(nanoseconds.saturating_mul(count), Relaxed);
+        self.bucket(duration).fetch_add(count, Relaxed);
+        self.nanoseconds.fetch_add(nanoseconds(duration).saturating_mul(count), Relaxed);
+    }
+
+    /// Counts an event without the cost of atomic additions. Counts are lost if another thread writes to this histogram.
+    pub fn observe_as_only_writer(&self, duration: Duration) {
+        let add = |sum: &AtomicU64, more| sum.store(sum.load(Relaxed).wrapping_add(more), Relaxed);
+        add(self.bucket(duration), 1);
+        add(&self.nanoseconds, nanoseconds(duration));
+    }
+
+    fn bucket(&self, duration: Duration) -> &AtomicU64 {
+        let at = self.bounds.partition_point(|bound| *bound < duration);
+        self.buckets.get(at).unwrap_or(&self.above)
     }
 
     /// Adds the durations of a histogram with the same bounds.
     pub fn add(&self, other: &Self) {
-        let totals = [(&self.count, &other.count), (&self.nanoseconds, &other.nanoseconds)];
+        let totals = [(&self.above, &other.above), (&self.nanoseconds, &other.nanoseconds)];
         for (sum, part) in self.buckets.iter().zip(&other.buckets).chain(totals) {
             sum.fetch_add(part.load(Relaxed), Relaxed);
         }
@@ -48,7 +56,7 @@ impl<const N: usize> Histogram<N> {
 
     /// The number of all durations, those above the last bound included.
     pub fn count(&self) -> u64 {
-        self.count.load(Relaxed)
+        self.buckets().iter().sum::<u64>() + self.above.load(Relaxed)
     }
 
     /// The count of each bucket, without those of the buckets below it.
@@ -60,6 +68,10 @@ impl<const N: usize> Histogram<N> {
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.nanoseconds.load(Relaxed))
     }
+}
+
+fn nanoseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl<const N: usize> Clone for Histogram<N> {
@@ -122,9 +134,10 @@ mod tests {
         let durations = Histogram::new(&BOUNDS);
         for milliseconds in [1, 2, 3, 5] {
             durations.observe(Duration::from_millis(milliseconds));
+            durations.observe_as_only_writer(Duration::from_millis(milliseconds));
         }
         let durations = durations.clone();
-        assert_eq!(durations.buckets(), [1, 1, 1]);
-        assert_eq!((durations.count(), durations.total()), (4, Duration::from_millis(11)));
+        assert_eq!(durations.buckets(), [2, 2, 2]);
+        assert_eq!((durations.count(), durations.total()), (8, Duration::from_millis(22)));
     }
 }

@@ -4,44 +4,38 @@
 //! from the start.
 
 use std::fmt;
-use std::time::Duration;
 
+use urd_base::durations::Histogram;
 use urd_base::go::CODE_NAMES;
 
-use super::page::{Counted, Labels, Page};
+use super::page::{Labels, Page};
 use crate::rpc::Method;
-use crate::rpc::counters::{BOUNDS, Calls, MethodStatistics, REQUEST_BOUNDS};
+use crate::rpc::counters::{BOUNDS, Calls, Count, MethodCounters, REQUEST_BOUNDS};
 use crate::rpc::method::Streaming;
 
 /// Renders the sums of all shards' counters.
 pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
-    let methods: Vec<(Method, MethodStatistics)> = Method::ALL
-        .iter()
-        .map(|method| {
-            let counted = shards.clone().map(|calls| calls.method(*method));
-            (*method, counted.fold(MethodStatistics::default(), |sum, one| sum.add(&one)))
-        })
-        .collect();
-    type Value = fn(&MethodStatistics) -> u64;
+    let of_shards = |method| shards.clone().map(move |calls| calls.method(method));
+    type Value = fn(&MethodCounters) -> &Count;
     let counters: [(&str, &str, Value); 3] = [
-        ("grpc_server_started_total", "gRPC calls started.", |method| method.started),
-        ("grpc_server_msg_received_total", "Messages received from gRPC clients.", |method| {
-            method.messages_received
+        ("grpc_server_started_total", "gRPC calls started.", |it| &it.started),
+        ("grpc_server_msg_received_total", "Messages received from gRPC clients.", |it| {
+            &it.received
         }),
-        ("grpc_server_msg_sent_total", "Messages sent to gRPC clients.", |method| {
-            method.messages_sent
-        }),
+        ("grpc_server_msg_sent_total", "Messages sent to gRPC clients.", |it| &it.sent),
     ];
     for (name, help, value) in counters {
         page.head(name, help, "counter");
-        for (method, counted) in &methods {
-            with_labels(*method, |labels| page.series(name, labels, value(counted)));
+        for method in Method::ALL.iter() {
+            let count: u64 = of_shards(*method).map(|it| value(it).get()).sum();
+            with_labels(*method, |labels| page.series(name, labels, count));
         }
     }
     let name = "grpc_server_handled_total";
     page.head(name, "gRPC calls ended, by status code.", "counter");
-    for (method, counted) in &methods {
-        for (code, count) in CODE_NAMES.iter().zip(counted.handled) {
+    for method in Method::ALL.iter() {
+        for (number, code) in CODE_NAMES.iter().enumerate() {
+            let count: u64 = of_shards(*method).map(|it| it.handled[number].get()).sum();
             with_labels(*method, |labels| {
                 let code: (&str, &dyn fmt::Display) = ("grpc_code", code);
                 let labels = [&[code], labels].concat();
@@ -51,15 +45,10 @@ pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> 
     }
     let name = "grpc_server_handling_seconds";
     page.head(name, "Durations of gRPC calls.", "histogram");
-    for (method, counted) in &methods {
-        with_labels(*method, |labels| {
-            let counted = Counted {
-                buckets: &mut BOUNDS.into_iter().zip(counted.took),
-                count: counted.took.iter().sum(),
-                total: counted.took_total,
-            };
-            page.histogram(name, labels, counted);
-        });
+    for method in Method::ALL.iter() {
+        let took = Histogram::new(&BOUNDS);
+        of_shards(*method).for_each(|it| took.add(&it.took));
+        with_labels(*method, |labels| page.duration_series(&took, name, labels));
     }
     show_clients(page, shards);
 }
@@ -70,24 +59,19 @@ pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'
     page.head(name, "Durations of reads, and of requests that go through raft.", "histogram");
     for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {
         for is_success in [false, true] {
-            let of = |calls: &'a Calls| &calls.counted(method).requests[usize::from(is_success)];
-            let all = || shards.clone().map(of);
-            let took: [u64; REQUEST_BOUNDS.len() + 1] =
-                std::array::from_fn(|bucket| all().map(|it| it.took[bucket].get()).sum());
-            let counted = Counted {
-                buckets: &mut REQUEST_BOUNDS.into_iter().zip(took),
-                count: took.iter().sum(),
-                total: all().map(|it| Duration::from_nanos(it.nanoseconds.get())).sum(),
-            };
-            if counted.count > 0 {
-                page.histogram(name, &[("success", &is_success), ("type", &kind)], counted);
+            let took = Histogram::new(&REQUEST_BOUNDS);
+            for calls in shards.clone() {
+                took.add(&calls.method(method).requests[usize::from(is_success)]);
+            }
+            if took.count() > 0 {
+                page.duration_series(&took, name, &[("success", &is_success), ("type", &kind)]);
             }
         }
     }
     let name = "etcd_server_learner_promote_failures";
     page.head(name, "Failed calls of MemberPromote, by status code.", "counter");
     for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
-        let of = |calls: &Calls| calls.counted(Method::MemberPromote).handled[code].get();
+        let of = |calls: &Calls| calls.method(Method::MemberPromote).handled[code].get();
         let count: u64 = shards.clone().map(of).sum();
         if count > 0 {
             page.series(name, &[("Reason", reason)], count);
@@ -141,6 +125,8 @@ fn show_clients<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls>) {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::rpc::Code;
     use crate::rpc::counters::{CLIENTS_MAX, ClientVersion, Moment};

@@ -2,7 +2,6 @@
 
 use std::fmt::{Arguments, Display, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 use urd_base::durations::Histogram;
 
@@ -10,15 +9,6 @@ pub(super) struct Page(pub(super) String);
 
 /// Labels of a series with their values, sorted by label.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
-
-/// The counters of a histogram.
-pub(super) struct Counted<'a> {
-    /// Upper bounds, each with the number of durations between the previous bound and this one.
-    pub(super) buckets: &'a mut dyn Iterator<Item = (Duration, u64)>,
-    /// The number of all durations, those above the last bound included.
-    pub(super) count: u64,
-    pub(super) total: Duration,
-}
 
 impl Page {
     fn line(&mut self, line: Arguments<'_>) {
@@ -85,28 +75,21 @@ impl Page {
         name: &str,
         labels: Labels<'_>,
     ) {
-        let (count, total) = (of.count(), of.total());
-        let buckets = &mut of.bounds.iter().copied().zip(of.buckets());
-        self.histogram(name, labels, Counted { buckets, count, total });
-    }
-
-    /// Adds a histogram in seconds to the metric that [`Page::head`] has begun.
-    pub(super) fn histogram(&mut self, name: &str, labels: Labels<'_>, counted: Counted<'_>) {
+        // Other threads go on counting, and Prometheus requires buckets that agree with the count.
+        let of = of.clone();
         let mut bucket = |bound: &dyn Display, below: u64| {
             let labels = [labels, &[("le", bound)]].concat();
             self.series(&format!("{name}_bucket"), &labels, below);
         };
         let mut below = 0;
-        for (bound, count) in counted.buckets {
+        for (bound, count) in of.bounds.iter().zip(of.buckets()) {
             below += count;
             // `as_secs_f64` rounds twice, and would print 1.6384 as 1.6383999999999999.
             bucket(&(bound.as_nanos() as f64 / 1e9), below);
         }
-        // Another thread may have incremented a bucket after `count` was read. Prometheus requires that no bucket exceeds
-        // the next one.
-        let count = counted.count.max(below);
+        let count = of.count();
         bucket(&"+Inf", count);
-        self.series(&format!("{name}_sum"), labels, counted.total.as_secs_f64());
+        self.series(&format!("{name}_sum"), labels, of.total().as_secs_f64());
         self.series(&format!("{name}_count"), labels, count);
     }
 }
@@ -125,6 +108,8 @@ fn escape(page: &mut String, text: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -133,15 +118,6 @@ mod tests {
         page.series("a", &[], 1);
         page.series("b", &[("x", &"\"\\\n"), ("y", &7)], -2);
         assert_eq!(page.0, "a 1\nb{x=\"\\\"\\\\\\n\",y=\"7\"} -2\n");
-    }
-
-    #[test]
-    fn no_bucket_of_a_histogram_exceeds_the_next_one() {
-        let mut page = Page(String::new());
-        let buckets = &mut [(Duration::from_secs(1), 3)].into_iter();
-        page.histogram("h", &[], Counted { buckets, count: 2, total: Duration::from_secs(1) });
-        let expected = "h_bucket{le=\"1\"} 3\nh_bucket{le=\"+Inf\"} 3\nh_sum 1\nh_count 3\n";
-        assert_eq!(page.0, expected);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::rpc::counters::{Calls, ClientVersion, MethodStatistics, Moment};
+use crate::rpc::counters::{Calls, ClientVersion, MethodCounters, Moment};
 use crate::rpc::{Code, Method};
 
 /// Counters of one shard. All but `open` and `calls_open` only grow.
@@ -35,7 +35,7 @@ pub struct Statistics {
 
 impl Statistics {
     /// Counters of one gRPC method.
-    pub fn method(&self, method: Method) -> MethodStatistics {
+    pub fn method(&self, method: Method) -> &MethodCounters {
         self.methods.method(method)
     }
 

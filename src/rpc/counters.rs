@@ -1,7 +1,4 @@
 //! Counters of the gRPC calls of one shard. A counter with one writer needs no atomic increment.
-//!
-//! The handling times are not in a [`Histogram`](urd_base::durations::Histogram), because that allows many writers, and would
-//! cost each call six atomic additions.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -10,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
-use urd_base::durations::doubling;
+use urd_base::durations::{Histogram, doubling};
 use urd_base::go::CODE_NAMES;
 
 use super::method::{Method, Streaming};
@@ -93,44 +90,26 @@ pub struct Client {
     pub streams: Count,
 }
 
-#[derive(Debug, Default)]
-pub struct OfMethod {
-    started: Count,
-    received: Count,
-    sent: Count,
-    pub handled: [Count; CODES],
-    /// Histogram of handling times. The last bucket has no bound.
-    took: [Count; BOUNDS.len() + 1],
-    took_nanoseconds: Count,
-    /// Handling times of failed calls (index 0) and of successful ones (index 1).
-    pub requests: [Requests; 2],
-}
-
-/// Handling times in the buckets of [`REQUEST_BOUNDS`], and in one without a bound.
-#[derive(Debug, Default)]
-pub struct Requests {
-    pub nanoseconds: Count,
-    pub took: [Count; REQUEST_BOUNDS.len() + 1],
-}
-
-/// A copy of one method's counters.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct MethodStatistics {
-    pub started: u64,
+/// The counters of one gRPC method on one shard.
+#[derive(Debug)]
+pub struct MethodCounters {
+    pub started: Count,
     /// Messages received from clients.
-    pub messages_received: u64,
+    pub received: Count,
     /// Messages sent to clients: one for a successful unary call, any number for a stream.
-    pub messages_sent: u64,
+    pub sent: Count,
     /// Calls that have ended, by status code.
-    pub handled: [u64; CODES],
-    pub took: [u64; BOUNDS.len() + 1],
-    pub took_total: Duration,
+    pub handled: [Count; CODES],
+    /// Handling times of all calls.
+    pub took: Histogram<{ BOUNDS.len() }>,
+    /// Handling times of failed calls (index 0) and of successful ones (index 1).
+    pub requests: [Histogram<{ REQUEST_BOUNDS.len() }>; 2],
 }
 
 /// The counters of one shard.
 #[derive(Debug)]
 pub struct Calls {
-    methods: [OfMethod; Method::ALL.len()],
+    methods: [MethodCounters; Method::ALL.len()],
     pub clients: [Client; CLIENTS_MAX],
     /// Calls of clients whose version has no separate counters.
     pub other_clients: Client,
@@ -139,7 +118,14 @@ pub struct Calls {
 impl Default for Calls {
     fn default() -> Self {
         Self {
-            methods: std::array::from_fn(|_| OfMethod::default()),
+            methods: std::array::from_fn(|_| MethodCounters {
+                started: Count::default(),
+                received: Count::default(),
+                sent: Count::default(),
+                handled: Default::default(),
+                took: Histogram::new(&BOUNDS),
+                requests: [const { Histogram::new(&REQUEST_BOUNDS) }; 2],
+            }),
             clients: Default::default(),
             other_clients: Client::default(),
         }
@@ -147,13 +133,13 @@ impl Default for Calls {
 }
 
 impl Calls {
-    pub fn counted(&self, method: Method) -> &OfMethod {
+    pub fn method(&self, method: Method) -> &MethodCounters {
         self.methods.get(method as usize).expect("invariant: every method has counters")
     }
 
     /// Counts the start of a call. Returns its time for [`Calls::handled`].
     pub fn started(&self, method: Method, version: ClientVersion) -> Moment {
-        self.counted(method).started.add(1);
+        self.method(method).started.add(1);
         let is_known = |client: &&Client| *client.version.get_or_init(|| version) == version;
         let client = self.clients.iter().find(is_known).unwrap_or(&self.other_clients);
         match method.streaming() {
@@ -165,59 +151,28 @@ impl Calls {
 
     /// Counts a message from a client.
     pub fn received(&self, method: Method) {
-        self.counted(method).received.add(1);
+        self.method(method).received.add(1);
     }
 
     /// Counts messages to a client.
     pub fn sent(&self, method: Method, messages: u64) {
-        self.counted(method).sent.add(messages);
+        self.method(method).sent.add(messages);
     }
 
     /// Counts the end of a call that started at `start`. Returns its duration.
     pub fn handled(&self, method: Method, code: Code, start: Moment) -> Duration {
-        let counted = self.counted(method);
+        let counted = self.method(method);
         if let Some(count) = counted.handled.get(code as usize) {
             count.add(1);
         }
         let took = Moment::now().0.saturating_sub(start.0);
-        if let Some(count) = counted.took.get(BOUNDS.partition_point(|bound| *bound < took)) {
-            count.add(1);
-        }
-        let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        counted.took_nanoseconds.add(nanoseconds);
-        let requests = &counted.requests[usize::from(code == Code::Ok)];
-        requests.took[REQUEST_BOUNDS.partition_point(|bound| *bound < took)].add(1);
-        requests.nanoseconds.add(nanoseconds);
+        counted.took.observe_as_only_writer(took);
+        counted.requests[usize::from(code == Code::Ok)].observe_as_only_writer(took);
         took
     }
 
     /// The number of calls of all methods.
     pub fn started_in_all(&self) -> u64 {
         self.methods.iter().map(|method| method.started.get()).sum()
-    }
-
-    /// Copies the counters of `method`.
-    pub fn method(&self, method: Method) -> MethodStatistics {
-        let counted = self.counted(method);
-        MethodStatistics {
-            started: counted.started.get(),
-            messages_received: counted.received.get(),
-            messages_sent: counted.sent.get(),
-            handled: std::array::from_fn(|code| counted.handled[code].get()),
-            took: std::array::from_fn(|bucket| counted.took[bucket].get()),
-            took_total: Duration::from_nanos(counted.took_nanoseconds.get()),
-        }
-    }
-}
-
-impl MethodStatistics {
-    pub fn add(mut self, other: &Self) -> Self {
-        self.started += other.started;
-        self.messages_received += other.messages_received;
-        self.messages_sent += other.messages_sent;
-        self.handled.iter_mut().zip(other.handled).for_each(|(sum, count)| *sum += count);
-        self.took.iter_mut().zip(other.took).for_each(|(sum, count)| *sum += count);
-        self.took_total += other.took_total;
-        self
     }
 }

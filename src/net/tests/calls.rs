@@ -18,7 +18,7 @@ fn a_unary_call_is_answered() {
         }
         let statistics = server.connections.statistics().method(Method::Put);
         assert_eq!(
-            (statistics.started, statistics.messages_sent, statistics.handled[0]),
+            (statistics.started.get(), statistics.sent.get(), statistics.handled[0].get()),
             (3, 3, 3)
         );
         assert_eq!(server.connections.statistics().calls_open.get(), 0);
@@ -85,7 +85,7 @@ fn a_call_that_the_service_drops_is_an_internal_error() {
     with_server(Options::default(), async |server| {
         let client = server.client().await;
         assert_eq!(client.call(HASH, b"").await.status().0, 13);
-        assert_eq!(server.connections.statistics().method(Method::Hash).handled[13], 1);
+        assert_eq!(server.connections.statistics().method(Method::Hash).handled[13].get(), 1);
     });
 }
 
@@ -196,7 +196,7 @@ fn a_call_ends_at_its_deadline() {
         assert_eq!(server.connections.statistics().calls_open.get(), 1);
         reply.unary(encoded(b"too late"));
         assert_eq!(server.connections.statistics().calls_open.get(), 0);
-        assert_eq!(server.connections.statistics().method(Method::Range).handled[4], 1);
+        assert_eq!(server.connections.statistics().method(Method::Range).handled[4].get(), 1);
 
         // The service never gets a call whose deadline has already passed.
         let call = request(RANGE).header("grpc-timeout", "0n");
@@ -238,7 +238,7 @@ fn the_service_sees_that_a_call_is_cancelled() {
         until(|| reply.cancelled()).await;
         reply.unary(encoded(b"for nobody"));
         assert!(collect(response).await.is_err());
-        assert_eq!(server.connections.statistics().method(Method::Range).handled[1], 1);
+        assert_eq!(server.connections.statistics().method(Method::Range).handled[1].get(), 1);
     });
 }
 
@@ -303,8 +303,8 @@ fn an_idle_stream_sees_that_it_is_cancelled() {
         body.send_reset(h2::Reason::CANCEL);
         cancelled.await;
         // The service ends it without a status.
-        let handled = server.connections.statistics().method(Method::HealthWatch).handled;
-        assert_eq!((handled[1], handled[13]), (1, 0));
+        let handled = &server.connections.statistics().method(Method::HealthWatch).handled;
+        assert_eq!((handled[1].get(), handled[13].get()), (1, 0));
 
         let call = request(WATCH).header("grpc-timeout", "20m");
         let response = client.exchange(call, &[frame(b"")]).await.unwrap();

@@ -25,7 +25,7 @@ fn a_gateway_request_counts_as_a_call() {
         assert!(head.contains("Access-Control-Allow-Origin: *"), "{head}");
         read_until(&mut raw, b"{}").await;
         assert_eq!(
-            server.connections.statistics().method(Method::Put).handled[Code::Ok as usize],
+            server.connections.statistics().method(Method::Put).handled[Code::Ok as usize].get(),
             1
         );
 

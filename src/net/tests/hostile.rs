@@ -122,7 +122,7 @@ fn pings_between_responses_are_allowed() {
         for round in 0..50 {
             write(&mut raw, &[call(2 * round + 1, PUT, b""), ping.clone()].concat()).await;
             let put = || server.connections.statistics().method(Method::Put);
-            until(|| put().handled[0] == u64::from(round) + 1).await;
+            until(|| put().handled[0].get() == u64::from(round) + 1).await;
             runtime::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(server.connections.statistics().floods.get(), 0);
@@ -395,7 +395,7 @@ fn a_client_that_never_stops_sending_does_not_block_others() {
             assert_eq!(client.call(PUT, b"hello").await.status().0, 0);
         }
         stop.set(true);
-        until(|| server.connections.statistics().method(Method::Compact).started > 0).await;
+        until(|| server.connections.statistics().method(Method::Compact).started.get() > 0).await;
         sender.cancel().await;
     });
 }
