@@ -14,6 +14,8 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 use urd_proto::etcdserverpb as pb;
 
+use crate::raw::Raw;
+
 /// Part of the status text of a login while authentication is disabled.
 pub const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
 /// Path of the method for logins.
@@ -79,12 +81,22 @@ impl<T> Link<T> {
     }
 
     /// Makes a call with one request and one response, without a timeout.
-    pub(crate) async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
+    pub async fn unary<A: Message + Default>(
         &self,
         path: &'static str,
         metadata: &Metadata,
-        request: Q,
+        request: impl Message,
     ) -> Result<A, Status> {
+        self.unary_raw(path, metadata, Raw::of(&request)).await?.parse()
+    }
+
+    /// Makes a unary call with an encoded request and response, without a timeout.
+    pub(crate) async fn unary_raw(
+        &self,
+        path: &'static str,
+        metadata: &Metadata,
+        request: Raw,
+    ) -> Result<Raw, Status> {
         let (mut grpc, path) = (self.ready().await?, PathAndQuery::from_static(path));
         Ok(grpc.unary(metadata.request(request), path, ProstCodec::default()).await?.into_inner())
     }

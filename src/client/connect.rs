@@ -3,7 +3,6 @@
 //! TLS is the server's own ([`crate::tls`]), which uses the I/O traits of `futures`. Two adapters translate them to those of
 //! tokio and hyper.
 
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -11,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_lite::future::Boxed;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use rustls::ClientConfig;
@@ -20,7 +20,7 @@ use tokio::io::ReadBuf;
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::runtime;
 use tokio::time::timeout;
-use tonic::transport::{Endpoint, Uri};
+use tonic::transport::{self, Channel, Endpoint, Uri};
 use tower_service::Service;
 use urd_base::source::Timing;
 use urd_base::url::Url;
@@ -117,6 +117,16 @@ impl Connector {
             .keep_alive_timeout(timing.keepalive_timeout))
     }
 
+    /// Opens an HTTP/2 connection. The future is boxed, so that only this crate compiles the client of `h2`.
+    pub fn channel(self, endpoint: Endpoint) -> Boxed<Result<Channel, transport::Error>> {
+        Box::pin(async move { endpoint.connect_with_connector(self).await })
+    }
+
+    /// An HTTP/2 connection that is opened by its first call. Needs a runtime of tokio.
+    pub fn lazy_channel(self, endpoint: &Endpoint) -> Channel {
+        endpoint.connect_with_connector_lazy(self)
+    }
+
     /// The `:authority` of requests.
     pub(super) fn authority(&self) -> &str {
         self.server.authority()
@@ -163,7 +173,7 @@ impl Connector {
 impl Service<Uri> for Connector {
     type Response = Connection;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
+    type Future = Boxed<io::Result<Connection>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

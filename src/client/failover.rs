@@ -13,6 +13,7 @@
 //! | a read is repeated | until the deadline, also after a temporary error | once for each endpoint |
 
 use std::cell::{Cell, RefCell};
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
 use crate::call::{Link, is_broken, needs_login};
+use crate::raw::Raw;
 
 /// Maximum number of logins for one request. Each change of users and roles makes a new login necessary.
 const LOGINS_MAX: usize = 10;
@@ -166,21 +168,29 @@ impl<P: Policy> Failover<P> {
     }
 
     /// Makes a call with one request and one response. `is_read`: the request changes nothing, so it may be sent again.
-    pub async fn call<Q, A>(
+    pub async fn call<A: Message + Default>(
         &self,
         timeout: Timeout,
         path: &'static str,
         is_read: bool,
-        request: &Q,
-    ) -> Result<A, Failed<P>>
-    where
-        Q: Message + Clone + 'static,
-        A: Message + Default + 'static,
-    {
+        request: &impl Message,
+    ) -> Result<A, Failed<P>> {
+        let called: Pin<Box<dyn Future<Output = _>>> =
+            Box::pin(self.call_raw(timeout, path, is_read, Raw::of(request)));
+        called.await?.parse().map_err(Failed::Refused)
+    }
+
+    async fn call_raw(
+        &self,
+        timeout: Timeout,
+        path: &'static str,
+        is_read: bool,
+        request: Raw,
+    ) -> Result<Raw, Failed<P>> {
         let (mut logins, mut breaks) = (0, 0);
         loop {
             let link = self.link(timeout).await.map_err(Failed::Ended)?;
-            let called = timeout.limit(link.unary(path, &link.metadata, request.clone())).await;
+            let called = timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
             let status = match called {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(status)) => status,

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::future::Boxed;
 use http::{HeaderMap, Request, header};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::Builder;
@@ -71,19 +72,23 @@ pub enum Error {
 }
 
 /// Sends a request and reads the whole response. Needs a runtime of tokio.
-pub async fn send(
+///
+/// The future is boxed, so that only this crate compiles hyper's client.
+pub fn send(
     connector: Connector,
     request: HttpRequest,
     timeouts: Timeouts,
-) -> Result<Answer, Error> {
-    let connecting = async {
+) -> Boxed<Result<Answer, Error>> {
+    let connecting = async move {
         let request = request.build(connector.authority())?;
         let socket = connector.open_socket(timeouts.connect).await?;
         let connection = within(timeouts.response, connector.handshake(socket)).await??;
         Ok::<_, Cause>((connection, request))
     };
-    let (connection, request) = connecting.await.map_err(Error::NotSent)?;
-    exchange(connection, request, timeouts.response).await.map_err(Error::Broken)
+    Box::pin(async move {
+        let (connection, request) = connecting.await.map_err(Error::NotSent)?;
+        exchange(connection, request, timeouts.response).await.map_err(Error::Broken)
+    })
 }
 
 async fn exchange(

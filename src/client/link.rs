@@ -140,7 +140,7 @@ impl ServerPolicy {
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES),
             false => endpoint.http2_adaptive_window(true),
         };
-        let channel = endpoint.connect_with_connector(connector).await;
+        let channel = connector.channel(endpoint).await;
         let channel = channel.map_err(|error| unusable(self.explain(innermost(&error))))?;
         let mut link = Link::new(Arc::clone(target), channel, usize::MAX);
         link.metadata.token = self.token(&link).await?;

@@ -78,7 +78,7 @@ impl Endpoints {
                 Ok(link) => link,
                 Err(status) => return Err(refused.unwrap_or(status)),
             };
-            let status = match link.unary(path, metadata, message.clone()).await {
+            let status = match link.unary_raw(path, metadata, message.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };

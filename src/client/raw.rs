@@ -1,12 +1,26 @@
 //! A message that is passed on without decoding.
+//!
+//! All unary calls carry such messages, so that tonic's client and the failover are compiled once, and not for each method.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{DecodeContext, WireType, skip_field};
 use prost::{DecodeError, Message};
+use tonic::Status;
 
 /// The bytes of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Raw(pub Bytes);
+
+impl Raw {
+    pub(crate) fn of(message: &impl Message) -> Raw {
+        Raw(message.encode_to_vec().into())
+    }
+
+    /// Decodes the bytes as a response. Fails with `Internal` if they are malformed.
+    pub(crate) fn parse<A: Message + Default>(self) -> Result<A, Status> {
+        A::decode(self.0).map_err(|error| Status::internal(error.to_string()))
+    }
+}
 
 impl Message for Raw {
     fn encode_raw(&self, buffer: &mut impl BufMut) {

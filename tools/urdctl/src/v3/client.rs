@@ -246,7 +246,8 @@ impl CommandPolicy {
     async fn open(&self, endpoint: &str) -> Result<Link, String> {
         let target = endpoint.parse::<Target>().map_err(|error| error.to_string())?;
         let connector = Connector::new(target.server.clone(), self.encryption(&target)?);
-        let channel = connector.endpoint(self.timing)?.connect_with_connector(connector).await;
+        let settings = connector.endpoint(self.timing)?;
+        let channel = connector.channel(settings).await;
         let channel = channel.map_err(|error| first_cause(&error))?;
         let link = Link::new(endpoint.to_owned(), channel, self.answer_bytes_max);
         // Of several endpoints, accept only one that responds to a status request. An error from the server counts as a response.
