@@ -27,11 +27,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::ownership;
+use urd_base::queue::Queue;
 
 use self::record::Record;
 pub use self::writer::Status;
 use self::writer::{QUEUED_BYTES_MAX, Writer};
-use crate::logging::{Queue, Rotation, Sink};
+use crate::logging::{Rotation, Sink};
 
 /// How long the end of the process waits until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ impl AuditLog {
         let writer = Writer::new(path.to_owned(), sink, status);
         let queue = Queue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
             begin();
-            writer.run(queue);
+            writer.run(&queue);
         });
         Ok(Arc::new(Self(queue.map_err(failed)?)))
     }

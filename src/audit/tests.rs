@@ -164,5 +164,5 @@ fn a_file_that_is_never_written_costs_bounded_memory() {
     for _ in 0..100 {
         push(&log, 1 << 20);
     }
-    assert!((1 << 20..=QUEUED_BYTES_MAX).contains(&log.0.bytes()));
+    assert!((1 << 20..=QUEUED_BYTES_MAX).contains(&log.0.size()));
 }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use urd_base::queue::Queue;
+
 use super::line;
 use super::record::Record;
-use crate::logging::{Queue, Sink};
+use crate::logging::Sink;
 
 /// Memory for records that are not written yet: tens of thousands.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
@@ -47,7 +49,11 @@ impl Writer {
     pub(super) fn run(mut self, queue: &Queue<Record>) {
         loop {
             let (mut records, mut bytes) = (Vec::new(), 0);
-            let lost = queue.take(&mut records, GATHER);
+            if queue.wait() {
+                // So a busy shard seldom has to wake this thread.
+                queue.pause(GATHER, usize::MAX);
+            }
+            let lost = queue.take(&mut records);
             for record in records {
                 bytes += record.bytes();
                 line::write(&mut self.text, &record);

@@ -8,6 +8,7 @@
 //! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
+//! | [`thread`], [`queue`] | threads with names, and the bounded queue for a thread that writes |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
 //!
 //! # What it may know
@@ -16,7 +17,7 @@
 //!
 //! # What always holds
 //!
-//! - Nothing here starts a thread, opens a socket or keeps global state.
+//! - Nothing here opens a socket or keeps global state. Only `thread` and `queue` start threads.
 //! - The relations between limits are checked at compile time.
 
 pub mod command_line;
@@ -29,10 +30,12 @@ pub mod limits;
 pub mod manual;
 pub mod ownership;
 pub mod pem;
+pub mod queue;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;
 pub mod source;
+pub mod thread;
 pub mod tls;
 pub mod traffic;
 pub mod url;

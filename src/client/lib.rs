@@ -116,7 +116,7 @@ impl Client {
         let endpoints = Endpoints::new(ServerPolicy::new(source, passes, timing)?);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, mut arrived) = mpsc::unbounded_channel::<Job>();
-        std::thread::Builder::new().name("urd-client".to_owned()).spawn(move || {
+        urd_base::thread::spawn("urd-client", move || {
             let local = LocalSet::new();
             local.spawn_local(async move {
                 let endpoints = Rc::new(endpoints);

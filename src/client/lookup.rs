@@ -5,7 +5,6 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::thread;
 
 use tokio::sync::oneshot;
 
@@ -65,7 +64,7 @@ pub async fn on_thread<T: Send + 'static>(
 ) -> io::Result<T> {
     let permit = LookupPermit::begin()?;
     let (sender, receiver) = oneshot::channel();
-    thread::Builder::new().name("urd-lookup".to_owned()).spawn(move || {
+    urd_base::thread::spawn("urd-lookup", move || {
         let found = lookup();
         drop(permit);
         // The caller may have stopped waiting.

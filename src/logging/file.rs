@@ -11,7 +11,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use chrono::{DateTime, Local, NaiveDateTime, Utc};
@@ -136,7 +135,7 @@ impl Rotating {
     fn start(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let (clean, cleaned) = mpsc::sync_channel(1);
         let (path, settings) = (path.to_owned(), rotation.clone());
-        thread::Builder::new().name("log-rotation".to_owned()).spawn(move || {
+        urd_base::thread::spawn("log-rotation", move || {
             while let Ok(()) = cleaned.recv() {
                 if let Err(error) = clean_up(&path, &settings, SystemTime::now()) {
                     let path = path.display();

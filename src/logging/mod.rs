@@ -4,7 +4,7 @@
 //! {"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"net/mod.rs:7","msg":"..","key":1}
 //! ```
 //!
-//! Events come from `tracing`. `line` formats them, and `queue` passes the lines to the thread of `writer`, so that a
+//! Events come from `tracing`. `line` formats them, and a queue passes the lines to the thread of `writer`, so that a
 //! slow output never blocks a shard. `file` appends to log files and rotates them. Fields of spans are not logged.
 //!
 //! The configured level applies to Urd's own modules. Libraries log only warnings and errors, because an HTTP/2 library logs
@@ -13,7 +13,6 @@
 mod file;
 mod line;
 mod options;
-mod queue;
 mod sink;
 #[cfg(test)]
 mod tests;
@@ -38,7 +37,6 @@ use tracing_subscriber::{Registry, reload};
 use self::file::LogFile;
 use self::line::Lines;
 pub use self::options::{Format, Level, Options, Output, Rotation};
-pub use self::queue::Queue;
 pub use self::sink::Sink;
 use self::writer::LogQueue;
 use urd_base::ownership;

@@ -8,7 +8,8 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::queue::Queue;
+use urd_base::queue::Queue;
+
 use super::sink::Sink;
 
 /// Most bytes that wait while the thread writes earlier ones: about five thousand lines.
@@ -26,8 +27,9 @@ impl LogQueue {
     ) -> io::Result<Self> {
         let mut outputs: Vec<_> = outputs.into_iter().map(Sink::new).collect();
         let mut batch = Vec::new();
-        let write = move |queue: &Queue<u8>| loop {
-            let lost = queue.take(&mut batch, Duration::ZERO);
+        let write = move |queue: Arc<Queue<u8>>| loop {
+            queue.wait();
+            let lost = queue.take(&mut batch);
             queue.release(batch.len());
             if lost > 0 {
                 batch.extend_from_slice(lost_line(lost, None).as_bytes());

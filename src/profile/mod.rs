@@ -9,7 +9,6 @@ use std::collections::hash_map::Entry;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use flate2::Compression;
@@ -62,7 +61,7 @@ pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let (finished, profile) = oneshot::channel();
     // Dropping the future drops this sender, which wakes the thread.
     let (_caller, caller_is_gone) = mpsc::channel::<()>();
-    let thread = thread::Builder::new().name("urd-profile".to_owned()).spawn(move || {
+    let thread = urd_base::thread::spawn("urd-profile", move || {
         let wait = || match caller_is_gone.recv_timeout(duration) {
             Err(RecvTimeoutError::Timeout) => true,
             Ok(()) | Err(RecvTimeoutError::Disconnected) => false,

@@ -145,9 +145,9 @@ fn output<T>(joined: Result<T, JoinError>) -> T {
 
 /// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
 pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
-    match current() {
+    let (work, restore) = urd_base::thread::erase(work);
+    restore(match current() {
         Io::Uring => glommio::executor().spawn_blocking(work).await,
         Io::Epoll => output(tokio::task::spawn_blocking(work).await),
-    }
+    })
 }

@@ -14,6 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
+use urd_base::thread::{self, Output};
 
 /// Added to the nice value of a background thread, which then gets a third of a CPU that a shard keeps busy.
 const BACKGROUND_NICE: i32 = 5;
@@ -102,6 +103,12 @@ impl Pool {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
+        let (work, restore) = thread::erase(work);
+        let output = self.enqueue(work);
+        async move { restore(output.await.expect("invariant: work that panics ends the process")) }
+    }
+
+    fn enqueue(&self, work: thread::Work) -> oneshot::Receiver<Output> {
         let (sender, receiver) = oneshot::channel();
         let work: Work = Box::new(move || {
             // The caller may have gone.
@@ -116,13 +123,13 @@ impl Pool {
         } else {
             work();
         }
-        async move { receiver.await.expect("invariant: work that panics ends the process") }
+        receiver
     }
 
     fn start_thread(&self) {
         let (shared, cpus) = (Arc::clone(&self.shared), self.cpus.clone());
         let is_background = self.is_background;
-        let thread = std::thread::Builder::new().name(self.name.to_owned()).spawn(move || {
+        let thread = thread::spawn(self.name, move || {
             // After an error, the thread stays on the CPU of the executor that started it.
             let placed = if is_background { make_background(&cpus) } else { place(&cpus) };
             placed.ok();

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use urd_runtime::{self as runtime, Executor};
@@ -69,7 +69,7 @@ where
             });
         };
         let thread_name = format!("{name}-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-        threads.push(thread::Builder::new().name(thread_name).spawn(run).map_err(failed)?);
+        threads.push(urd_base::thread::spawn(&thread_name, run).map_err(failed)?);
         let give_up = Instant::now() + EXECUTOR_START_TIMEOUT;
         while Instant::now() < give_up {
             stop.check()?;

@@ -44,7 +44,7 @@ impl Stop {
             is_overdue.store(true, Ordering::SeqCst);
         };
         // If no thread can be started, the check of the resources fails next, and names the limit.
-        std::thread::Builder::new().name("urd-signals".to_owned()).spawn(arm).ok();
+        urd_base::thread::spawn("urd-signals", arm).ok();
         Ok(stop)
     }
 
@@ -74,7 +74,7 @@ impl Stop {
     /// Calls `attempt` until it returns a value. `None` if it does not within `patience`.
     ///
     /// # Errors
-    /// [`SystemError::Stopped`] after a signal.
+    /// [`SystemError::Stopped`] after a signal or a requested stop.
     pub fn retry<T>(
         &self,
         patience: Duration,
@@ -96,25 +96,24 @@ impl Stop {
     /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `patience`.
     ///
     /// # Errors
-    /// [`SystemError::Stopped`] after a signal; the system's error if the thread cannot be started.
+    /// [`SystemError::Stopped`] after a signal or a requested stop; the system's error if the thread cannot be started.
     pub fn unless_set<T: Send + 'static>(
         &self,
         patience: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<Option<T>, SystemError> {
+        let (work, restore) = urd_base::thread::erase(work);
         let (sender, receiver) = mpsc::channel();
         let give_up = Instant::now() + patience;
         let waited_for = move || {
             // The caller may have given up.
             sender.send(work()).ok();
         };
-        std::thread::Builder::new()
-            .name("urd-start".to_owned())
-            .spawn(waited_for)
+        urd_base::thread::spawn("urd-start", waited_for)
             .map_err(|error| SystemError::Executor { what: error.to_string() })?;
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(done) => return Ok(Some(done)),
+                Ok(done) => return Ok(Some(restore(done))),
                 Err(RecvTimeoutError::Disconnected) => return Ok(None),
                 Err(RecvTimeoutError::Timeout) => self.check()?,
             }

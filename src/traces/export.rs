@@ -1,22 +1,20 @@
 //! Sends spans to a collector, from a separate thread.
 //!
-//! Shards only put spans into a bounded channel. If the collector is slow or cannot be reached, spans are lost and counted, and
+//! Shards only put spans into a bounded queue. If the collector is slow or cannot be reached, spans are lost and counted, and
 //! one warning is logged.
 
+use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, mpsc as blocking};
 use std::time::Duration;
-use std::{io, thread};
 
-use http::uri::PathAndQuery;
 use tokio::runtime;
-use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use tonic::client::Grpc;
-use tonic::transport::Channel;
-use tonic::{Request, Status as Failure};
-use tonic_prost::ProstCodec;
+use tonic::Status as Failure;
+use urd_base::queue::Queue;
+use urd_client::call::Link;
 use urd_client::connect::{Connector, ServerAddress};
 
 use super::otlp::{
@@ -27,6 +25,9 @@ use super::otlp::{
 /// Calls whose spans may wait, and spans that are sent at once: the defaults of OpenTelemetry's SDKs.
 const QUEUED_MAX: usize = 2048;
 const BATCH_MAX: usize = 512;
+/// Queued calls at which a batch stops gathering.
+const GATHERED_MAX: usize = 128;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// How long a batch gathers spans.
 const GATHER: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,16 +37,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the end of the process waits for the last spans. They are sent once only.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
-enum Message {
-    Spans(Vec<Span>),
-    /// Export the queued spans, then drop the sender to wake the caller.
-    Flush(blocking::Sender<()>),
-}
-
-/// Queues spans for the thread that sends them to the collector. Clones share one channel.
+/// Queues spans for the thread that sends them to the collector. Clones share one queue.
 #[derive(Clone, Debug)]
 pub(super) struct Exporter {
-    sender: Sender<Message>,
+    /// An item has the spans of one call.
+    queue: Arc<Queue<Vec<Span>>>,
     status: Arc<Status>,
 }
 
@@ -59,7 +55,6 @@ impl Exporter {
         let endpoint = address.endpoint(false);
         let endpoint =
             endpoint.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let collector = Collector {
             name: options.collector.clone(),
             resource: resource(options),
@@ -67,31 +62,29 @@ impl Exporter {
             is_failing: false,
         };
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        thread::Builder::new().name("urd-traces".to_owned()).spawn(move || {
+        let queue = Queue::start("urd-traces", QUEUED_MAX, move |queue| {
             begin();
             runtime.block_on(async move {
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
-                let channel = endpoint.connect_with_connector_lazy(Connector::new(address, None));
-                collector.run(receiver, Grpc::new(channel)).await;
+                let channel = Connector::new(address, None).lazy_channel(&endpoint);
+                collector.run(queue, &Link::new((), channel, RESPONSE_BYTES_MAX)).await;
             });
         })?;
-        Ok(Self { sender, status })
+        Ok(Self { queue, status })
     }
 
     /// Exports spans later, or counts them as lost if too many wait.
     pub(super) fn export(&self, spans: Vec<Span>) {
         let count = spans.len() as u64;
-        if self.sender.try_send(Message::Spans(spans)).is_err() {
+        if !self.queue.push(1, |calls| calls.push(spans)) {
             self.status.lost.fetch_add(count, Relaxed);
         }
     }
 
+    /// Sends the queued spans at the end of the process.
     pub(super) fn flush(&self) {
-        let (done, ended) = blocking::channel();
-        if self.sender.try_send(Message::Flush(done)).is_ok() {
-            // An error means that the spans were sent, or that it took too long.
-            ended.recv_timeout(FLUSH_TIMEOUT).ok();
-        }
+        self.queue.end();
+        self.queue.flush(FLUSH_TIMEOUT);
     }
 }
 
@@ -112,35 +105,41 @@ struct Collector {
 }
 
 impl Collector {
-    async fn run(mut self, mut receiver: Receiver<Message>, mut client: Grpc<Channel>) {
-        while let Some(first) = receiver.recv().await {
-            let mut spans = Vec::new();
-            let mut flushed = take(first, &mut spans);
-            // The batch also ends when the time for gathering is over.
-            let gathering = async {
-                while flushed.is_none() && spans.len() < BATCH_MAX {
-                    let Some(next) = receiver.recv().await else { return };
-                    flushed = take(next, &mut spans);
+    async fn run(mut self, queue: Arc<Queue<Vec<Span>>>, link: &Link<()>) {
+        loop {
+            let shared = Arc::clone(&queue);
+            // Another thread waits, so that this one answers the collector's pings meanwhile.
+            let gathering = spawn_blocking(move || {
+                shared.wait();
+                shared.pause(GATHER, GATHERED_MAX);
+            });
+            gathering.await.ok();
+            let mut calls = Vec::new();
+            queue.take(&mut calls);
+            let mut calls = calls.into_iter();
+            while calls.len() > 0 {
+                let (before, mut spans) = (calls.len(), Vec::new());
+                while spans.len() < BATCH_MAX
+                    && let Some(call) = calls.next()
+                {
+                    spans.extend(call);
                 }
-            };
-            timeout(GATHER, gathering).await.ok();
-            if !spans.is_empty() {
-                self.send(&mut client, spans, flushed.is_none()).await;
+                queue.release(before - calls.len());
+                self.send(link, spans, !queue.is_ending()).await;
             }
-            drop(flushed);
         }
     }
 
-    async fn send(&mut self, client: &mut Grpc<Channel>, spans: Vec<Span>, may_retry: bool) {
+    async fn send(&mut self, link: &Link<()>, spans: Vec<Span>, may_retry: bool) {
         let count = spans.len() as u64;
         let scope = Scope { name: "urd".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
         let scopes = vec![ScopeSpans { scope: Some(scope), spans }];
         let resources = vec![ResourceSpans { resource: Some(self.resource.clone()), scopes }];
         let request = ExportRequest { resources };
-        let mut outcome = export(client, request.clone()).await;
+        let mut outcome = export(link, request.clone()).await;
         if outcome.is_err() && may_retry {
             sleep(RETRY_PAUSE).await;
-            outcome = export(client, request).await;
+            outcome = export(link, request).await;
         }
         let (lost, reason) = match outcome {
             Ok(response) => {
@@ -165,29 +164,10 @@ impl Collector {
     }
 }
 
-/// Adds the spans of a message. A flush returns its sender.
-fn take(message: Message, spans: &mut Vec<Span>) -> Option<blocking::Sender<()>> {
-    match message {
-        Message::Spans(more) => {
-            spans.extend(more);
-            None
-        }
-        Message::Flush(done) => Some(done),
-    }
-}
-
-async fn export(
-    client: &mut Grpc<Channel>,
-    request: ExportRequest,
-) -> Result<ExportResponse, Failure> {
-    let call = async {
-        client.ready().await.map_err(|error| Failure::unavailable(error.to_string()))?;
-        let codec = ProstCodec::<ExportRequest, ExportResponse>::default();
-        let path = PathAndQuery::from_static(EXPORT);
-        client.unary(Request::new(request), path, codec).await
-    };
+async fn export(link: &Link<()>, request: ExportRequest) -> Result<ExportResponse, Failure> {
+    let call = link.unary(EXPORT, &link.metadata, request);
     let late = |_| Failure::deadline_exceeded("it does not respond in time");
-    Ok(timeout(EXPORT_TIMEOUT, call).await.map_err(late)??.into_inner())
+    timeout(EXPORT_TIMEOUT, call).await.map_err(late)?
 }
 
 /// Settings of the export.

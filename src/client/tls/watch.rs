@@ -54,8 +54,7 @@ pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
         .push((purpose, Arc::downgrade(identity)));
     let mut watched = Watched::new(identity, purpose);
     watched.warn(identity);
-    let thread = thread::Builder::new().name("urd-certs".to_owned());
-    let spawned = thread.spawn(move || {
+    let spawned = urd_base::thread::spawn("urd-certs", move || {
         loop {
             thread::sleep(INTERVAL);
             if !watched.check() {

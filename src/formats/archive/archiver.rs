@@ -3,19 +3,20 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver};
-use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
+use urd_base::limits::ARCHIVE_QUEUE_BYTES_MAX;
+use urd_base::queue;
 use urd_store::View;
 
 use super::bucket::{self, Seen, Uploader};
 use super::directory::{Directory, OpenError};
 use super::file::Owner;
 use super::options::Options;
-use super::queue::{Arrivals, Needed, Queue, queue};
+use super::queue::{Needed, Queue};
 use super::status::Status;
 use super::time::Time;
 use super::writer::Writer;
@@ -29,8 +30,7 @@ const REST_MAX: Duration = Duration::from_millis(50);
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Archiver {
-    is_ending: Arc<AtomicBool>,
-    thread: Thread,
+    queue: Queue,
     /// Closed when the thread has ended.
     ended: Receiver<()>,
 }
@@ -40,10 +40,8 @@ struct Work {
     options: Options,
     owner: Owner,
     status: Arc<Status>,
-    needed: Needed,
-    arrivals: Arrivals,
+    queue: Queue,
     view: Box<dyn Fn() -> View + Send>,
-    is_ending: Arc<AtomicBool>,
 }
 
 impl Archiver {
@@ -60,10 +58,9 @@ impl Archiver {
         let writer = directory.map(|directory| {
             Writer::new(directory, options.clone(), Arc::clone(&status), needed.clone())
         });
-        Self::spawn(needed.clone(), move |arrivals, is_ending| {
+        Self::spawn(needed, move |queue| {
             begin();
-            Work { options, owner, status, needed, arrivals, view: Box::new(view), is_ending }
-                .run(writer);
+            Work { options, owner, status, queue, view: Box::new(view) }.run(writer);
         })
     }
 
@@ -76,16 +73,16 @@ impl Archiver {
     ) -> io::Result<(Self, Queue)> {
         let needed = Needed::default();
         Uploader::announce_needs(&settings, &needed);
-        Self::spawn(needed.clone(), move |arrivals, is_ending| {
+        Self::spawn(needed.clone(), move |queue| {
             begin();
             status.compare(Index(0), Time::now());
             let mut uploader = Uploader::new(settings, Arc::clone(&status), needed);
             let mut ending = None;
             loop {
-                ending = ending.or(is_ending.load(Ordering::Acquire).then(Instant::now));
+                ending = ending.or(queue.records.is_ending().then(Instant::now));
                 // The order matters: every entry in the view must be in the queue or in the backlog.
                 let ((view, leads), time) = (state(), Time::now());
-                let (seen, records) = (Seen { view, leads, time }, arrivals.take());
+                let (seen, records) = (Seen { view, leads, time }, queue.take());
                 let (is_busy, begun) = (!records.is_empty(), Instant::now());
                 let has_base = uploader.step(&seen, records, ending.is_some());
                 status.compare(seen.view.applied(), time);
@@ -94,31 +91,29 @@ impl Archiver {
                     return;
                 }
                 let rest = if is_busy { begun.elapsed().min(REST_MAX) } else { Duration::ZERO };
-                thread::park_timeout(if has_base { rest } else { REST_MAX });
+                queue.pause(if has_base { rest } else { REST_MAX });
             }
         })
     }
 
     fn spawn(
         needed: Needed,
-        run: impl FnOnce(Arrivals, Arc<AtomicBool>) + Send + 'static,
+        run: impl FnOnce(Queue) + Send + 'static,
     ) -> io::Result<(Self, Queue)> {
-        let (queue, arrivals) = queue(needed);
-        let (is_ending, (ends, ended)) = (Arc::<AtomicBool>::default(), mpsc::channel());
-        let flag = Arc::clone(&is_ending);
-        let started = thread::Builder::new().name("urd-archive".to_owned()).spawn(move || {
-            // Dropped at the thread's end.
-            let _ends: mpsc::Sender<()> = ends;
-            run(arrivals, flag);
-        })?;
-        let thread = started.thread().clone();
-        Ok((Self { is_ending, thread: thread.clone(), ended }, queue(thread)))
+        let ((ends, ended), shared) = (mpsc::channel(), needed.clone());
+        let records =
+            queue::Queue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
+                // Dropped at the thread's end.
+                let _ends: mpsc::Sender<()> = ends;
+                run(Queue { records, needed: shared });
+            })?;
+        let queue = Queue { records, needed };
+        Ok((Self { queue: queue.clone(), ended }, queue))
     }
 
     /// Archives the queued entries. Waits a few seconds at most.
     pub fn end(self) {
-        self.is_ending.store(true, Ordering::Release);
-        self.thread.unpark();
+        self.queue.records.end();
         if self.ended.recv_timeout(ARCHIVE_END_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
             tracing::warn!("the last entries are not archived: the archive is too slow");
         }
@@ -130,11 +125,11 @@ impl Work {
         self.status.compare(Index(0), Time::now());
         let Some(mut writer) = self.open(writer) else { return };
         loop {
-            let is_ending = self.is_ending();
+            let is_ending = self.queue.records.is_ending();
             // The order matters: every entry in the view must be in the queue or in the archive.
             let view = (self.view)();
             let time = Time::now();
-            let records = self.arrivals.take();
+            let records = self.queue.take();
             let is_busy = !records.is_empty();
             writer.add_applied(&view, time, records, Instant::now());
             self.status.compare(view.applied(), time);
@@ -151,12 +146,8 @@ impl Work {
                 true => continue,
                 false => self.options.interval,
             };
-            thread::park_timeout(rest);
+            self.queue.pause(rest);
         }
-    }
-
-    fn is_ending(&self) -> bool {
-        self.is_ending.load(Ordering::Acquire)
     }
 
     /// Retries until the directory is usable. A full or missing disk must not keep the member from starting.
@@ -172,15 +163,15 @@ impl Work {
             if !self.status.is_failing.swap(true, Ordering::Relaxed) {
                 tracing::warn!("cannot archive yet: {error}");
             }
-            if self.is_ending() {
+            if self.queue.records.is_ending() {
                 return None;
             }
-            thread::park_timeout(self.options.retry());
-            drop(self.arrivals.take());
+            self.queue.pause(self.options.retry());
+            drop(self.queue.take());
             let directory = Directory::open(&self.options.directory, self.owner);
             writer = directory.map(|directory| {
                 let (options, status) = (self.options.clone(), Arc::clone(&self.status));
-                Writer::new(directory, options, status, self.needed.clone())
+                Writer::new(directory, options, status, self.queue.needed.clone())
             });
         }
     }

@@ -51,8 +51,9 @@ impl CompactionHashes {
     fn start(&self, cpus: &[usize]) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(KEPT);
         let (hashes, cpus) = (Arc::clone(&self.hashes), cpus.to_vec());
-        let thread = std::thread::Builder::new().name("compaction-hash".to_owned());
-        if let Err(error) = thread.spawn(move || run(&receiver, &hashes, &cpus)) {
+        if let Err(error) =
+            urd_base::thread::spawn("compaction-hash", move || run(&receiver, &hashes, &cpus))
+        {
             tracing::warn!(%error, "cannot start the thread that hashes compactions");
         }
         sender

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use urd_runtime as runtime;
 use urd_wal::Position;
@@ -26,16 +26,15 @@ impl EndRecorder {
         let start = || -> io::Result<_> {
             let (file, directory) = (LogEndFile::create(data_dir, end)?, File::open(data_dir)?);
             let ((sender, ends), cpus) = (mpsc::channel(), cpus.to_vec());
-            let thread =
-                thread::Builder::new().name("urd-log-end".to_owned()).spawn(move || {
-                    // After an error, the thread stays on the CPU of the log shard.
-                    runtime::place(&cpus).ok();
-                    file.sync()
-                        .and_then(|()| directory.sync_all())
-                        .unwrap_or_else(|error| warn(&error));
-                    drop(directory);
-                    run(&file, end, &ends);
-                })?;
+            let thread = urd_base::thread::spawn("urd-log-end", move || {
+                // After an error, the thread stays on the CPU of the log shard.
+                runtime::place(&cpus).ok();
+                file.sync()
+                    .and_then(|()| directory.sync_all())
+                    .unwrap_or_else(|error| warn(&error));
+                drop(directory);
+                run(&file, end, &ends);
+            })?;
             Ok((sender, thread))
         };
         Self { sent: end, thread: start().inspect_err(warn).ok() }

@@ -76,7 +76,7 @@ pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
     PLACE.get_or_init(|| (tree_dir, stop.clone()));
     let (mut reader, writer) = io::pipe()?;
     WAKE.store(writer.as_raw_fd(), SeqCst);
-    thread::Builder::new().name("urd-restart".to_owned()).spawn(move || {
+    urd_base::thread::spawn("urd-restart", move || {
         let mut signal = [0];
         // The writer stays open, so this waits for a byte.
         reader.read_exact(&mut signal).ok();

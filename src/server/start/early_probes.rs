@@ -6,7 +6,7 @@
 use std::io;
 use std::rc::Rc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_lite::future::{or, yield_now};
@@ -43,7 +43,7 @@ impl EarlyProbes {
                 listeners.iter().map(|(bound, options)| Ok((bound.try_clone()?, options.clone())));
             let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
             let (end, ended) = mpsc::channel();
-            let thread = thread::Builder::new().name("urd-probes".to_owned()).spawn(move || {
+            let thread = urd_base::thread::spawn("urd-probes", move || {
                 if ended.recv_timeout(DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
@@ -120,7 +120,7 @@ mod tests {
         let options =
             net::ListenerOptions { scope: Scope::Metrics, identity: None, is_tls_optional: false };
         let (end, ended) = mpsc::channel();
-        let serving = thread::spawn(move || {
+        let serving = std::thread::spawn(move || {
             let serving = serve(vec![(bound, options)], "starting", ended, Duration::from_secs(60));
             urd_runtime::Executor::new().unwrap().run(serving);
         });
@@ -128,7 +128,7 @@ mod tests {
         // Connections are accepted in order, so this response shows that `late` is.
         assert!(probe(TcpStream::connect(address).unwrap()).starts_with("HTTP/1.1 200"));
         drop(end);
-        thread::sleep(POLL_INTERVAL * 4);
+        std::thread::sleep(POLL_INTERVAL * 4);
         assert!(probe(late).starts_with("HTTP/1.1 200"));
         serving.join().unwrap();
     }

@@ -91,7 +91,7 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let (proposals, mut arrived) = mpsc::unbounded_channel();
     let link = Link { shared: Arc::clone(shard.shared()), proposals };
     let cpus = shard.shared().cpus.clone();
-    let thread = std::thread::Builder::new().name("urd-follow".to_owned()).spawn(move || {
+    let thread = urd_base::thread::spawn("urd-follow", move || {
         // If this is refused, the thread stays on the CPU of the executor that started it.
         urd_runtime::place(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();

@@ -1,0 +1,179 @@
+//! A bounded queue with a thread that writes its items: for the log, the audit log, traces and the archive.
+//!
+//! Shards only append to a buffer, so a slow disk or a full pipe does not block them. The thread holds the lock only to swap the
+//! buffer, and so takes all items at once.
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{io, mem};
+
+/// Items that wait for a writer thread. A full queue drops new items, and counts them.
+///
+/// The owner chooses the unit of all sizes, such as bytes.
+#[derive(Debug)]
+pub struct Queue<T> {
+    size_max: usize,
+    state: Mutex<State<T>>,
+    /// Notified when `is_busy` or `is_ending` changes, and when `size` reaches `wake_size`.
+    changed: Condvar,
+}
+
+#[derive(Debug)]
+struct State<T> {
+    items: Vec<T>,
+    /// Size of the items that were pushed and not released yet.
+    size: usize,
+    /// The size at which a push must end the writer's pause.
+    wake_size: Option<usize>,
+    /// Pushes that found the queue full since the last [`Queue::take`].
+    lost: u64,
+    /// Set by a push, and cleared when the thread has written everything.
+    is_busy: bool,
+    is_ending: bool,
+}
+
+impl<T: Send + 'static> Queue<T> {
+    /// Starts a thread with this name that runs `write`, which calls [`Queue::take`] in a loop.
+    pub fn start(
+        name: &str,
+        size_max: usize,
+        write: impl FnOnce(Arc<Self>) + Send + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let state = State {
+            items: Vec::new(),
+            size: 0,
+            wake_size: None,
+            lost: 0,
+            is_busy: false,
+            is_ending: false,
+        };
+        let queue = Arc::new(Self { size_max, state: Mutex::new(state), changed: Condvar::new() });
+        let shared = Arc::clone(&queue);
+        crate::thread::spawn(name, move || write(shared))?;
+        Ok(queue)
+    }
+
+    /// Lets `append` add items of this size. Returns false, and counts one loss, if they do not fit.
+    pub fn push(&self, size: usize, append: impl FnOnce(&mut Vec<T>)) -> bool {
+        let mut state = self.lock();
+        let size = state.size + size;
+        let fits = size <= self.size_max;
+        if fits {
+            state.size = size;
+            append(&mut state.items);
+        } else {
+            state.lost += 1;
+        }
+        let was_busy = mem::replace(&mut state.is_busy, true);
+        let ends_pause = fits && state.wake_size.take_if(|it| size >= *it).is_some();
+        drop(state);
+        if !was_busy || ends_pause {
+            self.changed.notify_all();
+        }
+        fits
+    }
+
+    /// Waits until the writer has written all items and calls [`Queue::wait`]. Returns false after `timeout`.
+    pub fn flush(&self, timeout: Duration) -> bool {
+        let wait = self.changed.wait_timeout_while(self.lock(), timeout, |state| state.is_busy);
+        let (_state, result) = wait.unwrap_or_else(PoisonError::into_inner);
+        !result.timed_out()
+    }
+
+    /// Notifies the writer that the process ends. This ends its pause, and all later ones.
+    pub fn end(&self) {
+        self.lock().is_ending = true;
+        self.changed.notify_all();
+    }
+
+    /// Whether [`Queue::end`] was called.
+    pub fn is_ending(&self) -> bool {
+        self.lock().is_ending
+    }
+
+    /// Blocks the writer until there is something to take. All taken items must be written. Returns whether it had to wait.
+    pub fn wait(&self) -> bool {
+        let mut state = self.lock();
+        let is_idle = state.items.is_empty() && state.lost == 0;
+        if is_idle {
+            state.is_busy = false;
+            self.changed.notify_all();
+            drop(self.changed.wait_while(state, |state| !state.is_busy));
+        }
+        is_idle
+    }
+
+    /// Blocks the writer for `time`, or until the queue has reached `size`.
+    pub fn pause(&self, time: Duration, size: usize) {
+        let mut state = self.lock();
+        state.wake_size = Some(size);
+        drop(self.changed.wait_timeout_while(state, time, |it| it.size < size && !it.is_ending));
+    }
+
+    /// Swaps all items with the empty `batch`. Returns the number of lost pushes.
+    pub fn take(&self, batch: &mut Vec<T>) -> u64 {
+        let mut state = self.lock();
+        mem::swap(batch, &mut state.items);
+        mem::take(&mut state.lost)
+    }
+
+    /// Stops counting taken items of this size against the bound.
+    pub fn release(&self, size: usize) {
+        self.lock().size -= size;
+    }
+
+    /// The size that counts against the bound.
+    pub fn size(&self) -> usize {
+        self.lock().size
+    }
+
+    /// Ignores a poisoned lock: the state is consistent after every statement.
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn taken_items_count_until_they_are_released() {
+        let queue = Queue::start("test", 3, drop).unwrap();
+        let push = |size| queue.push(size, |items| items.push(size));
+        assert_eq!([2, 2, 1].map(push), [true, false, true]);
+        let mut batch = Vec::new();
+        assert_eq!((queue.take(&mut batch), batch), (1, vec![2, 1]));
+        assert!(!push(1));
+        queue.release(2);
+        assert!(push(2));
+    }
+
+    #[test]
+    fn a_pause_lasts_until_its_size_is_reached_or_the_process_ends() {
+        let (sender, batches) = mpsc::channel();
+        let write = move |queue: Arc<Queue<u8>>| loop {
+            queue.wait();
+            queue.pause(10 * PATIENCE, 2);
+            let mut batch = Vec::new();
+            queue.take(&mut batch);
+            queue.release(batch.len());
+            sender.send(batch).unwrap();
+        };
+        let queue = Queue::start("test", 10, write).unwrap();
+        let push = |item| queue.push(1, |items| items.push(item));
+        push(1);
+        assert!(!queue.flush(Duration::from_millis(20)));
+        assert!(!queue.push(10, |_| ()));
+        push(2);
+        assert_eq!(batches.recv_timeout(PATIENCE), Ok(vec![1, 2]));
+        push(3);
+        queue.end();
+        assert!(queue.flush(PATIENCE));
+        assert_eq!(batches.try_recv(), Ok(vec![3]));
+    }
+}

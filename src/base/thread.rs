@@ -1,0 +1,25 @@
+//! Starts threads with names, and boxes the work for them.
+
+use std::any::Any;
+use std::io;
+use std::thread::{Builder, JoinHandle};
+
+/// Runs `work` on a new thread. Linux shows the first 15 bytes of `name`.
+pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    // Without the box, the standard library's start of a thread would be compiled for each caller.
+    let work: Box<dyn FnOnce() + Send> = Box::new(work);
+    Builder::new().name(name.to_owned()).spawn(work)
+}
+
+/// The result of [`Work`].
+pub type Output = Box<dyn Any + Send>;
+/// Work for another thread, with a result of any type.
+pub type Work = Box<dyn FnOnce() -> Output + Send>;
+
+/// Hides the type of a result, so that the channel which carries it is compiled once. The returned function restores the type.
+pub fn erase<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> (Work, fn(Output) -> T) {
+    let restore = |output: Output| *output.downcast().expect("invariant: the work returned a T");
+    (Box::new(|| Box::new(work())), restore)
+}
