@@ -13,11 +13,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    if proxy::is_meant(&arguments) {
+    if proxy::is_subcommand(&arguments) {
         end_on_panic();
         return proxy::run(&arguments);
     }
-    if manual::is_meant(&arguments) {
+    if manual::is_subcommand(&arguments) {
         return manual::run(urd::command(), &arguments);
     }
     let (config, warnings) = match Config::load(arguments, std::env::vars_os()) {

@@ -8,7 +8,7 @@ use urd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
-use urd_store::auth::{Caller, ROOT, Request};
+use urd_store::auth::{AuthRequest, Caller, ROOT};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 
@@ -54,42 +54,44 @@ fn key(role: u64, range: u64) -> Bytes {
 
 /// A store with this number of users and authentication enabled.
 fn guarded(users: u64) -> Store {
-    let mut requests = vec![Request::UserAdd(AuthUserAddRequest {
+    let mut requests = vec![AuthRequest::UserAdd(AuthUserAddRequest {
         name: ROOT.to_owned(),
         ..AuthUserAddRequest::default()
     })];
     requests.push(grant(ROOT.to_owned(), ROOT.to_owned()));
     for nth in 0..ROLES {
-        requests.push(Request::RoleAdd(AuthRoleAddRequest { name: role(nth) }));
+        requests.push(AuthRequest::RoleAdd(AuthRoleAddRequest { name: role(nth) }));
         for range in 0..RANGES_OF_A_ROLE {
             let (key, range_end) =
                 (format!("/{nth:03}/{range:03}/").into(), format!("/{nth:03}/{range:03}0").into());
             let perm_type = permission::Type::Readwrite.into();
             let perm = Some(Permission { perm_type, key, range_end });
             let request = AuthRoleGrantPermissionRequest { name: role(nth), perm };
-            requests.push(Request::RoleGrantPermission(request));
+            requests.push(AuthRequest::RoleGrantPermission(request));
         }
     }
     for nth in 0..users {
         let name = user(nth);
-        requests
-            .push(Request::UserAdd(AuthUserAddRequest { name, ..AuthUserAddRequest::default() }));
+        requests.push(AuthRequest::UserAdd(AuthUserAddRequest {
+            name,
+            ..AuthUserAddRequest::default()
+        }));
         let roles = (0..ROLES_OF_A_USER).map(|of| role((nth + of * 31) % ROLES));
         requests.extend(roles.map(|role| grant(user(nth), role)));
     }
-    requests.push(Request::Enable(AuthEnableRequest {}));
+    requests.push(AuthRequest::Enable(AuthEnableRequest {}));
     let mut store = Store::new();
     apply(&mut store, requests);
     store.publish();
     store
 }
 
-fn grant(user: String, role: String) -> Request {
-    Request::UserGrantRole(AuthUserGrantRoleRequest { user, role })
+fn grant(user: String, role: String) -> AuthRequest {
+    AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role })
 }
 
 /// Applies all requests in one entry.
-fn apply(store: &mut Store, requests: Vec<Request>) {
+fn apply(store: &mut Store, requests: Vec<AuthRequest>) {
     let mut batch = BatchBuilder::default();
     let root = Caller { user: ROOT.into(), revision: store.auth().revision() };
     for request in requests {
@@ -106,7 +108,7 @@ fn changes(mut store: Store, operations: u64) -> u64 {
     for nth in 0..operations {
         let (name, role) = (user(nth / 2 % 1000), role(nth / 2 % 1000 % ROLES));
         let request = match nth % 2 {
-            0 => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
+            0 => AuthRequest::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
             _ => grant(name, role),
         };
         let before = store.view();

@@ -98,7 +98,7 @@ pub trait Log: Tasks {
     /// [`answer_write`](super::v3::txn::answer_write).
     fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>);
     /// Proposes a change of v2's keys. The implementor sets the length of the history.
-    fn propose_v2(&self, request: v2::Request) -> oneshot::Receiver<V2Response>;
+    fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
     /// Proposes a change of the members: an encoded batch with one request.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>);
     /// Continues `read` with [`resume`](super::v3::resume) after everything acknowledged before this call is applied

@@ -29,7 +29,7 @@ pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
 }
 
-pub fn v2_cost(request: &v2::Request) -> u64 {
+pub fn v2_cost(request: &v2::V2Request) -> u64 {
     KEY_COST + (request.path.len() + request.value.len()) as u64
 }
 

@@ -83,7 +83,7 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 
 /// Whether the first of the arguments after a program's name is `completion` or `manual`.
 #[must_use]
-pub fn is_meant(arguments: &[OsString]) -> bool {
+pub fn is_subcommand(arguments: &[OsString]) -> bool {
     arguments.first().is_some_and(|first| first == "completion" || first == "manual")
 }
 

@@ -11,7 +11,7 @@ use urd_base::limits;
 use urd_store::command::BatchBuilder;
 
 use crate::waiters::Key;
-use crate::world::Request;
+use crate::world::ShardRequest;
 
 /// Limit of sent batches that wait for their outcome. At the limit, further writes gather in open batches.
 const BATCHES_SENT_MAX: usize = 16;
@@ -101,10 +101,13 @@ impl<W, R> Batches<W, R> {
     }
 
     /// Registers a membership change, which is never batched, and returns the request to send.
-    pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> Request {
+    pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> ShardRequest {
         let (bytes, waiters) = (change.len(), vec![Some(waiter)]);
         (self.writes, self.bytes) = (self.writes + 1, self.bytes + bytes);
-        Request::ChangeMembers { key: self.sent.insert(Sent { at: now, bytes, waiters }), change }
+        ShardRequest::ChangeMembers {
+            key: self.sent.insert(Sent { at: now, bytes, waiters }),
+            change,
+        }
     }
 
     pub fn add_read(&mut self, read: R) {
@@ -112,15 +115,15 @@ impl<W, R> Batches<W, R> {
     }
 
     /// The next request to send. Call it again after [`Batches::settle_writes`], which may allow another.
-    pub fn next_request(&mut self, now: Instant) -> Option<Request> {
+    pub fn next_request(&mut self, now: Instant) -> Option<ShardRequest> {
         if !self.open_reads.is_empty() {
             let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
-            return Some(Request::ReadIndex { key });
+            return Some(ShardRequest::ReadIndex { key });
         }
         let may_send = self.sent.len() < BATCHES_SENT_MAX;
         let Open { since, batch, waiters } = self.open.pop_front_if(|_| may_send)?;
         let key = self.sent.insert(Sent { at: now, bytes: batch.byte_len(), waiters });
-        Some(Request::Propose { key, since, batch })
+        Some(ShardRequest::Propose { key, since, batch })
     }
 
     /// Removes a batch whose outcome has arrived. Returns a waiter for each of its writes, or `None` after a timeout.

@@ -85,7 +85,7 @@ pub use self::settings::{Bounds, Quota, Settings};
 pub use self::stopping::End;
 pub use self::waiters::{Key, MemberDriver, Proposal, Reader, Ticket};
 pub use self::world::{
-    Connection, Event, Measurement, PeerEvent, Request, RequestId, Response, World, Written,
+    Connection, Event, Measurement, PeerEvent, RequestId, Response, ShardRequest, World, Written,
 };
 
 use std::sync::Arc;
@@ -195,24 +195,26 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    fn queue_request(&mut self, shard: usize, request: Request) {
+    fn queue_request(&mut self, shard: usize, request: ShardRequest) {
         let now = self.world.now();
         match request {
-            Request::Propose { key, since, batch } => {
+            ShardRequest::Propose { key, since, batch } => {
                 self.proposals.push(since, Owner::Shard { shard, key }, batch);
             }
-            Request::ChangeMembers { key, change } => {
+            ShardRequest::ChangeMembers { key, change } => {
                 self.membership.queue(now, (shard, key), change);
             }
-            Request::MoveLeader { key, to } => {
+            ShardRequest::MoveLeader { key, to } => {
                 let Self { world, settings, driver, .. } = self;
                 self.membership.transfers.begin(world, settings, driver, (shard, key), to);
             }
-            Request::ReadIndex { key } => self.reads.push(now, Purpose::Reads { shard, key }),
-            Request::Leases(requests) => self.reads.push(now, Purpose::Leases { shard, requests }),
+            ShardRequest::ReadIndex { key } => self.reads.push(now, Purpose::Reads { shard, key }),
+            ShardRequest::Leases(requests) => {
+                self.reads.push(now, Purpose::Leases { shard, requests })
+            }
             // The next pass finds the request in the shared counter.
-            Request::Defragment => {}
-            Request::Drained => self.stopping.drained += 1,
+            ShardRequest::Defragment => {}
+            ShardRequest::Drained => self.stopping.drained += 1,
         }
     }
 

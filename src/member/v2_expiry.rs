@@ -81,7 +81,7 @@ mod tests {
     use urd_base::ids::{Index, Term};
     use urd_store::Store;
     use urd_store::command::Batch;
-    use urd_store::v2::{Action, Request};
+    use urd_store::v2::{Action, V2Request};
 
     use super::*;
 
@@ -105,12 +105,12 @@ mod tests {
 
         fn set(&mut self, path: &str, expiration: i64) {
             let mut batch = BatchBuilder::default();
-            batch.append_v2(&Request {
+            batch.append_v2(&V2Request {
                 action: Action::Set.into(),
                 path: path.to_owned(),
                 expiration: Some(expiration),
                 history: 10,
-                ..Request::default()
+                ..V2Request::default()
             });
             self.apply(batch);
         }

@@ -37,7 +37,7 @@ pub enum RequestId {
 }
 
 /// A request of a shard.
-pub enum Request {
+pub enum ShardRequest {
     /// Propose a batch. The response is [`Response::Applied`] or [`Response::Failed`].
     Propose {
         key: Key,
@@ -87,7 +87,7 @@ pub enum Response {
 pub enum Event<D: Disk> {
     Request {
         shard: usize,
-        request: Request,
+        request: ShardRequest,
     },
     Peer(PeerEvent),
     Written(Written),

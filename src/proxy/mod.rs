@@ -55,7 +55,7 @@ pub fn commands() -> impl Iterator<Item = clap::Command> {
 
 /// Whether the first argument asks for a proxy instead of a member.
 #[must_use]
-pub fn is_meant(arguments: &[OsString]) -> bool {
+pub fn is_subcommand(arguments: &[OsString]) -> bool {
     arguments.first().is_some_and(|first| first == "gateway" || first == "grpc-proxy")
 }
 

@@ -44,9 +44,9 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::txn;
 
-use super::auth::request::{Envelope, Request as AuthRequest};
+use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
-use super::v2::request::{Action as V2Action, Expiry as V2Expiry, Request as V2Request};
+use super::v2::request::{Action as V2Action, Expiry as V2Expiry, V2Request};
 use super::value::Value;
 use super::{compressed, mirror};
 
@@ -120,7 +120,7 @@ pub enum Command {
     /// Raises the cluster version. Must be the only request of its entry.
     ClusterVersion(ClusterVersion),
     Auth(AuthRequest),
-    Mirror(mirror::Request),
+    Mirror(mirror::MirrorRequest),
     Downgrade(Downgrade),
     /// A put with a [marked](super::compressed) value: the first byte says how the value is compressed.
     CompressedPut(PutRequest),
@@ -326,7 +326,7 @@ impl Command {
                 return Ok(Envelope::decode(message)?.request.map(Self::Auth));
             }
             Kind::Mirror => {
-                let request = mirror::Request::decode(message)?;
+                let request = mirror::MirrorRequest::decode(message)?;
                 return Ok(request.step.is_some().then_some(Self::Mirror(request)));
             }
         }))

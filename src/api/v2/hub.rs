@@ -226,7 +226,7 @@ impl Watch {
 mod tests {
     use urd_store::Store;
     use urd_store::command::{Batch, BatchBuilder};
-    use urd_store::v2::{Action, Path, Request};
+    use urd_store::v2::{Action, Path, V2Request};
 
     use super::*;
 
@@ -249,12 +249,12 @@ mod tests {
 
         fn happens(&mut self, action: Action, path: &str) {
             let mut batch = BatchBuilder::default();
-            batch.append_v2(&Request {
+            batch.append_v2(&V2Request {
                 action: action.into(),
                 path: path.to_owned(),
                 recursive: action == Action::Delete,
                 history: 1000,
-                ..Request::default()
+                ..V2Request::default()
             });
             let batch = Batch::decode(batch.finish()).unwrap();
             let (index, term) = (self.store.applied().next(), self.store.term());

@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits;
 use urd_member::published::Published;
-use urd_store::v2::{Action, Error, ErrorCode, Event, Listing, Path, Request as Change};
+use urd_store::v2::{Action, Error, ErrorCode, Event, Listing, Path, V2Request};
 
 use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
@@ -153,7 +153,8 @@ async fn write<N: Log>(
     parameters: &Parameters,
     admission: &Admission,
 ) -> Result<Response<Body>, Error> {
-    let change = Change { is_guest: admission.is_guest, ..change(node, method, path, parameters) };
+    let change =
+        V2Request { is_guest: admission.is_guest, ..change(node, method, path, parameters) };
     if change.path.len() + change.value.len() > node.state().limits.request_bytes {
         return Err(internal(&REQUEST_TOO_LARGE));
     }
@@ -173,7 +174,12 @@ async fn write<N: Log>(
 }
 
 /// The change that a request asks for.
-fn change<N: Tasks>(node: &Rc<N>, method: &Method, path: &Path, parameters: &Parameters) -> Change {
+fn change<N: Tasks>(
+    node: &Rc<N>,
+    method: &Method,
+    path: &Path,
+    parameters: &Parameters,
+) -> V2Request {
     let compares = parameters.compares();
     let action = match (method, parameters.prev_exist) {
         (&Method::POST, _) => Action::CreateInOrder,
@@ -185,7 +191,7 @@ fn change<N: Tasks>(node: &Rc<N>, method: &Method, path: &Path, parameters: &Par
         (_, None) => Action::Set,
     };
     let now = node.unix_nanoseconds();
-    Change {
+    V2Request {
         action: action.into(),
         path: path.as_str().to_owned(),
         value: parameters.value.clone(),
@@ -196,7 +202,7 @@ fn change<N: Tasks>(node: &Rc<N>, method: &Method, path: &Path, parameters: &Par
         prev_index: parameters.prev_index,
         expiration: parameters.ttl.and_then(|ttl| expiration(now, ttl)),
         now,
-        ..Change::default()
+        ..V2Request::default()
     }
 }
 

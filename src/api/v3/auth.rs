@@ -19,7 +19,7 @@ use urd_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
-use urd_store::auth::{Auth, Authenticate, Caller, Request, User};
+use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller, User};
 use urd_store::command::Kind;
 
 use super::access;
@@ -74,19 +74,19 @@ async fn answer<N: Log>(
     reply: &dyn Reply,
 ) -> Result<Answer, Status> {
     let change = match method {
-        Method::AuthEnable => Request::Enable(decode(message)?),
-        Method::AuthDisable => Request::Disable(decode(message)?),
-        Method::AuthUserAdd => Request::UserAdd(hashed_user(node, decode(message)?).await?),
-        Method::AuthUserDelete => Request::UserDelete(decode(message)?),
+        Method::AuthEnable => AuthRequest::Enable(decode(message)?),
+        Method::AuthDisable => AuthRequest::Disable(decode(message)?),
+        Method::AuthUserAdd => AuthRequest::UserAdd(hashed_user(node, decode(message)?).await?),
+        Method::AuthUserDelete => AuthRequest::UserDelete(decode(message)?),
         Method::AuthUserChangePassword => {
-            Request::UserChangePassword(hashed_change(node, decode(message)?).await?)
+            AuthRequest::UserChangePassword(hashed_change(node, decode(message)?).await?)
         }
-        Method::AuthUserGrantRole => Request::UserGrantRole(decode(message)?),
-        Method::AuthUserRevokeRole => Request::UserRevokeRole(decode(message)?),
-        Method::AuthRoleAdd => Request::RoleAdd(decode(message)?),
-        Method::AuthRoleDelete => Request::RoleDelete(decode(message)?),
-        Method::AuthRoleGrantPermission => Request::RoleGrantPermission(decode(message)?),
-        Method::AuthRoleRevokePermission => Request::RoleRevokePermission(decode(message)?),
+        Method::AuthUserGrantRole => AuthRequest::UserGrantRole(decode(message)?),
+        Method::AuthUserRevokeRole => AuthRequest::UserRevokeRole(decode(message)?),
+        Method::AuthRoleAdd => AuthRequest::RoleAdd(decode(message)?),
+        Method::AuthRoleDelete => AuthRequest::RoleDelete(decode(message)?),
+        Method::AuthRoleGrantPermission => AuthRequest::RoleGrantPermission(decode(message)?),
+        Method::AuthRoleRevokePermission => AuthRequest::RoleRevokePermission(decode(message)?),
         _ => return read(node, method, message, reply).await.map(Answer::Message),
     };
     encode(node, &change).await.map(Answer::Change)
@@ -153,7 +153,7 @@ fn role(
 }
 
 /// Encodes a change of users and roles for the log.
-async fn encode<N: Tasks>(node: &Rc<N>, request: &Request) -> Result<Bytes, Status> {
+async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
     await_feature(node, Feature::Authentication, "users and roles").await?;
     let mut message = BytesMut::with_capacity(request.encoded_len());
     request.encode(&mut message);
@@ -263,7 +263,7 @@ async fn login<N: Log>(
             let Secret(token) =
                 token.map_err(|_| Status::new(Code::Internal, "no random numbers"))?;
             let request = Authenticate { user: name.to_owned(), token: token.clone(), revision };
-            let message = encode(node, &Request::Authenticate(request)).await?;
+            let message = encode(node, &AuthRequest::Authenticate(request)).await?;
             let assigned = response_to(|reply| node.propose(Kind::Auth, &message, reply));
             let mut answer = assigned.await?;
             answer.append(&AuthenticateResponse { header: None, token });

@@ -189,7 +189,7 @@ impl<D: Disk> Restored<D> {
         };
         let mut builder = BatchBuilder::default();
         for step in steps {
-            builder.append_command(&Command::Mirror(mirror::Request { step: Some(step) }));
+            builder.append_command(&Command::Mirror(mirror::MirrorRequest { step: Some(step) }));
         }
         let batch = Batch::decode(builder.finish()).expect("invariant: it was built here");
         self.store.apply(self.store.applied().next(), self.store.term(), &batch);

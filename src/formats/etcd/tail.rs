@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use urd_base::ids::{Index, Term};
 use urd_proto::etcdserverpb::LeaseRevokeRequest;
 use urd_store::Store;
-use urd_store::auth::{Caller, Request as Auth};
+use urd_store::auth::{AuthRequest, Caller};
 use urd_store::command::{Batch, Command};
 use urd_store::lease::LeaseChange;
 
@@ -37,7 +37,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
         | Command::MemberPublish(_)
         | Command::ClusterVersion(_)
         | Command::Downgrade(_)
-        | Command::Auth(Auth::Authenticate(_)) => false,
+        | Command::Auth(AuthRequest::Authenticate(_)) => false,
         _ => true,
     });
     let expiries = store.lease_changes().iter().filter_map(|change| match change {

@@ -418,14 +418,14 @@ fn a_leader_waits_for_what_earlier_ones_did() {
 fn a_cluster_that_follows_another_one_decides_about_no_leases() {
     let mut bench = Bench::new();
     let begin = Step::Begin(mirror::Begin { cluster_id: 1 });
-    bench.command(&Command::Mirror(mirror::Request { step: Some(begin) }));
+    bench.command(&Command::Mirror(mirror::MirrorRequest { step: Some(begin) }));
     assert!(!bench.lessor.leads());
 }
 
 #[test]
 fn a_held_lease_expires_only_after_its_release() {
     let mut bench = Bench::new();
-    let step = |step| Command::Mirror(mirror::Request { step: Some(step) });
+    let step = |step| Command::Mirror(mirror::MirrorRequest { step: Some(step) });
     let release = |leases, ends_hold| step(Step::Release(mirror::Release { leases, ends_hold }));
     let set = (1..=3).map(|id| mirror::Lease { id, ttl: 20, remaining: 0 }).collect();
     for next in [

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use urd_base::limits;
-use urd_member::Request;
+use urd_member::ShardRequest;
 use urd_runtime::{self as runtime, TcpStream};
 
 use crate::api::node::State;
@@ -69,7 +69,7 @@ impl Frontend {
                     frontend.shard.drain();
                     frontend.connections.drain();
                     or(frontend.connections.drained(), late).await;
-                    frontend.shard.request(Request::Drained);
+                    frontend.shard.request(ShardRequest::Drained);
                 })
                 .detach();
             }

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use urd_member::{Request, Response};
+use urd_member::{Response, ShardRequest};
 use urd_runtime::channel::{self, ReceivingEnd, Sender, SendingEnd};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
@@ -27,7 +27,7 @@ const CHANNEL_MESSAGES: usize = 256;
 /// A request of a shard.
 pub struct ToLog {
     pub shard: usize,
-    pub request: Request,
+    pub request: ShardRequest,
 }
 
 /// A message of the log shard's executor to a shard.

@@ -28,7 +28,7 @@ use urd_base::random::SplitMix64;
 use urd_member::batches::Batches;
 use urd_member::leases::timeout_error;
 use urd_member::slow::SlowEntry;
-use urd_member::{self as member, Key, Request, Response};
+use urd_member::{self as member, Key, Response, ShardRequest};
 use urd_runtime::{self as runtime, Pool};
 use urd_store::command::BatchBuilder;
 
@@ -165,7 +165,7 @@ impl Shard {
     }
 
     /// Sends a request to the member.
-    pub fn request(&self, request: Request) {
+    pub fn request(&self, request: ShardRequest) {
         self.uplink.post(ToLog { shard: self.id, request });
     }
 
@@ -194,7 +194,7 @@ impl Shard {
     fn send_requests(&self) {
         let requests = self.leases.next_batch();
         if !requests.is_empty() {
-            self.request(Request::Leases(requests));
+            self.request(ShardRequest::Leases(requests));
         }
         let now = Instant::now();
         let requests = std::iter::from_fn(|| self.batches.borrow_mut().next_request(now));

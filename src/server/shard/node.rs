@@ -12,7 +12,7 @@ use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
-use urd_member::Request;
+use urd_member::ShardRequest;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_runtime as runtime;
@@ -139,14 +139,14 @@ impl Log for Shard {
         self.append_call(kind, message, caller, Waiter::Write(reply));
     }
 
-    fn propose_v2(&self, request: v2::Request) -> oneshot::Receiver<V2Response> {
+    fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
         let (sender, receiver) = oneshot::channel();
         if self.shared.migration.is_on() {
             // The store may not know of the migration yet.
             sender.send(Err(Rejected::Migrating.into())).ok();
             return receiver;
         }
-        let request = v2::Request { history: self.shared.limits.v2_history, ..request };
+        let request = v2::V2Request { history: self.shared.limits.v2_history, ..request };
         let bytes = request.encoded_len();
         self.append(bytes, Waiter::V2(sender), |batch| batch.append_v2(&request));
         receiver
@@ -192,7 +192,7 @@ impl Leader for Shard {
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>> {
         let (sender, receiver) = oneshot::channel();
         let key = self.transfers.borrow_mut().insert(sender);
-        self.request(Request::MoveLeader { key, to });
+        self.request(ShardRequest::MoveLeader { key, to });
         receiver
     }
 
@@ -230,7 +230,7 @@ impl Watching for Shard {
 impl Upkeep for Shard {
     fn defragment(&self) -> u64 {
         let number = self.shared.defragment.ask();
-        self.request(Request::Defragment);
+        self.request(ShardRequest::Defragment);
         number
     }
 

@@ -36,7 +36,7 @@ mod tests {
     use urd_base::ids::{Index, Term};
     use urd_proto::etcdserverpb::AuthUserAddRequest;
     use urd_store::Store;
-    use urd_store::auth::Request;
+    use urd_store::auth::AuthRequest;
     use urd_store::command::{Batch, BatchBuilder, Command};
 
     use super::*;
@@ -51,7 +51,7 @@ mod tests {
         let mut batch = BatchBuilder::default();
         for name in ["alice", "bob"] {
             let request = AuthUserAddRequest { name: name.to_owned(), ..Default::default() };
-            batch.append_command(&Command::Auth(Request::UserAdd(request)));
+            batch.append_command(&Command::Auth(AuthRequest::UserAdd(request)));
         }
         store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap());
         let left = |changes: Vec<Change>| {

@@ -16,7 +16,7 @@ use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_client::Client;
 use urd_store::View;
 use urd_store::command::Kind;
-use urd_store::mirror::{Request, Step};
+use urd_store::mirror::{MirrorRequest, Step};
 
 use crate::api::node::{Log, Tasks, after};
 use crate::migrate::follow::{self, Member};
@@ -54,7 +54,7 @@ impl Member for Link {
 
     fn propose(&self, step: Step) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
-        let message = Bytes::from(Request { step: Some(step) }.encode_to_vec());
+        let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
         if message.len() > REQUEST_BYTES_MAX {
             let bytes = message.len();
             let text = format!("{bytes} bytes in one request; at most {REQUEST_BYTES_MAX} fit");

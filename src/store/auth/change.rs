@@ -18,7 +18,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::ranges::is_valid;
-use super::request::{Authenticate, Change, Request, Response};
+use super::request::{AuthRequest, Authenticate, Change, Response};
 use super::state::{Auth, ROOT, Role, User};
 use crate::encoding::header;
 use crate::keys;
@@ -37,7 +37,7 @@ impl Store {
     }
 
     /// Applies a request for which its caller has permission.
-    pub(crate) fn change_auth(&mut self, request: &Request) -> Result<Response, Rejected> {
+    pub(crate) fn change_auth(&mut self, request: &AuthRequest) -> Result<Response, Rejected> {
         let Self { engine, state, auth_changes: changes, .. } = self;
         Editor { engine, auth: &mut state.auth, changes }.apply(request)?;
         Ok(Response { header: header(self.revision()) })
@@ -111,23 +111,23 @@ impl Editor<'_> {
         Arc::make_mut(self.auth)
     }
 
-    fn apply(&mut self, request: &Request) -> Result<(), Rejected> {
+    fn apply(&mut self, request: &AuthRequest) -> Result<(), Rejected> {
         match request {
-            Request::Enable(_) => self.enable(),
-            Request::Disable(_) => {
+            AuthRequest::Enable(_) => self.enable(),
+            AuthRequest::Disable(_) => {
                 self.disable();
                 Ok(())
             }
-            Request::Authenticate(request) => self.authenticate(request),
-            Request::UserAdd(request) => self.add_user(request),
-            Request::UserDelete(request) => self.delete_user(&request.name),
-            Request::UserChangePassword(request) => self.change_password(request),
-            Request::UserGrantRole(request) => self.grant_role(request),
-            Request::UserRevokeRole(request) => self.revoke_role(request),
-            Request::RoleAdd(request) => self.add_role(&request.name),
-            Request::RoleDelete(request) => self.delete_role(&request.role),
-            Request::RoleGrantPermission(request) => self.grant_permission(request),
-            Request::RoleRevokePermission(request) => self.revoke_permission(request),
+            AuthRequest::Authenticate(request) => self.authenticate(request),
+            AuthRequest::UserAdd(request) => self.add_user(request),
+            AuthRequest::UserDelete(request) => self.delete_user(&request.name),
+            AuthRequest::UserChangePassword(request) => self.change_password(request),
+            AuthRequest::UserGrantRole(request) => self.grant_role(request),
+            AuthRequest::UserRevokeRole(request) => self.revoke_role(request),
+            AuthRequest::RoleAdd(request) => self.add_role(&request.name),
+            AuthRequest::RoleDelete(request) => self.delete_role(&request.role),
+            AuthRequest::RoleGrantPermission(request) => self.grant_permission(request),
+            AuthRequest::RoleRevokePermission(request) => self.revoke_permission(request),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Users, roles and permissions of etcd's v3 API.
 //!
-//! - [`Request`]: a change of users and roles, or a login, as entries hold it. `change` applies it.
+//! - [`AuthRequest`]: a change of users and roles, or a login, as entries hold it. `change` applies it.
 //! - [`Auth`]: all users and roles as of an entry, immutable. Every [`View`](super::View) has one.
 //! - `ranges`: the keys that permissions cover, merged. `permit`: checks a request's permissions.
 //!
@@ -27,6 +27,6 @@ pub(super) mod request;
 pub(super) mod state;
 
 pub(super) use permit::permit;
-pub use request::{Authenticate, Change, Request, Response};
+pub use request::{AuthRequest, Authenticate, Change, Response};
 pub use state::{Auth, Caller, ROOT, Role, User};
 pub(super) use state::{is_sound, numbers, open};

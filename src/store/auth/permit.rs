@@ -22,7 +22,7 @@ use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::ranges::Operation;
-use super::request::Request;
+use super::request::AuthRequest;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
 use crate::lease::{Lease, attached};
@@ -41,7 +41,7 @@ pub(crate) fn permit(
         Command::DeleteRange(request) => permit.delete_range(request),
         Command::Txn(request) | Command::CompressedTxn(request) => permit.txn(request),
         Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), Operation::Write),
-        Command::Auth(Request::Authenticate(_)) => Ok(()),
+        Command::Auth(AuthRequest::Authenticate(_)) => Ok(()),
         Command::Auth(_) => auth.check_root(caller),
         // Without a caller, these requests come from a member, or from the v2 API, which has its own users.
         Command::MemberAdd(_)

@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::{
 /// hash in base64, as in etcd.
 #[derive(Clone, PartialEq, prost::Oneof)]
 #[prost(skip_debug)]
-pub enum Request {
+pub enum AuthRequest {
     #[prost(message, tag = "1")]
     Enable(AuthEnableRequest),
     #[prost(message, tag = "2")]
@@ -97,11 +97,11 @@ impl fmt::Debug for Change {
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
 pub(crate) struct Envelope {
-    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub(crate) request: Option<Request>,
+    #[prost(oneof = "AuthRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    pub(crate) request: Option<AuthRequest>,
 }
 
-impl Request {
+impl AuthRequest {
     /// etcd's name of the request.
     pub fn name(&self) -> &'static str {
         match self {
@@ -122,7 +122,7 @@ impl Request {
 }
 
 /// Prints only the name, because a request may hold a password hash or a token.
-impl fmt::Debug for Request {
+impl fmt::Debug for AuthRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }

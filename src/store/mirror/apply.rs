@@ -14,8 +14,8 @@ use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_proto::etcdserverpb::CompactionRequest;
 
 use super::{
-    Begin, Change, Changes, Clear, Compaction, Failover, Finish, Hold, Leases, Mirror, Phase,
-    Release, Request, SetPhase, Snapshot, Step, Unwritten, revision,
+    Begin, Change, Changes, Clear, Compaction, Failover, Finish, Hold, Leases, Mirror,
+    MirrorRequest, Phase, Release, SetPhase, Snapshot, Step, Unwritten, revision,
 };
 use crate::change_id::ChangeId;
 use crate::keys::{self, HOLD_KEY, MIRROR_KEY};
@@ -70,7 +70,7 @@ impl Store {
     pub(crate) fn change_mirror(
         &mut self,
         index: Index,
-        request: &Request,
+        request: &MirrorRequest,
         unwritten: &mut Unwritten,
         work: &mut usize,
     ) -> Poll<Outcome> {
@@ -86,7 +86,7 @@ impl Store {
     fn take_step(
         &mut self,
         index: Index,
-        request: &Request,
+        request: &MirrorRequest,
         unwritten: &mut Unwritten,
     ) -> Result<(), Rejected> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;

@@ -1,6 +1,6 @@
 //! A migration: the copy of another cluster's keys, leases and users, while this cluster follows that one.
 //!
-//! The leader reads from an etcd and proposes the data as [`Request`]s. The store writes each change with the revision,
+//! The leader reads from an etcd and proposes the data as [`MirrorRequest`]s. The store writes each change with the revision,
 //! sub-revision, version and lease that etcd gave it, so both have the same `HashKV`. `apply` applies the requests.
 //!
 //! ```text
@@ -82,7 +82,7 @@ pub enum Phase {
 
 /// A step of the migration, proposed by the leader.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Request {
+pub struct MirrorRequest {
     /// The migration step to apply. `None` if this release does not know it.
     #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub step: Option<Step>,
@@ -128,7 +128,7 @@ pub enum Step {
     Failover(Failover),
 }
 
-impl Request {
+impl MirrorRequest {
     /// Whether `is_valid` holds for all values.
     pub(super) fn all_values(&self, is_valid: impl Fn(Value<'_>) -> bool) -> bool {
         let Some(Step::Changes(request)) = &self.step else { return true };

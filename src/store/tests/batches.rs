@@ -42,7 +42,7 @@ fn commands() -> Vec<Command> {
         Command::MemberPromote(MemberPromoteRequest { id: 2 }),
         Command::MemberUpdate(MemberUpdateRequest { id: 3, peer_ur_ls: vec!["u".to_owned()] }),
         Command::MemberPublish(Member { id: 4, name: "n".to_owned(), ..Member::default() }),
-        Command::V2(v2::Request {
+        Command::V2(v2::V2Request {
             action: v2::Action::CompareAndSwap.into(),
             path: "/a/b".to_owned(),
             value: "v".into(),
@@ -60,12 +60,12 @@ fn commands() -> Vec<Command> {
         Command::V2Expiry(v2::Expiry { cutoff: -1, nodes_max: u64::MAX, history: 1 }),
         Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),
         Command::Downgrade(Downgrade { target: "3.6.0".to_owned(), version: "3.7".to_owned() }),
-        Command::Auth(auth::Request::Authenticate(auth::Authenticate {
+        Command::Auth(auth::AuthRequest::Authenticate(auth::Authenticate {
             user: "ann".to_owned(),
             token: "t".to_owned(),
             revision: 7,
         })),
-        Command::Mirror(mirror::Request {
+        Command::Mirror(mirror::MirrorRequest {
             step: Some(mirror::Step::Compaction(mirror::Compaction { revision: 7 })),
         }),
     ]

@@ -131,18 +131,18 @@ fn deletions_and_leases_with_many_keys_take_bounded_slices_and_one_revision() {
 
 #[test]
 fn a_directory_of_v2_is_removed_in_bounded_slices() {
-    let request = |action: v2::Action, path: &str| v2::Request {
+    let request = |action: v2::Action, path: &str| v2::V2Request {
         action: action.into(),
         path: path.to_owned(),
         history: 10,
-        ..v2::Request::default()
+        ..v2::V2Request::default()
     };
-    let deletion = v2::Request { recursive: true, ..request(v2::Action::Delete, "/d") };
+    let deletion = v2::V2Request { recursive: true, ..request(v2::Action::Delete, "/d") };
     let expiry = v2::Expiry { cutoff: i64::MAX, nodes_max: 5, history: 10 };
     for command in [Command::V2(deletion), Command::V2Expiry(expiry)] {
         let mut feed = Feed::new();
         let expiration = Some(i64::MAX - 1);
-        ok(feed.apply(&Command::V2(v2::Request {
+        ok(feed.apply(&Command::V2(v2::V2Request {
             dir: true,
             expiration,
             ..request(v2::Action::Set, "/d")
@@ -159,7 +159,7 @@ fn a_directory_of_v2_is_removed_in_bounded_slices() {
 
 #[test]
 fn a_large_revision_of_a_migration_is_written_in_bounded_slices() {
-    let step = |step| Command::Mirror(mirror::Request { step: Some(step) });
+    let step = |step| Command::Mirror(mirror::MirrorRequest { step: Some(step) });
     let change = |number| mirror::Change {
         revision: 2,
         sub: number as u32,

@@ -12,7 +12,7 @@ use super::generator::{Generator, text};
 use super::{Feed, assert_sound, bytes, compact, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::mirror::{
-    Begin, Change, Changes, Clear, Compaction, Copied, Finish, Lease, Leases, Phase, Request,
+    Begin, Change, Changes, Clear, Compaction, Copied, Finish, Lease, Leases, MirrorRequest, Phase,
     SetPhase, Settled, Snapshot, Step, Users,
 };
 use crate::record::Live;
@@ -22,7 +22,7 @@ use crate::{Outcome, Response, View, auth, validate};
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
 
 fn step(step: Step) -> Command {
-    Command::Mirror(Request { step: Some(step) })
+    Command::Mirror(MirrorRequest { step: Some(step) })
 }
 
 fn begin() -> Command {
@@ -350,7 +350,7 @@ fn clients_write_only_before_and_after_a_migration() {
         Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9 }),
         Command::LeaseRevoke(LeaseRevokeRequest { id: 1 }),
         compact(1),
-        Command::Auth(auth::Request::Disable(Default::default())),
+        Command::Auth(auth::AuthRequest::Disable(Default::default())),
     ];
     for write in &writes {
         assert_eq!(copy.apply(write), Err(Rejected::Migrating), "{write:?}");

@@ -14,7 +14,7 @@ use super::keys;
 use super::meta::{Counts, Ends, Numbers};
 use super::path::Path;
 use super::record::{Record, is_dir};
-use super::request::{Action, Expiry, Request};
+use super::request::{Action, Expiry, V2Request};
 use crate::work::{self, spend};
 
 /// A node whose expiration is before this time (the year 2000, in Unix nanoseconds) never expires, as in etcd.
@@ -41,7 +41,7 @@ impl Progress {
     pub(crate) fn apply(
         &mut self,
         (engine, numbers): (&mut Engine, &mut Numbers),
-        request: &Request,
+        request: &V2Request,
         work: &mut usize,
     ) -> Poll<Box<Outcome>> {
         if self.outcome.is_none() {
@@ -147,7 +147,7 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    fn request(&mut self, request: &Request) -> Outcome {
+    fn request(&mut self, request: &V2Request) -> Outcome {
         let path = request.target(self.next_index());
         if path.is_too_long() {
             return Err(self.error(ErrorCode::InvalidField, "the key is too long"));
@@ -175,7 +175,7 @@ impl Change<'_> {
         find(self.engine, path, self.numbers.index)
     }
 
-    fn set(&mut self, path: &Path, request: &Request) -> Outcome {
+    fn set(&mut self, path: &Path, request: &V2Request) -> Outcome {
         let found = match self.find(path) {
             Ok(found) => Some(found),
             Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
@@ -198,7 +198,7 @@ impl Change<'_> {
         Ok(self.write(Written { action: EventAction::Set, path, record, prev_node, refresh }))
     }
 
-    fn create(&mut self, path: &Path, request: &Request) -> Outcome {
+    fn create(&mut self, path: &Path, request: &V2Request) -> Outcome {
         if self.engine.get(&keys::node(path.as_str())).is_some() {
             return Err(self.error(ErrorCode::NodeExist, path.as_str()));
         }
@@ -208,7 +208,7 @@ impl Change<'_> {
         Ok(self.write(Written { action, path, record, prev_node, refresh }))
     }
 
-    fn new_record(&self, request: &Request) -> Record {
+    fn new_record(&self, request: &V2Request) -> Record {
         let index = self.next_index();
         Record {
             dir: request.dir,
@@ -219,7 +219,7 @@ impl Change<'_> {
         }
     }
 
-    fn update(&mut self, path: &Path, request: &Request) -> Outcome {
+    fn update(&mut self, path: &Path, request: &V2Request) -> Outcome {
         let found = self.find(path)?;
         if found.dir && !request.value.is_empty() {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -227,7 +227,7 @@ impl Change<'_> {
         Ok(self.change(EventAction::Update, path, &found, request))
     }
 
-    fn compare_and_swap(&mut self, path: &Path, request: &Request) -> Outcome {
+    fn compare_and_swap(&mut self, path: &Path, request: &V2Request) -> Outcome {
         let found = self.find_as_compared(path, request)?;
         Ok(self.change(EventAction::CompareAndSwap, path, &found, request))
     }
@@ -238,7 +238,7 @@ impl Change<'_> {
         action: EventAction,
         path: &Path,
         found: &Record,
-        request: &Request,
+        request: &V2Request,
     ) -> Event {
         let index = self.next_index();
         let value = if request.refresh { &found.value } else { &request.value };
@@ -254,7 +254,7 @@ impl Change<'_> {
         self.write(Written { action, path, record, prev_node, refresh: request.refresh })
     }
 
-    fn delete(&mut self, path: &Path, request: &Request) -> Outcome {
+    fn delete(&mut self, path: &Path, request: &V2Request) -> Outcome {
         let found = self.find(path)?;
         if found.dir && !request.dir && !request.recursive {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -266,21 +266,21 @@ impl Change<'_> {
         Ok(self.removed(EventAction::Delete, path, &found))
     }
 
-    fn compare_and_delete(&mut self, path: &Path, request: &Request) -> Outcome {
+    fn compare_and_delete(&mut self, path: &Path, request: &V2Request) -> Outcome {
         let found = self.find_as_compared(path, request)?;
         self.remove(path, &found);
         Ok(self.removed(EventAction::CompareAndDelete, path, &found))
     }
 
     /// Finds a file, and checks it against the request's previous value and index.
-    fn find_as_compared(&self, path: &Path, request: &Request) -> Result<Record, Error> {
+    fn find_as_compared(&self, path: &Path, request: &V2Request) -> Result<Record, Error> {
         let found = self.find(path)?;
         if found.dir {
             // etcd has an empty cause for the root.
             let cause = if path.is_root() { "" } else { path.as_str() };
             return Err(self.error(ErrorCode::NotFile, cause));
         }
-        let Request { prev_value, prev_index, .. } = request;
+        let V2Request { prev_value, prev_index, .. } = request;
         let has_value = prev_value.is_empty() || *prev_value == found.value;
         let has_index = *prev_index == 0 || *prev_index == found.modified;
         let text = |value| String::from_utf8_lossy(value);

@@ -11,7 +11,7 @@ use super::keys;
 use super::meta::{Counts, Numbers};
 use super::path::Path;
 use super::record::Record;
-use super::request::{Expiry, Request};
+use super::request::{Expiry, V2Request};
 use crate::store::Store;
 use crate::view::View;
 use crate::work::at_once;
@@ -46,7 +46,7 @@ impl Store {
     }
 
     /// Applies a request from another server's log, regardless of v3's alarms.
-    pub fn change_v2(&mut self, request: &Request) -> Outcome {
+    pub fn change_v2(&mut self, request: &V2Request) -> Outcome {
         let data = (&mut self.engine, &mut self.state.v2);
         *at_once(|work| Progress::default().apply(data, request, work))
     }

@@ -2,7 +2,7 @@
 //!
 //! It shares the log, the entries and the engine with v3's keys, but neither sees the other's data.
 //!
-//! - [`Request`], [`Expiry`]: the requests in the log. [`Event`], [`Error`]: their results.
+//! - [`V2Request`], [`Expiry`]: the requests in the log. [`Event`], [`Error`]: their results.
 //! - `path`: names of nodes. `record`: a node's record in the tables. `meta`: the index, and other numbers.
 //! - `apply`: applies requests. `get`: reads. `history`: events for watchers.
 //! - `check`: checks the data. `import`: nodes and events from etcd's files, and for them.
@@ -37,7 +37,7 @@ pub use get::Listing;
 pub use history::{EventSearch, FoundEvent, Interest};
 pub use meta::{Counts, Ends, Numbers};
 pub use path::Path;
-pub use request::{Action, Expiry, Request};
+pub use request::{Action, Expiry, V2Request};
 
 pub(super) use apply::Progress;
 pub(super) use check::{check, is_sound};

@@ -4,14 +4,14 @@ use std::hint::black_box;
 
 use super::keys;
 use super::record::Record;
-use super::request::{Action, Expiry, Request};
+use super::request::{Action, Expiry, V2Request};
 use crate::view::View;
 
 /// Cost of a lookup in the budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
 /// Reads the pages that applying `request` would read, within `budget`.
-pub(crate) fn prefetch(view: &View, request: &Request, budget: usize) {
+pub(crate) fn prefetch(view: &View, request: &V2Request, budget: usize) {
     Prefetch { view, budget, spent: 0 }.request(request);
 }
 
@@ -27,7 +27,7 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
-    fn request(&mut self, request: &Request) {
+    fn request(&mut self, request: &V2Request) {
         self.history();
         let next = self.view.v2_index() + 1;
         let path = request.target(next);

@@ -22,7 +22,7 @@ pub enum Action {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Request {
+pub struct V2Request {
     #[prost(enumeration = "Action", tag = "1")]
     pub action: i32,
     /// The path as the client wrote it; [`Path::new`](super::Path::new) cleans it.
@@ -63,7 +63,7 @@ pub struct Request {
     pub is_guest: bool,
 }
 
-impl Request {
+impl V2Request {
     /// The path of the node that the request changes, if the next index is `next`.
     pub(super) fn target(&self, next: u64) -> Path {
         let path = if self.auth { Path::auth } else { Path::new };

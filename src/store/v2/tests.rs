@@ -11,7 +11,7 @@ mod scripts;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Term};
 
-use super::{Action, Event, EventSearch, Expiry, Interest, Outcome, Path, Request};
+use super::{Action, Event, EventSearch, Expiry, Interest, Outcome, Path, V2Request};
 use crate::command::{Batch, BatchBuilder, Command};
 use crate::{Response, Store, View};
 
@@ -39,8 +39,8 @@ impl Feed {
         outcomes.pop().expect("one outcome")
     }
 
-    fn apply(&mut self, request: Request) -> Outcome {
-        let request = Request { now: self.now, history: self.history, ..request };
+    fn apply(&mut self, request: V2Request) -> Outcome {
+        let request = V2Request { now: self.now, history: self.history, ..request };
         match self.command(&Command::V2(request)).expect("no alarm is raised") {
             Response::V2(outcome) => *outcome,
             other => panic!("{other:?}"),
@@ -68,16 +68,16 @@ impl Feed {
     }
 }
 
-fn request(action: Action, path: &str) -> Request {
-    Request { action: action.into(), path: path.to_owned(), ..Request::default() }
+fn request(action: Action, path: &str) -> V2Request {
+    V2Request { action: action.into(), path: path.to_owned(), ..V2Request::default() }
 }
 
-fn set(path: &str, value: &str) -> Request {
-    Request { value: value.to_owned().into(), ..request(Action::Set, path) }
+fn set(path: &str, value: &str) -> V2Request {
+    V2Request { value: value.to_owned().into(), ..request(Action::Set, path) }
 }
 
-fn delete(path: &str) -> Request {
-    Request { dir: true, recursive: true, ..request(Action::Delete, path) }
+fn delete(path: &str) -> V2Request {
+    V2Request { dir: true, recursive: true, ..request(Action::Delete, path) }
 }
 
 fn all_below(path: &str) -> Interest {

@@ -72,7 +72,7 @@ pub(crate) fn command(request: &Command) -> String {
 }
 
 /// The text of a step in copying another cluster. It omits the keys, as there are many.
-fn mirror(request: &mirror::Request) -> String {
+fn mirror(request: &mirror::MirrorRequest) -> String {
     let Some(step) = &request.step else { return "copy nothing".to_owned() };
     match step {
         Step::Begin(request) => format!("copy begin cluster={:x}", request.cluster_id),
@@ -109,38 +109,38 @@ fn mirror(request: &mirror::Request) -> String {
 }
 
 /// The text of an auth request, without password hashes and tokens.
-fn auth(request: &auth::Request) -> String {
-    use auth::Request;
+fn auth(request: &auth::AuthRequest) -> String {
+    use auth::AuthRequest;
     match request {
-        Request::Enable(_) => "auth enable".to_owned(),
-        Request::Disable(_) => "auth disable".to_owned(),
-        Request::Authenticate(request) => format!("login user={:?}", request.user),
-        Request::UserAdd(request) => format!("user add {:?}", request.name),
-        Request::UserDelete(request) => format!("user delete {:?}", request.name),
-        Request::UserChangePassword(request) => format!("user passwd {:?}", request.name),
-        Request::UserGrantRole(request) => {
+        AuthRequest::Enable(_) => "auth enable".to_owned(),
+        AuthRequest::Disable(_) => "auth disable".to_owned(),
+        AuthRequest::Authenticate(request) => format!("login user={:?}", request.user),
+        AuthRequest::UserAdd(request) => format!("user add {:?}", request.name),
+        AuthRequest::UserDelete(request) => format!("user delete {:?}", request.name),
+        AuthRequest::UserChangePassword(request) => format!("user passwd {:?}", request.name),
+        AuthRequest::UserGrantRole(request) => {
             format!("user grant-role {:?} role={:?}", request.user, request.role)
         }
-        Request::UserRevokeRole(request) => {
+        AuthRequest::UserRevokeRole(request) => {
             format!("user revoke-role {:?} role={:?}", request.name, request.role)
         }
-        Request::RoleAdd(request) => format!("role add {:?}", request.name),
-        Request::RoleDelete(request) => format!("role delete {:?}", request.role),
-        Request::RoleGrantPermission(request) => {
+        AuthRequest::RoleAdd(request) => format!("role add {:?}", request.name),
+        AuthRequest::RoleDelete(request) => format!("role delete {:?}", request.role),
+        AuthRequest::RoleGrantPermission(request) => {
             let permission = request.perm.as_ref().map_or(String::new(), |permission| {
                 let kind = permission.perm_type().as_str_name().to_lowercase();
                 format!(" {kind} {}", bounds(&permission.key, &permission.range_end))
             });
             format!("role grant-permission {:?}{permission}", request.name)
         }
-        Request::RoleRevokePermission(request) => {
+        AuthRequest::RoleRevokePermission(request) => {
             let keys = bounds(&request.key, &request.range_end);
             format!("role revoke-permission {:?} {keys}", request.role)
         }
     }
 }
 
-fn v2(request: &v2::Request) -> String {
+fn v2(request: &v2::V2Request) -> String {
     let mut line = format!("v2 {:?} path={:?}", request.action(), request.path);
     if request.may_grow() && !request.dir {
         line += &format!(" value={} bytes", request.value.len());

@@ -61,14 +61,14 @@ pub(super) async fn change<N: Log>(
     if path.len() + value.len() > node.state().limits.request_bytes {
         return Err(refusal(http::StatusCode::BAD_REQUEST, "etcdserver: request is too large"));
     }
-    let request = v2::Request {
+    let request = v2::V2Request {
         action: action.into(),
         path,
         value: value.into(),
         prev_index,
         now: node.unix_nanoseconds(),
         auth: true,
-        ..v2::Request::default()
+        ..v2::V2Request::default()
     };
     match node.propose_v2(request).await {
         Ok(Ok(outcome)) => Ok(outcome.map(|_| ())),

@@ -26,7 +26,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::urdpb::{Check, FinishResponse};
 use urd_store::command::Kind;
-use urd_store::mirror::{Finish, Phase, Request, SetPhase, Step};
+use urd_store::mirror::{Finish, MirrorRequest, Phase, SetPhase, Step};
 
 use super::super::maintenance;
 use super::alarms;
@@ -218,7 +218,7 @@ pub(super) async fn set_phase<N: Log>(node: &Rc<N>, phase: Phase) -> Result<(), 
 }
 
 pub(super) async fn propose<N: Log>(node: &Rc<N>, step: Step) -> Result<(), Status> {
-    let message = Bytes::from(Request { step: Some(step) }.encode_to_vec());
+    let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
     response_to(|reply| node.propose(Kind::Mirror, &message, reply)).await.map(drop)
 }
 

@@ -61,7 +61,7 @@ impl World {
         self.hub.create(stream, &request, &view, Ok(None));
     }
 
-    fn change(&mut self, request: auth::Request) {
+    fn change(&mut self, request: auth::AuthRequest) {
         let root = Caller { user: "root".into(), revision: self.store.auth().revision() };
         let mut batch = BatchBuilder::default();
         batch.append_caller(&root);
@@ -78,7 +78,7 @@ impl World {
         let perm = |key: &'static str, range_end: &'static str| {
             let perm = Permission { perm_type: 0, key: key.into(), range_end: range_end.into() };
             let name = "ab".to_owned();
-            auth::Request::RoleGrantPermission(AuthRoleGrantPermissionRequest {
+            auth::AuthRequest::RoleGrantPermission(AuthRoleGrantPermissionRequest {
                 name,
                 perm: Some(perm),
             })
@@ -86,21 +86,21 @@ impl World {
         let user = |name: &str| {
             let options = Some(UserAddOptions { no_password: true });
             let name = name.to_owned();
-            auth::Request::UserAdd(AuthUserAddRequest { name, options, ..Default::default() })
+            auth::AuthRequest::UserAdd(AuthUserAddRequest { name, options, ..Default::default() })
         };
         let grant = |user: &str, role: &str| {
             let (user, role) = (user.to_owned(), role.to_owned());
-            auth::Request::UserGrantRole(AuthUserGrantRoleRequest { user, role })
+            auth::AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role })
         };
         for request in [
-            auth::Request::RoleAdd(AuthRoleAddRequest { name: "ab".to_owned() }),
+            auth::AuthRequest::RoleAdd(AuthRoleAddRequest { name: "ab".to_owned() }),
             perm("a", "b"),
             perm("b", "c"),
             user("alice"),
             user("root"),
             grant("alice", "ab"),
             grant("root", "root"),
-            auth::Request::Enable(AuthEnableRequest {}),
+            auth::AuthRequest::Enable(AuthEnableRequest {}),
         ] {
             world.change(request);
         }
@@ -587,7 +587,7 @@ fn a_watch_ends_when_its_user_loses_a_permission() {
     world.hub.progress(alice);
     let (role, key, range_end) = ("ab".to_owned(), "b".into(), "c".into());
     let revoked = AuthRoleRevokePermissionRequest { role, key, range_end };
-    world.change(auth::Request::RoleRevokePermission(revoked));
+    world.change(auth::AuthRequest::RoleRevokePermission(revoked));
     // Published together with the change: nobody but root learns of it.
     put_as_root(&mut world, "b");
     let received = world.receive(alice);
@@ -617,7 +617,7 @@ fn a_watch_ends_when_the_password_of_its_user_changes() {
         world.hub.create(stream, &on("a", ""), &view, Ok(Some(owner)));
     }
     assert_eq!(world.receive(stream).len(), 2);
-    world.change(auth::Request::RoleAdd(AuthRoleAddRequest { name: "new".to_owned() }));
+    world.change(auth::AuthRequest::RoleAdd(AuthRoleAddRequest { name: "new".to_owned() }));
     let received = world.receive(stream);
     let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     assert_eq!((received.len(), received[0].watch_id, &*received[0].cancel_reason), (1, 1, reason));

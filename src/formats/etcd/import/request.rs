@@ -16,10 +16,10 @@ use urd_proto::etcdserverpb::{
     AuthUserRevokeRoleRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpointRequest,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
-use urd_store::auth::{Caller, Request as Auth};
+use urd_store::auth::{AuthRequest, Caller};
 use urd_store::command::{Command, LeaseCheckpoints};
 
-use crate::etcd::v2::request::Request as V2Request;
+use crate::etcd::v2::request::EtcdV2Request;
 
 /// The shortest TTL that etcd grants with its default election timeout, in seconds. Shorter ones in the log are raised.
 const TTL_MIN: i64 = 2;
@@ -45,7 +45,7 @@ struct Internal {
     #[prost(message, optional, tag = "100")]
     header: Option<Header>,
     #[prost(message, optional, tag = "2")]
-    v2: Option<V2Request>,
+    v2: Option<EtcdV2Request>,
     #[prost(message, optional, tag = "4")]
     put: Option<PutRequest>,
     #[prost(message, optional, tag = "5")]
@@ -116,7 +116,7 @@ pub struct Attributes {
 pub enum EntryContent {
     /// A request of the v3 API, with its caller if it has one.
     V3(Command, Option<Caller>),
-    V2(V2Request),
+    V2(EtcdV2Request),
     Attributes(MemberAttributesSet),
     ClusterVersion,
     /// The entry changes nothing.
@@ -126,7 +126,7 @@ pub enum EntryContent {
 impl EntryContent {
     /// Decodes an entry. Without `hashing`, requests of the v3 API are skipped.
     pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
-        if let Some(request) = V2Request::decode_entry(data.clone()) {
+        if let Some(request) = EtcdV2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
         }
         let request = Internal::decode(data).map_err(|error| error.to_string())?;
@@ -199,25 +199,25 @@ impl Internal {
                 if !no_password {
                     hashing.hash(hashed, password, &request.name)?;
                 }
-                Some(Auth::UserAdd(request))
+                Some(AuthRequest::UserAdd(request))
             }
             (None, Some(mut request)) => {
                 let (hashed, password) = (&mut request.hashed_password, &mut request.password);
                 hashing.hash(hashed, password, &request.name)?;
-                Some(Auth::UserChangePassword(request))
+                Some(AuthRequest::UserChangePassword(request))
             }
             (None, None) => None,
         };
         let auth = user
-            .or(self.auth_enable.map(Auth::Enable))
-            .or(self.auth_disable.map(Auth::Disable))
-            .or(self.user_delete.map(Auth::UserDelete))
-            .or(self.user_grant_role.map(Auth::UserGrantRole))
-            .or(self.user_revoke_role.map(Auth::UserRevokeRole))
-            .or(self.role_add.map(Auth::RoleAdd))
-            .or(self.role_delete.map(Auth::RoleDelete))
-            .or(self.role_grant_permission.map(Auth::RoleGrantPermission))
-            .or(self.role_revoke_permission.map(Auth::RoleRevokePermission));
+            .or(self.auth_enable.map(AuthRequest::Enable))
+            .or(self.auth_disable.map(AuthRequest::Disable))
+            .or(self.user_delete.map(AuthRequest::UserDelete))
+            .or(self.user_grant_role.map(AuthRequest::UserGrantRole))
+            .or(self.user_revoke_role.map(AuthRequest::UserRevokeRole))
+            .or(self.role_add.map(AuthRequest::RoleAdd))
+            .or(self.role_delete.map(AuthRequest::RoleDelete))
+            .or(self.role_grant_permission.map(AuthRequest::RoleGrantPermission))
+            .or(self.role_revoke_permission.map(AuthRequest::RoleRevokePermission));
         Ok(data.or(lease).or(self.alarm.map(Command::Alarm)).or(auth.map(Command::Auth)))
     }
 }

@@ -15,7 +15,7 @@ use urd_store::v2::Path;
 use super::effect::LearnerLimit;
 use super::replay::Resumption;
 use super::{Continuation, Error, Replay, Report};
-use crate::etcd::v2::request::Request as V2Request;
+use crate::etcd::v2::request::EtcdV2Request;
 use crate::etcd::wal::Log;
 use crate::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position};
 use crate::etcd::wal::write::{Writer, file_name};
@@ -76,7 +76,7 @@ fn apply_as(
 #[test]
 fn each_entry_is_applied_to_the_data_before_it() {
     let path = "/1/a".to_owned();
-    let v2 = V2Request { method: "PUT".to_owned(), path, ..V2Request::default() };
+    let v2 = EtcdV2Request { method: "PUT".to_owned(), path, ..EtcdV2Request::default() };
     // A new leader's entry is empty.
     let log = log(1, &[Vec::new(), v2.encode_to_vec(), put("a"), put("b")], 5);
     let (store, report) = apply(&log, 4).unwrap();
@@ -129,7 +129,7 @@ fn change(kind: u64, id: u64, more: &str) -> (u64, u64, Vec<u8>) {
 fn translated_entries_have_the_same_result_as_committed_ones() {
     let v2 = |path: &str, value: &'static str| {
         let (method, path, value) = ("PUT".to_owned(), path.to_owned(), value.into());
-        V2Request { method, path, value, ..V2Request::default() }.encode_to_vec()
+        EtcdV2Request { method, path, value, ..EtcdV2Request::default() }.encode_to_vec()
     };
     let normal = |data| (2, Entry::REQUEST, data);
     let entries = [

@@ -4,13 +4,13 @@
 //! contain one.
 
 use prost::Message;
-use urd_store::v2::{Action, Request as Urds};
+use urd_store::v2::{Action, V2Request};
 
 use super::fields::{CLUSTER, Space};
 
 /// etcd's `etcdserverpb.Request`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Request {
+pub struct EtcdV2Request {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// `PUT`, `POST`, `DELETE`, `SYNC` (nodes expire), or `QGET` (a read).
@@ -49,7 +49,7 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// A request of a client, or about users and roles.
-    Store(Urds),
+    Store(V2Request),
     /// Removes nodes that have expired at this time, in nanoseconds of Unix time.
     Expire(i64),
     /// Publishes a member's name and client URLs, as JSON.
@@ -60,7 +60,7 @@ pub enum Change {
     None,
 }
 
-impl Request {
+impl EtcdV2Request {
     /// Decodes an entry. `None`: it holds another kind of request.
     pub(crate) fn decode_entry(data: bytes::Bytes) -> Option<Self> {
         let methods = ["PUT", "POST", "DELETE", "SYNC", "QGET"];
@@ -83,7 +83,7 @@ impl Request {
             None => return Change::None,
         };
         let Some(action) = self.action() else { return Change::None };
-        Change::Store(Urds {
+        Change::Store(V2Request {
             is_guest: false,
             action: action.into(),
             path,

@@ -133,26 +133,32 @@ fn invalid_stores_are_refused() {
 
 #[test]
 fn requests_are_distinguished_as_in_etcd() {
-    use request::{Change, Request};
-    let put =
-        |path: &str| Request { method: "PUT".into(), path: path.into(), ..Request::default() };
-    let action = |request: Request| match request.change(5, 7) {
+    use request::{Change, EtcdV2Request};
+    let put = |path: &str| EtcdV2Request {
+        method: "PUT".into(),
+        path: path.into(),
+        ..EtcdV2Request::default()
+    };
+    let action = |request: EtcdV2Request| match request.change(5, 7) {
         Change::Store(request) => (request.action(), request.path, request.auth),
         other => panic!("{other:?}"),
     };
     assert_eq!(action(put("/1/a")), (Action::Set, "/a".into(), false));
     assert_eq!(action(put("/2/users/a")), (Action::Set, "/users/a".into(), true));
-    let exists = |exists| Request { prev_exist: Some(exists), ..put("/1/a") };
+    let exists = |exists| EtcdV2Request { prev_exist: Some(exists), ..put("/1/a") };
     assert_eq!(action(exists(true)).0, Action::Update);
     assert_eq!(action(exists(false)).0, Action::Create);
-    assert_eq!(action(Request { prev_index: 1, ..exists(true) }).0, Action::CompareAndSwap);
-    assert_eq!(action(Request { prev_value: "a".into(), ..put("/1/a") }).0, Action::CompareAndSwap);
-    let delete = Request { method: "DELETE".into(), ..put("/1/a") };
+    assert_eq!(action(EtcdV2Request { prev_index: 1, ..exists(true) }).0, Action::CompareAndSwap);
+    assert_eq!(
+        action(EtcdV2Request { prev_value: "a".into(), ..put("/1/a") }).0,
+        Action::CompareAndSwap
+    );
+    let delete = EtcdV2Request { method: "DELETE".into(), ..put("/1/a") };
     assert_eq!(action(delete.clone()).0, Action::Delete);
-    assert_eq!(action(Request { prev_index: 1, ..delete }).0, Action::CompareAndDelete);
-    let post = Request { method: "POST".into(), ..put("/1") };
+    assert_eq!(action(EtcdV2Request { prev_index: 1, ..delete }).0, Action::CompareAndDelete);
+    let post = EtcdV2Request { method: "POST".into(), ..put("/1") };
     assert_eq!(action(post), (Action::CreateInOrder, "/".into(), false));
-    let sync = Request { method: "SYNC".into(), time: 3, ..Request::default() };
+    let sync = EtcdV2Request { method: "SYNC".into(), time: 3, ..EtcdV2Request::default() };
     assert_eq!(sync.change(5, 7), Change::Expire(3));
     assert_eq!(put("/0/version").change(5, 7), Change::ClusterVersion);
     let attributes = Change::Attributes { member: 10, json: bytes::Bytes::new() };

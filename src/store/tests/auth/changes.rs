@@ -69,7 +69,7 @@ fn errors_and_revisions_equal_those_of_etcd() {
 #[test]
 fn a_grant_without_a_permission_is_refused() {
     let request = AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: None };
-    let command = Command::Auth(Request::RoleGrantPermission(request));
+    let command = Command::Auth(AuthRequest::RoleGrantPermission(request));
     assert_eq!(Feed::new().apply(&command), Err(Rejected::PermissionNotGiven));
 }
 

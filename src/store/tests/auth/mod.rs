@@ -18,23 +18,23 @@ use urd_proto::etcdserverpb::{
 
 use super::{Feed, bytes, ok};
 use crate::Outcome;
-use crate::auth::{Authenticate, Caller, Request};
+use crate::auth::{AuthRequest, Authenticate, Caller};
 use crate::command::{Batch, BatchBuilder, Command};
 
 const HASHED: &str = "aGFzaA==";
 
 fn enable() -> Command {
-    Command::Auth(Request::Enable(AuthEnableRequest {}))
+    Command::Auth(AuthRequest::Enable(AuthEnableRequest {}))
 }
 
 fn disable() -> Command {
-    Command::Auth(Request::Disable(AuthDisableRequest {}))
+    Command::Auth(AuthRequest::Disable(AuthDisableRequest {}))
 }
 
 fn add_user(name: &str) -> Command {
     let hashed_password = HASHED.to_owned();
     let name = name.to_owned();
-    Command::Auth(Request::UserAdd(AuthUserAddRequest {
+    Command::Auth(AuthRequest::UserAdd(AuthUserAddRequest {
         name,
         hashed_password,
         ..AuthUserAddRequest::default()
@@ -42,7 +42,7 @@ fn add_user(name: &str) -> Command {
 }
 
 fn add_user_without_password(name: &str) -> Command {
-    Command::Auth(Request::UserAdd(AuthUserAddRequest {
+    Command::Auth(AuthRequest::UserAdd(AuthUserAddRequest {
         name: name.to_owned(),
         options: Some(UserAddOptions { no_password: true }),
         ..AuthUserAddRequest::default()
@@ -50,11 +50,11 @@ fn add_user_without_password(name: &str) -> Command {
 }
 
 fn delete_user(name: &str) -> Command {
-    Command::Auth(Request::UserDelete(AuthUserDeleteRequest { name: name.to_owned() }))
+    Command::Auth(AuthRequest::UserDelete(AuthUserDeleteRequest { name: name.to_owned() }))
 }
 
 fn change_password(name: &str, hashed_password: &str) -> Command {
-    Command::Auth(Request::UserChangePassword(AuthUserChangePasswordRequest {
+    Command::Auth(AuthRequest::UserChangePassword(AuthUserChangePasswordRequest {
         name: name.to_owned(),
         hashed_password: hashed_password.to_owned(),
         password: String::new(),
@@ -63,20 +63,20 @@ fn change_password(name: &str, hashed_password: &str) -> Command {
 
 fn grant_role(user: &str, role: &str) -> Command {
     let (user, role) = (user.to_owned(), role.to_owned());
-    Command::Auth(Request::UserGrantRole(AuthUserGrantRoleRequest { user, role }))
+    Command::Auth(AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role }))
 }
 
 fn revoke_role(user: &str, role: &str) -> Command {
     let (name, role) = (user.to_owned(), role.to_owned());
-    Command::Auth(Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }))
+    Command::Auth(AuthRequest::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }))
 }
 
 fn add_role(name: &str) -> Command {
-    Command::Auth(Request::RoleAdd(AuthRoleAddRequest { name: name.to_owned() }))
+    Command::Auth(AuthRequest::RoleAdd(AuthRoleAddRequest { name: name.to_owned() }))
 }
 
 fn delete_role(role: &str) -> Command {
-    Command::Auth(Request::RoleDelete(AuthRoleDeleteRequest { role: role.to_owned() }))
+    Command::Auth(AuthRequest::RoleDelete(AuthRoleDeleteRequest { role: role.to_owned() }))
 }
 
 fn permission(perm_type: Type, key: &str, range_end: &str) -> Permission {
@@ -86,11 +86,11 @@ fn permission(perm_type: Type, key: &str, range_end: &str) -> Permission {
 fn grant(role: &str, perm_type: Type, key: &str, range_end: &str) -> Command {
     let perm = Some(permission(perm_type, key, range_end));
     let name = role.to_owned();
-    Command::Auth(Request::RoleGrantPermission(AuthRoleGrantPermissionRequest { name, perm }))
+    Command::Auth(AuthRequest::RoleGrantPermission(AuthRoleGrantPermissionRequest { name, perm }))
 }
 
 fn revoke(role: &str, key: &str, range_end: &str) -> Command {
-    Command::Auth(Request::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+    Command::Auth(AuthRequest::RoleRevokePermission(AuthRoleRevokePermissionRequest {
         role: role.to_owned(),
         key: bytes(key),
         range_end: bytes(range_end),
@@ -99,7 +99,7 @@ fn revoke(role: &str, key: &str, range_end: &str) -> Command {
 
 fn login(user: &str, token: &str, revision: u64) -> Command {
     let (user, token) = (user.to_owned(), token.to_owned());
-    Command::Auth(Request::Authenticate(Authenticate { user, token, revision }))
+    Command::Auth(AuthRequest::Authenticate(Authenticate { user, token, revision }))
 }
 
 /// The caller, with credentials that were verified just now.

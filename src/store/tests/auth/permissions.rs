@@ -187,10 +187,10 @@ fn a_members_own_requests_need_no_permission() {
         alarm(AlarmAction::Deactivate),
         compact(2),
         Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),
-        Command::V2(v2::Request {
+        Command::V2(v2::V2Request {
             action: v2::Action::Set.into(),
             path: "/a".to_owned(),
-            ..v2::Request::default()
+            ..v2::V2Request::default()
         }),
         Command::V2Expiry(v2::Expiry { cutoff: 1, nodes_max: 1, history: 1 }),
     ] {
@@ -205,11 +205,11 @@ fn a_members_own_requests_need_no_permission() {
 /// The member that proposed the write may have lagged.
 #[test]
 fn a_guest_of_v2_is_rejected_after_authentication_was_enabled() {
-    let write = Command::V2(v2::Request {
+    let write = Command::V2(v2::V2Request {
         action: v2::Action::Set.into(),
         path: "/a".to_owned(),
         is_guest: true,
-        ..v2::Request::default()
+        ..v2::V2Request::default()
     });
     let mut feed = guarded();
     assert_eq!(feed.apply(&write), Err(Rejected::UserNameEmpty));

@@ -3,8 +3,8 @@
 use super::*;
 use crate::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, ErrorCode};
 
-fn auth(request: Request) -> Request {
-    Request { auth: true, ..request }
+fn auth(request: V2Request) -> V2Request {
+    V2Request { auth: true, ..request }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::super::{history, keys, record::Record};
 use super::{Feed, SECOND, START, request, set};
 use crate::command::{Batch, BatchBuilder, DecodeError};
 use crate::keys::V2_NUMBERS_KEY;
-use crate::v2::{Action, Numbers, Request};
+use crate::v2::{Action, Numbers, V2Request};
 use crate::view::{Parts, State};
 use crate::{View, check};
 
@@ -33,7 +33,7 @@ fn random_bytes_are_refused() {
 fn an_unknown_action_is_refused() {
     let mut batch = BatchBuilder::default();
     batch.append_v2(&set("/a", "1"));
-    batch.append_v2(&Request { action: 7, ..Request::default() });
+    batch.append_v2(&V2Request { action: 7, ..V2Request::default() });
     let entry = batch.finish();
     let refused = Batch::decode(entry.clone());
     assert!(matches!(refused, Err(DecodeError::V2Action { found: 7, .. })), "{refused:?}");
@@ -54,7 +54,7 @@ impl Bench {
         let mut feed = Feed::new();
         feed.apply(set("/a/b", "1")).expect("the request is valid");
         let expiration = Some(START + SECOND);
-        let expiring = Request { expiration, ..request(Action::Set, "/c") };
+        let expiring = V2Request { expiration, ..request(Action::Set, "/c") };
         feed.apply(expiring).expect("the request is valid");
         let view = feed.view();
         let records = view.snapshot().cursor_at(&[]);

@@ -5,7 +5,7 @@ use urd_base::limits;
 
 use super::{Feed, SECOND, all_below, delete, first_event, request, set};
 use crate::command::{Batch, Command};
-use crate::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, Path, Request};
+use crate::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, Path, V2Request};
 use crate::{Response, Store};
 
 fn exactly(path: &str) -> Interest {
@@ -84,7 +84,7 @@ fn bytes_are_bounded() {
 fn watchers_do_not_get_refreshes() {
     let mut feed = Feed::new();
     feed.apply(set("/a", "1")).expect("the request is valid");
-    let refresh = Request {
+    let refresh = V2Request {
         refresh: true,
         expiration: Some(feed.now + 10 * SECOND),
         ..request(Action::Update, "/a")
@@ -164,7 +164,7 @@ fn the_number_of_expired_nodes_is_limited() {
     let at = |seconds| Some(super::START + seconds * SECOND);
     for (path, seconds) in [("/late", 9), ("/dir", 1), ("/x", 2), ("/y", 3)] {
         let dir = path == "/dir";
-        let request = Request { expiration: at(seconds), dir, ..request(Action::Set, path) };
+        let request = V2Request { expiration: at(seconds), dir, ..request(Action::Set, path) };
         feed.apply(request).expect("the request is valid");
     }
     (0..5).for_each(|nth| drop(feed.apply(set(&format!("/dir/{nth}"), "1"))));

@@ -9,7 +9,7 @@ use urd_wal::disk::memory::MemoryDisk;
 use super::oracle::Oracle;
 use super::{Feed, SECOND, START, first_event};
 use crate::command::{Batch, BatchBuilder, Command};
-use crate::v2::{Action, ErrorCode, Expiry, Interest, Listing, Node, Outcome, Path, Request};
+use crate::v2::{Action, ErrorCode, Expiry, Interest, Listing, Node, Outcome, Path, V2Request};
 use crate::{Store, TreeHash, View};
 
 const REQUESTS: usize = 600;
@@ -65,7 +65,7 @@ fn value(rng: &mut Rng) -> bytes::Bytes {
     }
 }
 
-fn request(rng: &mut Rng, index: u64, now: i64, history: u64) -> Request {
+fn request(rng: &mut Rng, index: u64, now: i64, history: u64) -> V2Request {
     let action = ACTIONS[rng.usize(..ACTIONS.len())];
     let expiration = match rng.u8(..10) {
         0..=2 => Some(now + rng.i64(0..10) * SECOND / 2),
@@ -73,7 +73,7 @@ fn request(rng: &mut Rng, index: u64, now: i64, history: u64) -> Request {
         _ => None,
     };
     let compares = matches!(action, Action::CompareAndSwap | Action::CompareAndDelete);
-    Request {
+    V2Request {
         action: action.into(),
         path: path(rng).to_owned(),
         value: if rng.u8(..4) == 0 { bytes::Bytes::new() } else { value(rng) },

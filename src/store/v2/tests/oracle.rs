@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::SECOND;
 use crate::v2::{
-    Action, Error, ErrorCode, Event, EventAction, Interest, Node, Outcome, Path, Request,
+    Action, Error, ErrorCode, Event, EventAction, Interest, Node, Outcome, Path, V2Request,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +33,7 @@ impl Oracle {
         Self { nodes: BTreeMap::new(), index: 3, events: Vec::new() }
     }
 
-    pub(super) fn apply(&mut self, request: &Request, bound: usize) -> Outcome {
+    pub(super) fn apply(&mut self, request: &V2Request, bound: usize) -> Outcome {
         let path = match request.action() {
             Action::CreateInOrder => format!("{}/{:020}", request.path, self.index + 1),
             _ => request.path.clone(),
@@ -54,7 +54,7 @@ impl Oracle {
         }
     }
 
-    fn event(&mut self, request: &Request, path: &str) -> Result<(Event, bool), Refusal> {
+    fn event(&mut self, request: &V2Request, path: &str) -> Result<(Event, bool), Refusal> {
         use Action::{
             CompareAndDelete, CompareAndSwap, Create, CreateInOrder, Delete, Set, Update,
         };
@@ -252,7 +252,7 @@ fn order(path: &str) -> Vec<String> {
     path.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
-fn compare(request: &Request, own: &Own) -> Result<(), Refusal> {
+fn compare(request: &V2Request, own: &Own) -> Result<(), Refusal> {
     let value = own.value.as_ref().expect("a file");
     let has_value = request.prev_value.is_empty() || request.prev_value == *value;
     let has_index = request.prev_index == 0 || request.prev_index == own.modified;

@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 use urd_base::scripts;
 
 use super::{Feed, SECOND, first_event};
-use crate::v2::{Action, Error, Event, Interest, Node, Path, Request};
+use crate::v2::{Action, Error, Event, Interest, Node, Path, V2Request};
 
 #[test]
 fn scripts_match() {
@@ -75,7 +75,7 @@ fn answer(feed: &mut Feed, command: &str) -> String {
     String::new()
 }
 
-fn parse(words: &[&str], now: i64) -> Request {
+fn parse(words: &[&str], now: i64) -> V2Request {
     let action = match words[0] {
         "set" => Action::Set,
         "create" => Action::Create,
@@ -87,7 +87,7 @@ fn parse(words: &[&str], now: i64) -> Request {
         other => panic!("no such command: {other}"),
     };
     let mut request =
-        Request { action: action.into(), path: words[1].to_owned(), ..Request::default() };
+        V2Request { action: action.into(), path: words[1].to_owned(), ..V2Request::default() };
     for word in &words[2..] {
         match word.split_once('=') {
             Some(("ttl", ttl)) => {

@@ -7,7 +7,7 @@ use prost::Message;
 use urd_formats::etcd::import::Replay;
 use urd_formats::etcd::snap::{self, Snapshot};
 use urd_formats::etcd::v2;
-use urd_formats::etcd::v2::request::Request;
+use urd_formats::etcd::v2::request::EtcdV2Request;
 use urd_formats::etcd::wal::Log;
 use urd_formats::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position, Record};
 use urd_formats::etcd::wal::write::{Writer, file_name, put_record};
@@ -116,22 +116,22 @@ fn log() -> (Vec<u8>, Vec<u8>) {
     let context = r#"{"id":1,"peerURLs":["http://127.0.0.1:2380"],"name":"a"}"#.into();
     let change = ConfChange { kind: ConfChange::ADD, member: OWNER.member, context };
     add(&mut writer, Entry::CONF_CHANGE, change.encode_to_vec());
-    let put = |path: &str, value: &'static str| Request {
+    let put = |path: &str, value: &'static str| EtcdV2Request {
         method: "PUT".to_owned(),
         path: path.to_owned(),
         value: value.into(),
-        ..Request::default()
+        ..EtcdV2Request::default()
     };
     let attributes = put("/0/members/1/attributes", r#"{"name":"a"}"#);
     let expiration = NOW + 1_000_000_000;
     let requests = [
         attributes,
         put("/1/a/b", "1"),
-        Request { expiration, ..put("/1/c", "2") },
-        Request { method: "POST".to_owned(), ..put("/1/queue", "3") },
-        Request { prev_value: "1".into(), ..put("/1/a/b", "4") },
+        EtcdV2Request { expiration, ..put("/1/c", "2") },
+        EtcdV2Request { method: "POST".to_owned(), ..put("/1/queue", "3") },
+        EtcdV2Request { prev_value: "1".into(), ..put("/1/a/b", "4") },
         put("/2/enabled", "false"),
-        Request { method: "SYNC".to_owned(), time: expiration, ..Request::default() },
+        EtcdV2Request { method: "SYNC".to_owned(), time: expiration, ..EtcdV2Request::default() },
     ];
     for request in &requests {
         add(&mut writer, Entry::REQUEST, request.encode_to_vec());
@@ -142,7 +142,7 @@ fn log() -> (Vec<u8>, Vec<u8>) {
     add(&mut writer, Entry::REQUEST, internal(8, &lease));
     let kv = PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..PutRequest::default() };
     add(&mut writer, Entry::REQUEST, internal(4, &kv));
-    let delete = Request { method: "DELETE".to_owned(), recursive: true, ..put("/1/a", "") };
+    let delete = EtcdV2Request { method: "DELETE".to_owned(), recursive: true, ..put("/1/a", "") };
     add(&mut writer, Entry::REQUEST, internal(2, &delete));
     writer.state(HardState { term: 1, vote: 1, commit: 10 });
     (first, writer.finish())

@@ -312,10 +312,10 @@ impl Log for Member {
         v3::txn::answer_write(&own, (&published, &published.view), reply, outcome);
     }
 
-    fn propose_v2(&self, request: store::v2::Request) -> oneshot::Receiver<V2Response> {
+    fn propose_v2(&self, request: store::v2::V2Request) -> oneshot::Receiver<V2Response> {
         let history = self.state.limits.v2_history;
         let mut batch = BatchBuilder::default();
-        batch.append_v2(&store::v2::Request { history, ..request });
+        batch.append_v2(&store::v2::V2Request { history, ..request });
         let response = match self.apply(batch.finish()).pop() {
             Some(Ok(Response::V2(outcome))) => Ok(*outcome),
             Some(Err(rejected)) => Err(rejected.into()),

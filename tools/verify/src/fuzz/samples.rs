@@ -124,17 +124,17 @@ pub fn commands() -> Vec<Command> {
         Command::V2Expiry(Expiry { cutoff: i64::MAX, nodes_max: 10, history: 3 }),
         Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest)),
         Command::Downgrade(Downgrade { target: "3.6.0".to_owned(), version: "3.7".to_owned() }),
-        Command::Auth(auth::Request::RoleAdd(AuthRoleAddRequest { name: "reader".to_owned() })),
-        Command::Auth(auth::Request::RoleGrantPermission(AuthRoleGrantPermissionRequest {
+        Command::Auth(auth::AuthRequest::RoleAdd(AuthRoleAddRequest { name: "reader".to_owned() })),
+        Command::Auth(auth::AuthRequest::RoleGrantPermission(AuthRoleGrantPermissionRequest {
             name: "reader".to_owned(),
             perm: Some(Permission { perm_type: 0, key: "a".into(), range_end: "z".into() }),
         })),
-        Command::Auth(auth::Request::UserAdd(AuthUserAddRequest {
+        Command::Auth(auth::AuthRequest::UserAdd(AuthUserAddRequest {
             name: "ann".to_owned(),
             hashed_password: "aGFzaA==".to_owned(),
             ..AuthUserAddRequest::default()
         })),
-        Command::Auth(auth::Request::UserGrantRole(AuthUserGrantRoleRequest {
+        Command::Auth(auth::AuthRequest::UserGrantRole(AuthUserGrantRoleRequest {
             user: "ann".to_owned(),
             role: "reader".to_owned(),
         })),
@@ -142,14 +142,14 @@ pub fn commands() -> Vec<Command> {
 }
 
 fn node(path: &str, action: Action, expiration: Option<i64>) -> Command {
-    Command::V2(v2::Request {
+    Command::V2(v2::V2Request {
         action: action.into(),
         path: path.to_owned(),
         value: "v".into(),
         expiration,
         now: 1_700_000_000_000_000_000,
         history: 3,
-        ..v2::Request::default()
+        ..v2::V2Request::default()
     })
 }
 

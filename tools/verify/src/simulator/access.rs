@@ -28,7 +28,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_store::View;
-use urd_store::auth::{Caller, ROOT, Request};
+use urd_store::auth::{AuthRequest, Caller, ROOT};
 use urd_store::command::{Batch, Command};
 
 use self::deletions::Deletions;
@@ -69,7 +69,7 @@ pub(super) fn change(view: &View, rng: &mut Rng) -> Option<Command> {
             return Some(add_user(ROOT));
         }
         let is_root = auth.user(ROOT).is_some_and(|root| root.has_role(ROOT));
-        let enable = || Request::Enable(AuthEnableRequest {});
+        let enable = || AuthRequest::Enable(AuthEnableRequest {});
         Some(if is_root { enable() } else { grant_role(ROOT, ROOT) })
     };
     let request = if auth.is_enabled() {
@@ -80,37 +80,44 @@ pub(super) fn change(view: &View, rng: &mut Rng) -> Option<Command> {
     request.map(Command::Auth)
 }
 
-fn any_change(rng: &mut Rng) -> Request {
+fn any_change(rng: &mut Rng) -> AuthRequest {
     let user = USERS[rng.usize(1..USERS.len())];
     let role = ROLES[rng.usize(..ROLES.len())].to_owned();
     let (key, range_end) = RANGES[rng.usize(..RANGES.len())];
     let (key, range_end) = (key.into(), range_end.into());
     match rng.u32(0..20) {
         0..4 => add_user(user),
-        4 => Request::UserDelete(AuthUserDeleteRequest { name: user.to_owned() }),
+        4 => AuthRequest::UserDelete(AuthUserDeleteRequest { name: user.to_owned() }),
         5..9 => grant_role(user, &role),
-        9..11 => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name: user.to_owned(), role }),
-        11..13 => Request::RoleAdd(AuthRoleAddRequest { name: role }),
-        13 => Request::RoleDelete(AuthRoleDeleteRequest { role }),
+        9..11 => {
+            AuthRequest::UserRevokeRole(AuthUserRevokeRoleRequest { name: user.to_owned(), role })
+        }
+        11..13 => AuthRequest::RoleAdd(AuthRoleAddRequest { name: role }),
+        13 => AuthRequest::RoleDelete(AuthRoleDeleteRequest { role }),
         14..18 => {
             let types = [Type::Read, Type::Write, Type::Readwrite];
             let perm_type = types[rng.usize(..types.len())].into();
             let perm = Some(Permission { perm_type, key, range_end });
-            Request::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role, perm })
+            AuthRequest::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role, perm })
         }
-        _ => {
-            Request::RoleRevokePermission(AuthRoleRevokePermissionRequest { role, key, range_end })
-        }
+        _ => AuthRequest::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+            role,
+            key,
+            range_end,
+        }),
     }
 }
 
-fn add_user(name: &str) -> Request {
-    Request::UserAdd(AuthUserAddRequest { name: name.to_owned(), ..AuthUserAddRequest::default() })
+fn add_user(name: &str) -> AuthRequest {
+    AuthRequest::UserAdd(AuthUserAddRequest {
+        name: name.to_owned(),
+        ..AuthUserAddRequest::default()
+    })
 }
 
-fn grant_role(user: &str, role: &str) -> Request {
+fn grant_role(user: &str, role: &str) -> AuthRequest {
     let (user, role) = (user.to_owned(), role.to_owned());
-    Request::UserGrantRole(AuthUserGrantRoleRequest { user, role })
+    AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role })
 }
 
 /// A read that a member has served or refused.

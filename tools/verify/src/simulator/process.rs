@@ -12,7 +12,9 @@ use urd_base::version::Feature;
 use urd_base::version::{FIRST, Version};
 use urd_member::defragmentation::Requests;
 use urd_member::published::Published;
-use urd_member::{self as member, Event, Failure, Member, Next, PeerEvent, Request, snapshots};
+use urd_member::{
+    self as member, Event, Failure, Member, Next, PeerEvent, ShardRequest, snapshots,
+};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_store::View;
@@ -183,7 +185,7 @@ impl Process {
     /// An operator requests a defragmentation.
     pub(super) fn defragment(&mut self) {
         self.defragmentations.ask();
-        self.events.push(Event::Request { shard: 0, request: Request::Defragment });
+        self.events.push(Event::Request { shard: 0, request: ShardRequest::Defragment });
     }
 
     /// An operator raises or disarms the alarm of a member.

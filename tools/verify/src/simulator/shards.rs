@@ -14,7 +14,7 @@ use urd_base::ids::{LeaseId, MemberId};
 use urd_member::batches::Batches;
 use urd_member::lease_request::LeaseRequest;
 use urd_member::published::Published;
-use urd_member::{Event, Request, Response};
+use urd_member::{Event, Response, ShardRequest};
 use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::{self as store, Outcome, v2};
@@ -48,7 +48,7 @@ struct Shard {
     /// Leadership transfers without a response.
     transfers: usize,
     /// Messages on their way.
-    requests: VecDeque<Request>,
+    requests: VecDeque<ShardRequest>,
     responses: VecDeque<Response>,
     has_drained: bool,
 }
@@ -101,7 +101,7 @@ impl Shards {
                 let shard = &mut self.shards[nth];
                 let key = shard.keep_alives.insert(id);
                 let renew = LeaseRequest::Renew(LeaseId(lease));
-                shard.requests.push_back(Request::Leases(vec![(key, renew)]));
+                shard.requests.push_back(ShardRequest::Leases(vec![(key, renew)]));
             }
             Call::Write(command) if self.has_no_space(published, &command) => {
                 if self.settings.canary == Some(Canary::CarryOutRefused) {
@@ -159,7 +159,7 @@ impl Shards {
     pub(super) fn move_leader(&mut self, to: MemberId) {
         let shard = &mut self.shards[0];
         shard.transfers += 1;
-        shard.requests.push_back(Request::MoveLeader { key: 0, to });
+        shard.requests.push_back(ShardRequest::MoveLeader { key: 0, to });
     }
 
     /// A member publishes its name once it can.
@@ -334,7 +334,7 @@ impl Shards {
                 shard.batches.is_idle() && shard.keep_alives.is_empty() && shard.transfers == 0;
             if is_idle || is_late {
                 shard.has_drained = true;
-                shard.requests.push_back(Request::Drained);
+                shard.requests.push_back(ShardRequest::Drained);
             }
         }
     }

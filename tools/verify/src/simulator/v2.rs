@@ -8,7 +8,7 @@ use std::time::Instant;
 use fastrand::Rng;
 use urd_store::View;
 use urd_store::command::Command;
-use urd_store::v2::{Action, Event, Request};
+use urd_store::v2::{Action, Event, V2Request};
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;
@@ -57,12 +57,12 @@ impl Traffic {
         (0..self.rng.usize(..REQUESTS_MAX)).map(|_| Command::V2(self.request(unix))).collect()
     }
 
-    fn request(&mut self, unix: i64) -> Request {
+    fn request(&mut self, unix: i64) -> V2Request {
         let rng = &mut self.rng;
         let action = ACTIONS[rng.usize(..ACTIONS.len())];
         let expires = rng.u8(..3) == 0;
         let compares = matches!(action, Action::CompareAndSwap | Action::CompareAndDelete);
-        Request {
+        V2Request {
             action: action.into(),
             path: PATHS[rng.usize(..PATHS.len())].to_owned(),
             value: rng.u8(..3).to_string().into(),
@@ -81,14 +81,14 @@ impl Traffic {
 
     /// Requests that delete all nodes.
     pub(super) fn delete_all(&mut self, now: Instant) -> Vec<Command> {
-        let delete = |path: &&str| Request {
+        let delete = |path: &&str| V2Request {
             action: Action::Delete.into(),
             path: (*path).to_owned(),
             dir: true,
             recursive: true,
             now: unix(self.begin, now),
             history: self.history,
-            ..Request::default()
+            ..V2Request::default()
         };
         PATHS
             .iter()

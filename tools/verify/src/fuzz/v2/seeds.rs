@@ -3,7 +3,7 @@
 use fastrand::Rng;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_store::command::Command;
-use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Request as Change};
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, V2Request};
 
 use super::dictionary::AUTHORIZATIONS;
 use super::request::RequestParts;
@@ -180,16 +180,16 @@ pub(super) fn all() -> Vec<Vec<u8>> {
 pub(super) fn commands(state: u8) -> Vec<Command> {
     const SECOND: i64 = 1_000_000_000;
     const NOW: i64 = 1_700_000_000 * SECOND;
-    let change = |path: &str, value: &str, seconds: Option<i64>| Change {
+    let change = |path: &str, value: &str, seconds: Option<i64>| V2Request {
         action: Action::Set.into(),
         path: path.to_owned(),
         value: value.to_owned().into(),
         expiration: seconds.map(|seconds| NOW + seconds * SECOND),
         now: NOW,
         history: 20,
-        ..Change::default()
+        ..V2Request::default()
     };
-    let directory = |path: &str| Change { dir: true, ..change(path, "", None) };
+    let directory = |path: &str| V2Request { dir: true, ..change(path, "", None) };
     let mut changes = vec![
         change("/a", "v", None),
         change("/dir/b", "w", Some(50)),
@@ -207,7 +207,7 @@ pub(super) fn commands(state: u8) -> Vec<Command> {
             (AUTH_ENABLED, AUTH_IS_ENABLED.to_owned()),
         ];
         let records = records.iter().map(|(path, text)| change(path, text, None));
-        changes.extend(records.map(|record| Change { auth: true, ..record }));
+        changes.extend(records.map(|record| V2Request { auth: true, ..record }));
     }
     let mut commands: Vec<Command> = changes.into_iter().map(Command::V2).collect();
     for (bit, alarm) in [(self::state::NO_SPACE, 1), (self::state::CORRUPT, 2)] {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use urd_proto::authpb::permission::Type;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
-use urd_store::auth::{Auth, Caller, ROOT, Request};
+use urd_store::auth::{Auth, AuthRequest, Caller, ROOT};
 use urd_store::command::Command;
 
 /// Users and roles after an entry.
@@ -50,11 +50,11 @@ impl Model {
     }
 
     /// Applies a change of `caller`, if it is allowed.
-    pub(super) fn apply(&mut self, caller: Option<&Caller>, request: &Request) {
+    pub(super) fn apply(&mut self, caller: Option<&Caller>, request: &AuthRequest) {
         if self.is_enabled && !caller.is_some_and(|caller| self.is_root(&caller.user)) {
             return;
         }
-        if let Request::Enable(_) = request {
+        if let AuthRequest::Enable(_) = request {
             self.is_enabled |= self.is_root(ROOT);
             return;
         }
@@ -62,37 +62,37 @@ impl Model {
     }
 
     /// `None` if nothing changes.
-    fn change(&mut self, request: &Request) -> Option<()> {
+    fn change(&mut self, request: &AuthRequest) -> Option<()> {
         match request {
-            Request::UserAdd(it) => {
+            AuthRequest::UserAdd(it) => {
                 let is_new = !self.users.contains_key(&it.name);
                 is_new.then(|| _ = self.users.insert(it.name.clone(), BTreeSet::new()))
             }
-            Request::UserDelete(it) => self.users.remove(&it.name).map(drop),
-            Request::UserGrantRole(it) => {
+            AuthRequest::UserDelete(it) => self.users.remove(&it.name).map(drop),
+            AuthRequest::UserGrantRole(it) => {
                 let exists = it.role == ROOT || self.roles.contains_key(&it.role);
                 let roles = self.users.get_mut(&it.user).filter(|_| exists)?;
                 roles.insert(it.role.clone()).then_some(())
             }
-            Request::UserRevokeRole(it) => {
+            AuthRequest::UserRevokeRole(it) => {
                 self.users.get_mut(&it.name)?.remove(&it.role).then_some(())
             }
-            Request::RoleAdd(it) => {
+            AuthRequest::RoleAdd(it) => {
                 let is_new = !self.roles.contains_key(&it.name);
                 is_new.then(|| _ = self.roles.insert(it.name.clone(), BTreeMap::new()))
             }
-            Request::RoleDelete(it) => {
+            AuthRequest::RoleDelete(it) => {
                 self.roles.remove(&it.role)?;
                 self.users.values_mut().for_each(|roles| _ = roles.remove(&it.role));
                 Some(())
             }
-            Request::RoleGrantPermission(it) => {
+            AuthRequest::RoleGrantPermission(it) => {
                 let (permissions, granted) = (self.roles.get_mut(&it.name)?, it.perm.as_ref()?);
                 let range = (granted.key.clone(), granted.range_end.clone());
                 permissions.insert(range, granted.perm_type);
                 Some(())
             }
-            Request::RoleRevokePermission(it) => {
+            AuthRequest::RoleRevokePermission(it) => {
                 let permissions = self.roles.get_mut(&it.role)?;
                 permissions.remove(&(it.key.clone(), it.range_end.clone())).map(drop)
             }
