@@ -42,8 +42,9 @@ impl<const N: usize> Histogram<N> {
     }
 
     fn bucket(&self, duration: Duration) -> &AtomicU64 {
-        let at = self.bounds.partition_point(|bound| *bound < duration);
-        self.buckets.get(at).unwrap_or(&self.above)
+        // Most durations belong to the first buckets, so a binary search would be slower.
+        let at = self.bounds.iter().position(|bound| duration <= *bound);
+        at.map_or(&self.above, |at| &self.buckets[at])
     }
 
     /// Adds the durations of a histogram with the same bounds.
