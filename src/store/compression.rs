@@ -15,6 +15,7 @@ use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_
 use super::dictionary::DICTIONARY;
 
 /// zstd's fastest level with entropy coding for all parts. Level 3 saves another 3 % and takes half as long again.
+/// `.cargo/config.toml` leaves the algorithms of higher levels out of the build.
 const LEVEL: i32 = 1;
 
 static ENCODER: LazyLock<EncoderDictionary<'static>> =
