@@ -14,7 +14,9 @@ s3() {
 objects() { s3 '?list-type=2' | grep -oP "(?<=<Key>)prod/[^<]*$1[^<]*"; }
 start_store() {
     # It creates sockets in /tmp, so it gets another one.
-    unshare --mount sh -c 'mount --bind "$0" /tmp && exec "$@"' "$T/s3" weed server -dir /tmp -ip 127.0.0.1 -master.telemetry=false \
+    # The mount hides a checkout in /tmp, so the binary is opened before it.
+    unshare --mount sh -c 'exec 9< "$(command -v weed)" && mount --bind "$0" /tmp && exec /proc/self/fd/9 "$@"' "$T/s3" \
+        server -dir /tmp -ip 127.0.0.1 -master.telemetry=false \
         -master.volumeSizeLimitMB 64 -volume.max 32 -volume.minFreeSpace 1MiB -s3 -s3.config /tmp/keys.json >>"$T/s3.log" 2>&1 &
     store=$!
     pids+=("$store")
