@@ -27,6 +27,7 @@ const QUEUED_MAX: usize = 2048;
 const BATCH_MAX: usize = 512;
 /// Queued calls at which a batch stops gathering.
 const GATHERED_MAX: usize = 128;
+/// Largest response of the collector: gRPC's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// How long a batch gathers spans.
 const GATHER: Duration = Duration::from_secs(5);
@@ -61,7 +62,12 @@ impl Exporter {
             status: Arc::clone(&status),
             is_failing: false,
         };
-        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        // The thread that waits for the queue must stay: at a limit of threads, tokio would panic when it starts another.
+        let runtime = runtime::Builder::new_current_thread()
+            .thread_name("urd-traces")
+            .thread_keep_alive(Duration::MAX)
+            .enable_all()
+            .build()?;
         let queue = Queue::start("urd-traces", QUEUED_MAX, move |queue| {
             begin();
             runtime.block_on(async move {
@@ -177,7 +183,7 @@ pub struct Options {
     pub collector: String,
     /// `service.name` of the spans.
     pub service: String,
-    /// `service.instance.id`.
+    /// The attribute `service.instance.id` of the spans.
     pub instance: Option<String>,
     /// How many of a million traces that begin here are recorded. Traces of clients are recorded if the client does so.
     pub rate: u32,
