@@ -22,7 +22,7 @@ impl Drain for Forward {
             Level::Critical | Level::Error => tracing::error!(target: "raft", "{}", record.msg()),
             Level::Warning => tracing::warn!(target: "raft", "{}", record.msg()),
             Level::Info => tracing::debug!(target: "raft", "{}", record.msg()),
-            Level::Debug | Level::Trace => tracing::trace!(target: "raft", "{}", record.msg()),
+            Level::Debug | Level::Trace => {}
         }
         Ok(())
     }

@@ -323,7 +323,7 @@ pub struct Clear {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct SetPhase {
-    /// [`Phase::Following`], [`Phase::Switching`] or [`Phase::Aborted`].
+    /// The new phase of the migration: [`Phase::Following`], [`Phase::Switching`] or [`Phase::Aborted`].
     #[prost(enumeration = "Phase", tag = "1")]
     pub phase: i32,
 }

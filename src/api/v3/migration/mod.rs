@@ -123,7 +123,7 @@ async fn release<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Statu
 /// Aborts the migration. If a switch was in progress, etcd accepts writes again.
 async fn abort<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::AbortRequest {} = decode(message)?;
-    // Members of older versions cannot apply the entry.
+    // Without a migration, the cluster may have members that are too old to apply the entry of an abort.
     if node.published().view.mirror().is_none() {
         return Err(Rejected::NotMigrating.into());
     }
