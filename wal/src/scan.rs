@@ -90,7 +90,7 @@ pub(crate) struct SegmentScan {
     pub(crate) events: Vec<Event>,
     /// The sound writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
-    /// What follows the last sound write. `fault` says why that is not a sound write.
+    /// The kind of bytes after the last valid write. `fault` says why they are not a valid write.
     pub(crate) place: RunEnd,
     pub(crate) fault: String,
     /// The furthest sync marker among the writes of `run`.

@@ -9,7 +9,7 @@ use urd_base::ownership;
 use super::period::OutOfDate;
 use super::signature::SUPPORTED_KEYS;
 
-/// What a TLS file is used for.
+/// The purpose of a TLS file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// `--cert-file` and the like.

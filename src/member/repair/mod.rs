@@ -47,7 +47,7 @@ use urd_store::storage;
 
 use super::snapshots::Arrived;
 
-/// What a repair needs from the server: access to the other members, and to the record of the log's end.
+/// The server implements this to give a repair access to the other members, and to the record of the log's end.
 pub trait Surroundings {
     type Disk: Disk;
 

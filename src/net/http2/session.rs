@@ -43,7 +43,7 @@ use crate::rpc::{Code, Status, gateway};
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
 const PING_SHUTDOWN: [u8; 8] = *b"shutdown";
 const PING_KEEPALIVE: [u8; 8] = *b"urd live";
-/// What a received frame means for a request. Each `usize` is the stream's key in `Session::streams`.
+/// The effect of a received frame on a request. Each `usize` is the stream's key in `Session::streams`.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A request has begun. `whole`: it has no body.
