@@ -13,6 +13,8 @@ use std::time::Duration;
 use futures_lite::future::Boxed;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -25,6 +27,7 @@ use tower_service::Service;
 use urd_base::source::Timing;
 use urd_base::url::Url;
 
+use crate::call::causes;
 use crate::tls::{self, Stream};
 
 /// Time for a connection and its TLS handshake.
@@ -97,12 +100,37 @@ impl ServerAddress {
 pub struct Connector {
     server: ServerAddress,
     encryption: Option<Encryption>,
+    proxy: Option<Box<Proxy>>,
+}
+
+/// An HTTP proxy, which opens tunnels on `CONNECT`.
+#[derive(Debug, Clone)]
+pub(super) struct Proxy {
+    /// The proxy's host and port, for error messages.
+    pub(super) name: String,
+    pub(super) tunnel: Tunnel<Connector>,
+}
+
+impl Proxy {
+    async fn open(&self, authority: &str, time: Duration) -> io::Result<Socket> {
+        let opening = self.tunnel.clone().call(authority.parse().map_err(io::Error::other)?);
+        let reason = match timeout(time, opening).await {
+            Ok(Ok(connection)) => return Ok(Socket(Box::pin(TokioIo::new(connection)))),
+            Ok(Err(error)) => causes(&error).last().unwrap_or(&error).to_string(),
+            Err(_) => "connection timed out".to_owned(),
+        };
+        Err(io::Error::other(format!("proxy {}: {reason}", self.name)))
+    }
 }
 
 impl Connector {
     /// Connects with TLS if `encryption` is given.
     pub fn new(server: ServerAddress, encryption: Option<Encryption>) -> Connector {
-        Connector { server, encryption }
+        Connector { server, encryption, proxy: None }
+    }
+
+    pub(super) fn through(self, proxy: Proxy) -> Connector {
+        Connector { proxy: Some(Box::new(proxy)), ..self }
     }
 
     /// The endpoint for tonic, with the timeouts of `timing`.
@@ -132,7 +160,7 @@ impl Connector {
         self.server.authority()
     }
 
-    async fn connect(self) -> io::Result<Connection> {
+    pub(super) async fn connect(self) -> io::Result<Connection> {
         let socket = self.open_socket(Duration::MAX).await?;
         self.handshake(socket).await
     }
@@ -148,6 +176,9 @@ impl Connector {
         if authority.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
             authority += if self.encryption.is_some() { ":443" } else { ":80" };
         }
+        if let Some(proxy) = &self.proxy {
+            return proxy.open(&authority, time).await;
+        }
         let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in lookup_host(authority).await? {
             failed = match timeout(time, TcpStream::connect(address)).await {
@@ -162,8 +193,8 @@ impl Connector {
     }
 
     /// Does the TLS handshake, if the connector uses TLS.
-    pub(super) async fn handshake(self, socket: Socket) -> io::Result<Connection> {
-        match self.encryption {
+    pub(super) async fn handshake(&self, socket: Socket) -> io::Result<Connection> {
+        match self.encryption.clone() {
             Some(encryption) => encryption.connect(socket).await.map(Connection),
             None => Ok(Connection(Stream::Plain(socket))),
         }
@@ -184,14 +215,13 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// TCP or a unix socket.
+/// A TCP socket, a unix socket, or a tunnel.
 trait TokioSocket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send {}
 
-impl TokioSocket for TcpStream {}
-impl TokioSocket for UnixStream {}
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send> TokioSocket for S {}
 
 /// A socket with the traits of `futures`.
-pub(super) struct Socket(Pin<Box<dyn TokioSocket>>);
+pub struct Socket(Pin<Box<dyn TokioSocket>>);
 
 impl AsyncRead for Socket {
     fn poll_read(
@@ -214,9 +244,8 @@ impl AsyncWrite for Socket {
         self.0.as_mut().poll_write(cx, bytes)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Writes go directly to the kernel.
-        Poll::Ready(Ok(()))
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.as_mut().poll_flush(cx)
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -225,9 +254,9 @@ impl AsyncWrite for Socket {
 }
 
 /// A connection with hyper's traits.
-pub struct Connection(Stream<Socket>);
+pub struct Connection<S = Socket>(pub Stream<S>);
 
-impl Read for Connection {
+impl<S: AsyncRead + AsyncWrite + Unpin> Read for Connection<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -241,7 +270,7 @@ impl Read for Connection {
     }
 }
 
-impl Write for Connection {
+impl<S: AsyncRead + AsyncWrite + Unpin> Write for Connection<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

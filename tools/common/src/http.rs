@@ -1,12 +1,11 @@
 //! Blocking HTTP/1.1 requests with [`urd_client::http1`], and the escapes of paths and forms.
 
 use std::io::{self, ErrorKind};
-use std::thread;
 use std::time::Duration;
 
 use urd_client::call::causes;
 use urd_client::connect::Connector;
-use urd_client::http1::{self, Cause};
+use urd_client::http1::{Agent, Cause, Limits};
 pub use urd_client::http1::{Answer, Error, HttpRequest, Timeouts};
 
 use crate::target::Target;
@@ -29,18 +28,15 @@ pub fn send(
     timeouts: Timeouts,
 ) -> Result<Answer, Error> {
     request.headers.push(("User-Agent", "urd-tools".to_owned()));
-    let run = || {
+    request.headers.push(("Connection", "close".to_owned()));
+    let start = || {
         let target: Target = endpoint.parse()?;
         let encryption = tls.encryption(&target, &target)?;
         let connector = Connector::new(target.server, encryption);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok::<_, Cause>(runtime.block_on(http1::send(connector, request, timeouts)))
+        Ok::<_, Cause>(Agent::start(connector, timeouts, Limits::NONE)?)
     };
-    // In a separate thread, because the caller's may run tasks of tokio.
-    let ran = thread::scope(|scope| scope.spawn(run).join());
-    let ran = ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    let sent = ran.unwrap_or_else(|error| Err(Error::NotSent(error.to_string().into())));
-    sent.map_err(|error| match error {
+    let agent = start().map_err(|error| Error::NotSent(error.to_string().into()));
+    agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
         Error::NotSent(cause) => Error::NotSent(first_cause(&*cause).into()),
         Error::Broken(cause) => Error::Broken(why_broken(&*cause).into()),
     })
@@ -84,6 +80,7 @@ fn escape(text: &str, is_kept: impl Fn(u8) -> bool) -> String {
 mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
+    use std::thread;
 
     use super::*;
     use crate::tls::HTTP_1;

@@ -8,13 +8,16 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use http::{Method, Request, Response};
+use bytes::Bytes;
+use http::{StatusCode, Uri};
 use md5::{Digest, Md5};
+use rustls::{ClientConfig, RootCertStore};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use urd_base::pem;
-use ureq::Agent;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use urd_client::call::causes;
+use urd_client::http1::{self, Agent, Answer, Cause, HttpRequest, Limits, Timeouts};
+use urd_client::route::route;
 
 use super::address::{Address, credentials, variable};
 use crate::archive::file::Error;
@@ -22,12 +25,13 @@ use crate::archive::file::Error;
 const ATTEMPTS: u32 = 4;
 /// The longest pause before the first retry. It doubles with each retry, and jitter shortens a pause by up to half.
 const BACKOFF: Duration = Duration::from_millis(200);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a response's head, and the time after which a request is not retried. `TIMEOUT` limits a whole attempt.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// Time since a request's first attempt, after which it is not retried.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), response: RETRY_TIME };
+const LIMITS: Limits = Limits { time: Duration::from_secs(120), response_bytes: 64 << 20 };
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
-const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+const PROXY_VARIABLES: [&str; 6] =
+    ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
 
 #[derive(Clone)]
 pub(super) struct Client {
@@ -48,20 +52,20 @@ struct Call<'a> {
     /// The verb for error messages, such as "upload".
     action: &'static str,
     name: &'a str,
-    method: Method,
+    method: &'static str,
     header: Option<(&'static str, String)>,
     body: &'a [u8],
 }
 
 impl<'a> Call<'a> {
-    fn new(action: &'static str, name: &'a str, method: Method) -> Self {
+    fn new(action: &'static str, name: &'a str, method: &'static str) -> Self {
         Self { action, name, method, header: None, body: &[] }
     }
 
     /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
     fn upload(name: &'a str, body: &'a [u8]) -> Self {
         let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
-        Self { header, body, ..Self::new("upload", name, Method::PUT) }
+        Self { header, body, ..Self::new("upload", name, "PUT") }
     }
 
     fn sign<'b>(&self, mut action: impl S3Action<'b>) -> String {
@@ -74,21 +78,15 @@ impl<'a> Call<'a> {
 
 impl Client {
     pub(super) fn new(address: &Address) -> Result<Self, Error> {
-        let failed =
-            |reason: String| Error::io("use", &address.object(""))(io::Error::other(reason));
-        let bucket = address.resolve().map_err(failed)?;
-        let is_encrypted = bucket.base_url().scheme() == "https";
-        let roots = if is_encrypted { authorities().map_err(failed)? } else { Vec::new() };
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
-        let config = Agent::config_builder()
-            .tls_config(tls.root_certs(RootCerts::new_with_certs(&roots)).build())
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_recv_response(Some(RESPONSE_TIMEOUT))
-            .timeout_global(Some(TIMEOUT));
-        Ok(Self { address: address.clone(), bucket, agent: config.build().into() })
+        let start = || {
+            let bucket = address.resolve()?;
+            let proxy = variable(&PROXY_VARIABLES).unwrap_or_default();
+            let exceptions = variable(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
+            let connector = route(bucket.base_url().as_str(), &proxy, &exceptions, tls)?;
+            let agent = Agent::start(connector, TIMEOUTS, LIMITS)?;
+            Ok::<_, Cause>(Self { address: address.clone(), bucket, agent })
+        };
+        start().map_err(io::Error::other).map_err(Error::io("use", &address.object("")))
     }
 
     fn key(&self, name: &str) -> String {
@@ -97,7 +95,7 @@ impl Client {
 
     /// The names and sizes of the objects after `after`, in their order.
     pub(super) fn list(&self, after: Option<&str>) -> Result<Vec<(String, u64)>, Error> {
-        let (call, prefix) = (Call::new("list", "", Method::GET), &self.address.prefix);
+        let (call, prefix) = (Call::new("list", "", "GET"), &self.address.prefix);
         let (mut all, mut token) = (Vec::new(), None::<String>);
         loop {
             let response = self.send(&call, |keys| {
@@ -111,7 +109,7 @@ impl Client {
                 }
                 call.sign(action)
             })?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(response.body()));
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&response.body));
             let page = page.map_err(|error| self.unexpected(&call, &error))?;
             all.extend(page.contents.iter().filter_map(|object| {
                 Some((object.key.strip_prefix(prefix)?.to_owned(), object.size.unwrap_or(0)))
@@ -126,13 +124,13 @@ impl Client {
     /// The bytes of a range, which must not be empty. Fewer if the object ends before.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
-        let (call, key) = (Call { header, ..Call::new("read", name, Method::GET) }, self.key(name));
+        let (call, key) = (Call { header, ..Call::new("read", name, "GET") }, self.key(name));
         let response =
             self.send(&call, |keys| call.sign(self.bucket.get_object(Some(keys), &key)))?;
-        if response.status() != http::StatusCode::PARTIAL_CONTENT && range.start > 0 {
+        if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
             return Err(self.unexpected(&call, &"the store ignores ranges"));
         }
-        Ok(response.into_body())
+        Ok(response.body)
     }
 
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
@@ -141,18 +139,18 @@ impl Client {
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
-        let (call, key) = (Call::new("remove", name, Method::DELETE), self.key(name));
+        let (call, key) = (Call::new("remove", name, "DELETE"), self.key(name));
         self.send(&call, |keys| call.sign(self.bucket.delete_object(Some(keys), &key))).map(drop)
     }
 
     /// Returns the id of a new upload in parts.
     pub(super) fn begin_parts(&self, name: &str) -> Result<String, Error> {
-        let (call, key) = (Call::new("upload", name, Method::POST), self.key(name));
+        let (call, key) = (Call::new("upload", name, "POST"), self.key(name));
         let sign =
             |keys: &Credentials| call.sign(self.bucket.create_multipart_upload(Some(keys), &key));
         let response = self.send(&call, sign)?;
         let parsed =
-            CreateMultipartUpload::parse_response(&String::from_utf8_lossy(response.body()));
+            CreateMultipartUpload::parse_response(&String::from_utf8_lossy(&response.body));
         parsed.map(|it| it.upload_id().to_owned()).map_err(|error| self.unexpected(&call, &error))
     }
 
@@ -167,7 +165,7 @@ impl Client {
         let sign =
             |keys: &Credentials| call.sign(self.bucket.upload_part(Some(keys), &key, number, id));
         let response = self.send(&call, sign)?;
-        let tag = response.headers().get("etag").and_then(|tag| tag.to_str().ok());
+        let tag = response.headers.get("etag").and_then(|tag| tag.to_str().ok());
         tag.map(str::to_owned).ok_or_else(|| self.unexpected(&call, &"it has no ETag"))
     }
 
@@ -178,7 +176,7 @@ impl Client {
     ) -> Result<(), Error> {
         let (key, tags) = (self.key(name), tags.iter().map(String::as_str));
         let body = self.bucket.complete_multipart_upload(None, &key, id, tags.clone()).body();
-        let call = Call { body: body.as_bytes(), ..Call::new("upload", name, Method::POST) };
+        let call = Call { body: body.as_bytes(), ..Call::new("upload", name, "POST") };
         let sign = |keys: &Credentials| {
             call.sign(self.bucket.complete_multipart_upload(Some(keys), &key, id, tags.clone()))
         };
@@ -186,7 +184,7 @@ impl Client {
     }
 
     pub(super) fn abort_parts(&self, (name, id): (&str, &str)) -> Result<(), Error> {
-        let (call, key) = (Call::new("abort the upload of", name, Method::DELETE), self.key(name));
+        let (call, key) = (Call::new("abort the upload of", name, "DELETE"), self.key(name));
         self.send(&call, |keys| call.sign(self.bucket.abort_multipart_upload(Some(keys), &key, id)))
             .map(drop)
     }
@@ -200,14 +198,13 @@ impl Client {
         &self,
         call: &Call<'_>,
         sign: impl Fn(&Credentials) -> String,
-    ) -> Result<Response<Vec<u8>>, Error> {
+    ) -> Result<Answer, Error> {
         let (mut attempt, begun) = (1, Instant::now());
         let error = loop {
             let keys = credentials().map_err(|reason| Failed::ForGood(io::Error::other(reason)));
-            match keys.and_then(|keys| self.attempt(call, sign(&keys))) {
+            match keys.and_then(|keys| self.attempt(call, &sign(&keys))) {
                 Ok(response) => return Ok(response),
-                Err(Failed::ForNow(_))
-                    if attempt < ATTEMPTS && begun.elapsed() < RESPONSE_TIMEOUT => {}
+                Err(Failed::ForNow(_)) if attempt < ATTEMPTS && begun.elapsed() < RETRY_TIME => {}
                 Err(Failed::ForNow(reason)) => break io::Error::other(reason),
                 Err(Failed::ForGood(error)) => break error,
             }
@@ -217,43 +214,39 @@ impl Client {
         Err(Error::io(call.action, &self.address.object(call.name))(error))
     }
 
-    fn attempt(&self, call: &Call<'_>, url: String) -> Result<Response<Vec<u8>>, Failed> {
+    fn exchange(&self, call: &Call<'_>, url: &str) -> Result<Answer, Cause> {
+        let path = url.parse::<Uri>()?.path_and_query().ok_or("the URL has no path")?.to_string();
+        let mut headers = vec![("user-agent", "urd".to_owned())];
+        headers.extend(call.header.clone());
+        let body = Bytes::copy_from_slice(call.body);
+        let sent = self.agent.send(HttpRequest { method: call.method, path, headers, body });
+        sent.map_err(|(http1::Error::NotSent(cause) | http1::Error::Broken(cause))| cause)
+    }
+
+    fn attempt(&self, call: &Call<'_>, url: &str) -> Result<Answer, Failed> {
         let base = self.bucket.base_url().origin().ascii_serialization();
-        let broken = |error: &dyn std::error::Error| {
-            let text = error.to_string();
-            Failed::ForNow(format!("{base}: {}", text.split('?').next().unwrap_or_default()))
-        };
-        let mut request = Request::builder().method(call.method.clone()).uri(url);
-        if let Some((name, value)) = &call.header {
-            request = request.header(*name, value);
-        }
-        let sent = match call.method {
-            Method::PUT | Method::POST => request.body(call.body).map(|it| self.agent.run(it)),
-            _ => request.body(()).map(|it| self.agent.run(it)),
-        };
-        let (head, mut body) =
-            sent.map_err(|it| broken(&it))?.map_err(|it| broken(&it))?.into_parts();
-        let body =
-            body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(|it| broken(&it))?;
+        let answer = self.exchange(call, url).map_err(|error| {
+            let cause = causes(&*error).last().unwrap_or(&*error);
+            Failed::ForNow(format!("{base}: {cause}"))
+        })?;
+        let Answer { status, headers, body } = &answer;
+        let status = StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY);
         // The completion of an upload reports errors after the status 200.
-        let is_late_error = call.method == Method::POST && element(&body, "Error").is_some();
-        if head.status.is_success() && !is_late_error {
-            return Ok(Response::from_parts(head, body));
+        let is_late_error = call.method == "POST" && element(body, "Error").is_some();
+        if status.is_success() && !is_late_error {
+            return Ok(answer);
         }
-        let code = element(&body, "Code").unwrap_or_default();
+        let code = element(body, "Code").unwrap_or_default();
         let mut reason = format!(
-            "{base} responds {}: {code} {}",
-            head.status,
-            element(&body, "Message").unwrap_or_default()
+            "{base} responds {status}: {code} {}",
+            element(body, "Message").unwrap_or_default()
         );
-        if let Some(region) =
-            head.headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok())
+        if let Some(region) = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok())
             && region != self.bucket.region()
         {
             reason += &format!("; the bucket's region is {region}");
         }
-        let is_passing =
-            head.status.is_server_error() || [408, 429].contains(&head.status.as_u16());
+        let is_passing = status.is_server_error() || [408, 429].contains(&status.as_u16());
         Err(match is_passing || is_late_error || code == "RequestTimeout" || code == "BadDigest" {
             true => Failed::ForNow(reason),
             false if code == "NoSuchKey" => {
@@ -271,7 +264,8 @@ fn element(body: &[u8], name: &str) -> Option<String> {
     Some(rest.split_once(&format!("</{name}>"))?.0.chars().take(300).collect())
 }
 
-fn authorities() -> Result<Vec<Certificate<'static>>, String> {
+/// TLS that trusts the CAs in `AWS_CA_BUNDLE`, or else the system's.
+fn tls() -> Result<ClientConfig, Cause> {
     let found = match variable(&["AWS_CA_BUNDLE"]) {
         None => Vec::from_iter(pem::system_authorities()),
         Some(path) => {
@@ -280,5 +274,10 @@ fn authorities() -> Result<Vec<Certificate<'static>>, String> {
             pem::File::parse(&text).contents(pem::CERTIFICATE)
         }
     };
-    Ok(found.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.into_iter().map(Into::into));
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }

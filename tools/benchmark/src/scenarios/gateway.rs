@@ -1,8 +1,5 @@
 //! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client keeps its own
 //! connection, without TLS.
-//!
-//! The clients use the sockets of the load's executor and only `httparse`, because hyper's client would take CPU from the server
-//! that they measure.
 
 use super::site::{Client, Site, within};
 use super::{Running, Scenario};
@@ -10,18 +7,15 @@ use crate::args::{Amount, Common};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use urd_client::connect;
+use urd_client::http1::{Cause, HttpRequest, Session};
+use urd_client::tls::Stream;
 use urd_tools::grpc::transport::Address;
 use urd_tools::runtime::TcpStream;
-
-/// Size of the receive buffer.
-const RECEIVE_BYTES: usize = 16 * 1024;
-/// Maximum number of headers in a response.
-const HEADERS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Operation {
@@ -54,19 +48,16 @@ impl Gateway {
     }
 
     /// The request with this number. Keys have 8 bytes.
-    fn request(&self, number: u64) -> String {
+    fn request(&self, number: u64) -> HttpRequest {
         let key = STANDARD.encode((number % self.args.key_space_size).to_be_bytes());
         let (path, body) = match self.args.operation {
             Operation::Put => {
                 let value = STANDARD.encode(vec![b'v'; self.args.val_size as usize]);
-                ("put", format!(r#"{{"key":"{key}","value":"{value}"}}"#))
+                ("/v3/kv/put", format!(r#"{{"key":"{key}","value":"{value}"}}"#))
             }
-            Operation::Range => ("range", format!(r#"{{"key":"{key}"}}"#)),
+            Operation::Range => ("/v3/kv/range", format!(r#"{{"key":"{key}"}}"#)),
         };
-        let length = body.len();
-        format!(
-            "POST /v3/kv/{path} HTTP/1.1\r\nHost: benchmark\r\nContent-Length: {length}\r\n\r\n{body}"
-        )
+        HttpRequest { body: body.into(), ..HttpRequest::new("POST", path) }
     }
 
     async fn connect(&self, site: &Site, client: &Client) -> Result<Connection, String> {
@@ -81,48 +72,31 @@ impl Gateway {
             async { TcpStream::connect(address).await.map_err(|error| error.to_string()) };
         let stream = within(self.timeout, "a connection for each client", connected).await?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        Ok(Connection { stream: RefCell::new(Some(stream)), sent: Cell::new(client.number) })
+        let session = Session::open(connect::Connection(Stream::Plain(stream))).await;
+        let session = Box::new(session.map_err(|error| error.to_string())?);
+        Ok(Connection { session: Cell::new(Some(session)), sent: Cell::new(client.number) })
     }
 }
 
 /// A client's connection.
 struct Connection {
-    /// The idle socket. `None` while a request is open, and after a failed one.
-    stream: RefCell<Option<TcpStream>>,
+    /// The idle session. `None` while a request is open, and after a failed one.
+    session: Cell<Option<Box<Session<TcpStream>>>>,
     /// The number of the next request.
     sent: Cell<u64>,
 }
 
 impl Connection {
-    async fn ask(&self, request: &str) -> Result<Instant, String> {
-        let mut stream = self.stream.take().ok_or("the connection was lost")?;
-        stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
-        let mut received = Vec::new();
-        let mut buffer = [0; RECEIVE_BYTES];
-        while !is_whole(&received)? {
-            match stream.read(&mut buffer).await.map_err(|error| error.to_string())? {
-                0 => return Err("the server has closed the connection".into()),
-                bytes => received.extend_from_slice(&buffer[..bytes]),
-            }
+    async fn ask(&self, request: HttpRequest) -> Result<Instant, Cause> {
+        let mut session = self.session.take().ok_or("the connection was lost")?;
+        let answer = session.send(request.build("benchmark")?, usize::MAX).await?;
+        if answer.status != 200 {
+            let body = String::from_utf8_lossy(&answer.body);
+            return Err(format!("HTTP/1.1 {}: {body}", answer.status).into());
         }
-        let at = Instant::now();
-        self.stream.replace(Some(stream));
-        Ok(at)
+        self.session.set(Some(session));
+        Ok(Instant::now())
     }
-}
-
-/// Whether the response is complete. Fails if its status is not 200.
-fn is_whole(response: &[u8]) -> Result<bool, String> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut head = httparse::Response::new(&mut headers);
-    let body_begin = match head.parse(response) {
-        Ok(httparse::Status::Partial) => return Ok(false),
-        Ok(httparse::Status::Complete(bytes)) if head.code == Some(200) => bytes,
-        _ => return Err(String::from_utf8_lossy(response).into_owned()),
-    };
-    let length = head.headers.iter().find(|it| it.name.eq_ignore_ascii_case("content-length"));
-    let length = length.and_then(|it| str::from_utf8(it.value).ok()?.parse::<usize>().ok());
-    Ok(response.len() - body_begin >= length.ok_or("a response without Content-Length")?)
 }
 
 impl Scenario for Gateway {
@@ -140,25 +114,10 @@ impl Scenario for Gateway {
             site.drive(async move |_: &Site, client: &Client, _| {
                 let connection = &connections[client.nth];
                 let number = connection.sent.replace(connection.sent.get() + 1);
-                (kind, connection.ask(&self.request(number)).await)
+                (kind, connection.ask(self.request(number)).await.map_err(|it| it.to_string()))
             })
             .await;
             Ok(())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_response_ends_with_its_body() {
-        let response = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc";
-        for bytes in 0..response.len() {
-            assert_eq!(is_whole(&response[..bytes]), Ok(false), "{bytes}");
-        }
-        assert_eq!(is_whole(response), Ok(true));
-        assert!(is_whole(b"HTTP/1.1 400 Bad Request\r\n\r\nwhy").unwrap_err().ends_with("why"));
     }
 }

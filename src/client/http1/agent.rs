@@ -1,0 +1,227 @@
+//! Blocking requests to one server.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use tokio::runtime;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::session::{Answer, Cause, HttpRequest, Session};
+use crate::connect::{Connector, Socket};
+
+/// Time after which an unused connection is closed, before a server or a NAT gateway drops it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Timeouts for the steps of a request. `Duration::MAX` means no timeout.
+#[derive(Debug, Clone, Copy)]
+pub struct Timeouts {
+    /// Time for each address of the host to accept the connection.
+    pub connect: Duration,
+    /// Longest time in which no bytes move, from the TLS handshake to the end of the response.
+    pub response: Duration,
+}
+
+/// Bounds for a request to a server whose response never ends.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Time from the lookup of the host to the end of the response.
+    pub time: Duration,
+    pub response_bytes: usize,
+}
+
+impl Limits {
+    pub const NONE: Limits = Limits { time: Duration::MAX, response_bytes: usize::MAX };
+}
+
+/// Why a request has no response.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No byte of the request was sent, so it is safe to send it again.
+    #[error("{0}")]
+    NotSent(Cause),
+    /// The request failed, but the server may have handled it.
+    #[error("{0}")]
+    Broken(Cause),
+}
+
+type Job = (HttpRequest, oneshot::Sender<Result<Answer, Error>>);
+
+/// Sends requests to one server, one at a time. The connection has its own thread, because the caller's may already run tokio.
+/// Clones share that thread, which ends with the last of them.
+#[derive(Clone)]
+pub struct Agent(mpsc::UnboundedSender<Job>);
+
+impl Agent {
+    /// Starts the agent's thread. The first request connects.
+    pub fn start(connector: Connector, timeouts: Timeouts, limits: Limits) -> io::Result<Agent> {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let (jobs, arrived) = mpsc::unbounded_channel();
+        let worker = Worker { connector, timeouts, limits, idle: None };
+        urd_base::thread::spawn("urd-http", move || runtime.block_on(worker.run(arrived)))?;
+        Ok(Agent(jobs))
+    }
+
+    /// Sends a request once, and blocks until the whole response has arrived.
+    pub fn send(&self, request: HttpRequest) -> Result<Answer, Error> {
+        let (reply, replied) = oneshot::channel();
+        self.0.send((request, reply)).ok();
+        block_on(replied).unwrap_or_else(|ended| Err(Error::Broken(ended.into())))
+    }
+}
+
+struct Worker {
+    connector: Connector,
+    timeouts: Timeouts,
+    limits: Limits,
+    /// The connection of the last request, if that succeeded. A server that refuses an upload may not read its body.
+    idle: Option<Session<Socket>>,
+}
+
+impl Worker {
+    async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
+        loop {
+            let expired = async { Some(timeout(IDLE_TIMEOUT, self.idle.as_mut()?.closed()).await) };
+            tokio::select! {
+                biased;
+                Some(_) = expired => self.idle = None,
+                job = jobs.recv() => {
+                    let Some((request, reply)) = job else { return };
+                    let sent = timeout(self.limits.time, self.send(request)).await;
+                    reply.send(sent.unwrap_or_else(|_| Err(Error::Broken(timed_out())))).ok();
+                }
+            }
+        }
+    }
+
+    async fn send(&mut self, request: HttpRequest) -> Result<Answer, Error> {
+        let request = request.build(self.connector.authority()).map_err(Error::NotSent)?;
+        let mut session = match self.idle.take() {
+            Some(session) => session,
+            None => self.connect().await.map_err(Error::NotSent)?,
+        };
+        let sending = session.send(request, self.limits.response_bytes);
+        let answer = unless_stalled(self.timeouts.response, sending).await;
+        self.idle = answer.as_ref().is_ok_and(|it| it.status < 300).then_some(session);
+        answer.map_err(Error::Broken)
+    }
+
+    async fn connect(&self) -> Result<Session<Socket>, Cause> {
+        let socket = self.connector.open_socket(self.timeouts.connect).await?;
+        let opening = async { Session::open(self.connector.handshake(socket).await?).await };
+        unless_stalled(self.timeouts.response, opening).await
+    }
+}
+
+/// Runs `work`, and fails if its socket does not wake the task for `time`. So a slow upload goes on while bytes move.
+async fn unless_stalled<T>(
+    time: Duration,
+    work: impl Future<Output = Result<T, Cause>>,
+) -> Result<T, Cause> {
+    let (mut work, mut stall) = (pin!(work), pin!(sleep(time)));
+    poll_fn(|context| {
+        if !stall.is_elapsed() {
+            stall.set(sleep(time));
+        }
+        match work.as_mut().poll(context) {
+            Poll::Pending => stall.as_mut().poll(context).map(|()| Err(timed_out())),
+            done => done,
+        }
+    })
+    .await
+}
+
+fn timed_out() -> Cause {
+    io::Error::from(io::ErrorKind::TimedOut).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::{Shutdown, TcpListener, TcpStream};
+    use std::thread;
+
+    use super::*;
+    use crate::connect::ServerAddress;
+    use crate::route::route;
+
+    const LONG: Duration = Duration::from_secs(60);
+    const TIMEOUTS: Timeouts = Timeouts { connect: LONG, response: LONG };
+    const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc";
+
+    fn start(limits: Limits) -> (TcpListener, Agent) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = ServerAddress::Tcp(listener.local_addr().unwrap().to_string());
+        (listener, Agent::start(Connector::new(server, None), TIMEOUTS, limits).unwrap())
+    }
+
+    /// Begins a GET. The function that is returned waits for the body, or for the error's text.
+    fn get(agent: &Agent) -> impl FnOnce() -> String {
+        let agent = agent.clone();
+        let sending = thread::spawn(move || agent.send(HttpRequest::new("GET", "/")));
+        || match sending.join().unwrap() {
+            Ok(answer) => String::from_utf8(answer.body).unwrap(),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    /// Responds to the next request, and returns its head.
+    fn respond(mut stream: &TcpStream, response: &str) -> Vec<String> {
+        let lines = BufReader::new(stream).lines().map(Result::unwrap);
+        let head = lines.take_while(|line| !line.is_empty()).collect();
+        stream.write_all(response.as_bytes()).unwrap();
+        head
+    }
+
+    #[test]
+    fn a_connection_is_kept_until_the_server_closes_it() {
+        let (listener, agent) = start(Limits::NONE);
+        for last in [OK, &OK.replace("OK", "OK\r\nConnection: close"), OK] {
+            let mut stream = None;
+            for response in [OK, OK, last] {
+                let body = get(&agent);
+                respond(stream.get_or_insert_with(|| listener.accept().unwrap().0), response);
+                assert_eq!(body(), "abc");
+            }
+            if let Some(stream) = stream.filter(|_| last == OK) {
+                stream.shutdown(Shutdown::Write).unwrap();
+                assert_eq!(stream.peek(&mut [0]).unwrap(), 0);
+            }
+        }
+    }
+
+    #[test]
+    fn a_response_is_limited_in_size_and_time() {
+        let (listener, agent) = start(Limits { response_bytes: 2, ..Limits::NONE });
+        let body = get(&agent);
+        respond(&listener.accept().unwrap().0, OK);
+        assert_eq!(body(), "the response is longer than 2 bytes");
+
+        let (_silent, agent) = start(Limits { time: Duration::from_millis(20), ..Limits::NONE });
+        assert_eq!(get(&agent)(), "timed out");
+    }
+
+    #[test]
+    fn a_proxy_gets_the_password_and_the_server_does_not() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let proxy = format!("http://a:b@{address}");
+        let connector = route("http://s3.invalid", &proxy, "", || unreachable!()).unwrap();
+        let agent = Agent::start(connector, TIMEOUTS, Limits::NONE).unwrap();
+
+        let body = get(&agent);
+        respond(&listener.accept().unwrap().0, "HTTP/1.1 407 Who\r\n\r\n");
+        assert_eq!(body(), format!("proxy {address}: tunnel error: proxy authorization required"));
+
+        let (body, (stream, _)) = (get(&agent), listener.accept().unwrap());
+        let head = respond(&stream, "HTTP/1.1 200 OK\r\n\r\n");
+        assert_eq!(head[0], "CONNECT s3.invalid:80 HTTP/1.1");
+        assert_eq!(head[2], "Proxy-Authorization: Basic YTpi");
+        assert_eq!(respond(&stream, OK), ["GET / HTTP/1.1", "Host: s3.invalid"]);
+        assert_eq!(body(), "abc");
+    }
+}
