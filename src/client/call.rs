@@ -21,7 +21,6 @@ pub const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
 /// Path of the method for logins.
 pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
-/// Metadata of a call.
 #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Metadata {
     pub token: Option<Bytes>,

@@ -43,7 +43,6 @@ pub enum ServerAddress {
     Unix(PathBuf),
 }
 
-/// TLS for one connection.
 #[derive(Clone, Debug)]
 pub struct Encryption {
     pub config: Arc<ClientConfig>,
@@ -302,7 +301,7 @@ pub fn verified(endpoints: Vec<String>, ca: Option<&Path>) -> Result<Vec<String>
     let mut reasons = Vec::new();
     let check = |endpoint: &String| {
         let verifying = verify(endpoint, Arc::clone(&config));
-        // A timeout needs the runtime's clock.
+        // The timeout is created inside `block_on`, because it needs the runtime's clock.
         let verified = runtime.block_on(async { timeout(VERIFY_TIMEOUT, verifying).await });
         let verified = verified.unwrap_or_else(|_| Err("no response in time".to_owned()));
         verified.map_err(|reason| reasons.push(format!("{endpoint}: {reason}"))).is_ok()

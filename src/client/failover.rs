@@ -175,7 +175,7 @@ impl<P: Policy> Failover<P> {
         is_read: bool,
         request: &impl Message,
     ) -> Result<A, Failed<P>> {
-        // Without the box, the loop would be inlined into the future of each method.
+        // Box the retry loop, so that it is not inlined into the future of each gRPC method.
         let called: Pin<Box<dyn Future<Output = _>>> =
             Box::pin(self.call_raw(timeout, path, is_read, Raw::of(request)));
         called.await?.parse().map_err(Failed::Refused)

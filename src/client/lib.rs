@@ -277,7 +277,7 @@ impl Client {
     where
         F: Future<Output = ()> + 'static,
     {
-        // Cannot fail: the thread ends after all senders.
+        // The send cannot fail: the client's thread ends only after all senders are dropped.
         self.jobs.send(Box::new(move |endpoints| Box::pin(work(endpoints)))).ok();
     }
 
@@ -296,7 +296,7 @@ impl Client {
                 done = work(endpoints) => done,
                 () = sender.closed() => return,
             };
-            // The caller may have dropped its future.
+            // Ignore a failed send: the caller has dropped its future.
             sender.send(done).ok();
         });
         receiver.await.unwrap_or_else(|_| Err(ended()))
@@ -313,7 +313,7 @@ impl Client {
     {
         let (sender, receiver) = oneshot::channel();
         self.spawn(async move |endpoints| {
-            // The caller may have dropped its future.
+            // Ignore a failed send: the caller has dropped its future.
             sender.send(work(endpoints).await).ok();
         });
         receiver.await.unwrap_or_else(|_| Err(ended()))

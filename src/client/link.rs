@@ -147,7 +147,7 @@ impl ServerPolicy {
         let status = match link.status().await {
             Ok(status) => status,
             Err(status) if is_broken(&status) => return Err(unusable(reason(&status))),
-            // The user may lack the permission for `Status`, and still have the one for the actual call.
+            // Use the endpoint although `Status` has failed: the user may lack only the permission for `Status`.
             Err(_) => return Ok(link),
         };
         if status.leader == 0 {
@@ -322,7 +322,7 @@ impl Endpoints {
     /// Restricts the client to endpoints of the cluster with this id.
     pub(super) fn stay_with(&self, cluster: u64) {
         if self.policy.cluster.replace(Some(cluster)) != Some(cluster) {
-            // The connection may belong to another cluster.
+            // Drop the current connection, which may belong to another cluster.
             self.disconnect();
         }
     }
@@ -365,7 +365,6 @@ impl Target {
         Status::unavailable(format!("etcd at {}: {reason}{doubt}", self.url))
     }
 
-    /// A connector for HTTP/1.1.
     pub(super) fn http1_connector(&self) -> Connector {
         let encryption = self.encryption.clone().map(|Encryption { config, name }| {
             let mut config = ClientConfig::clone(&config);

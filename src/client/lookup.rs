@@ -67,7 +67,7 @@ pub async fn on_thread<T: Send + 'static>(
     urd_base::thread::spawn("urd-lookup", move || {
         let found = lookup();
         drop(permit);
-        // The caller may have stopped waiting.
+        // Ignore a failed send: the caller has stopped waiting.
         sender.send(found).ok();
     })?;
     receiver.await.map_err(io::Error::other)?

@@ -56,7 +56,7 @@ impl Client {
                         endpoints.leave(&link, NO_LEADER);
                     }
                 }
-                // The caller may have dropped its future.
+                // Ignore a failed send: the caller has dropped the response stream.
                 Err(status) => drop(sender.send(Err(status)).await),
             }
         });
@@ -90,10 +90,10 @@ impl Endpoints {
                 }
                 continue;
             }
-            // The member has refused the request and changed nothing.
+            // A request that the member has refused without effect can go to the next endpoint.
             let is_unusable = self.policy.is_for_another(&status);
             if is_unusable || status.message().starts_with(TIMED_OUT) {
-                // The member may be partitioned from the others.
+                // Move to the next endpoint: this member may be partitioned from its cluster.
                 self.leave(&link, status.message());
             }
             let may_repeat = is_read(path) && status.code() == Code::Unavailable;

@@ -7,7 +7,7 @@ use prost::encoding::{DecodeContext, WireType, skip_field};
 use prost::{DecodeError, Message};
 use tonic::Status;
 
-/// The bytes of a message.
+/// An encoded protobuf message, which tonic sends and receives unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Raw(pub Bytes);
 

@@ -27,7 +27,7 @@ pub struct Server {
 }
 
 impl fmt::Display for Server {
-    /// Writes a URL.
+    /// Formats the server as a URL.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.is_encrypted { "https" } else { "http" };
         write!(f, "{scheme}://{}:{}", self.host, self.port)
@@ -49,12 +49,12 @@ pub struct Missing {
 pub struct Found {
     /// Servers with TLS come first. Each group is in the order in which clients should try them.
     pub servers: Vec<Server>,
-    /// Names without servers.
+    /// The SRV names whose lookup found no server.
     pub missing: Vec<Missing>,
 }
 
 impl Found {
-    /// Why names have no servers, as one text.
+    /// The reasons of all failed lookups, joined into one text.
     pub fn reasons(&self) -> String {
         self.missing.iter().map(Missing::to_string).collect::<Vec<_>>().join("; ")
     }
@@ -63,7 +63,7 @@ impl Found {
 /// A server with its sort keys.
 struct Ranked {
     priority: u16,
-    /// Random; a record with a higher weight more often gets a high number.
+    /// A random sort key among records of one priority. A record with a higher weight more often gets a high one.
     chance: f64,
     server: Server,
 }

@@ -63,7 +63,7 @@ impl Address {
             .endpoint
             .clone()
             .or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
-        // AWS' certificates do not cover a name with a dot.
+        // A bucket name with a dot goes into the path: AWS' certificates do not cover it as a host name.
         let is_hosted = given.is_none() && !self.bucket.contains('.');
         let style = if is_hosted { UrlStyle::VirtualHost } else { UrlStyle::Path };
         let endpoint = given.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
@@ -116,7 +116,7 @@ pub(super) fn credentials() -> Result<Credentials, String> {
 }
 
 fn keys(get: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
-    // A secret that was made from a file often ends with a line feed.
+    // Trim each key, because a secret that was made from a file often ends with a line feed.
     let get = |name| get(name).map(|value| value.trim().to_owned());
     let (key, secret) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
     Some(match get("aws_session_token") {

@@ -143,7 +143,7 @@ impl Client {
         self.send(&call, |keys| call.sign(self.bucket.delete_object(Some(keys), &key))).map(drop)
     }
 
-    /// Returns the id of a new upload in parts.
+    /// Begins a multipart upload, and returns its id.
     pub(super) fn begin_parts(&self, name: &str) -> Result<String, Error> {
         let (call, key) = (Call::new("upload", name, "POST"), self.key(name));
         let sign =
@@ -154,7 +154,7 @@ impl Client {
         parsed.map(|it| it.upload_id().to_owned()).map_err(|error| self.unexpected(&call, &error))
     }
 
-    /// Returns the part's tag. Parts are numbered from 1.
+    /// Uploads one part, and returns its ETag. Parts are numbered from 1.
     pub(super) fn put_part(
         &self,
         (name, id): (&str, &str),
@@ -231,7 +231,7 @@ impl Client {
         })?;
         let Answer { status, headers, body } = &answer;
         let status = StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY);
-        // The completion of an upload reports errors after the status 200.
+        // Look for an error in the body: S3 reports a failed completion of an upload with the status 200.
         let is_late_error = call.method == "POST" && element(body, "Error").is_some();
         if status.is_success() && !is_late_error {
             return Ok(answer);

@@ -32,7 +32,8 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Adds the objects after the last known one. A base that was completed after a later log is not among them.
+    /// Adds the objects whose names sort after the last known one. It misses a base snapshot that was completed after a later
+    /// log.
     pub(super) fn update(&mut self) -> Result<(), Error> {
         let after = self.sizes.last_key_value().map(|(name, _)| name.clone());
         self.client

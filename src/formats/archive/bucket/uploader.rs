@@ -37,7 +37,7 @@ const LOSS: &str = "it has data that this cluster has lost. Restore them with --
                     cluster's data, use another prefix, or add --restore-from with this URL";
 /// Bytes of entries after which an upload does not wait for the interval, and after which an object ends.
 const LOG_BYTES: usize = 16 << 20;
-/// A new base is due after so many logs, since a restore makes a request for each.
+/// Number of log objects after which a new base snapshot is due, since a restore makes a request for each.
 const LOGS_MAX: usize = 10_000;
 /// Old objects that are removed in one step.
 const REMOVALS_MAX: usize = 32;
@@ -65,7 +65,7 @@ impl Settings {
     }
 }
 
-/// The member's state. Each entry of the view is in the backlog, unless it is lost.
+/// The member's state at one step of the uploader. Each entry that its view has applied is in the backlog, unless it was lost.
 pub(in crate::archive) struct Seen {
     pub(in crate::archive) view: View,
     /// Whether the member leads, and has applied all entries of earlier leaders.
@@ -163,7 +163,7 @@ impl Uploader {
         if seen.leads {
             self.upload(seen)?;
         } else if is_ending {
-            // A leader has transferred its leadership by now, and all members may be stopping. Logs may overlap.
+            // At a stop, a follower uploads too, even if logs then overlap: the whole cluster may be stopping.
             self.listing.iter().try_for_each(|(listing, _)| self.check_owner(listing, false))?;
             self.upload_logs()?;
         }
@@ -197,7 +197,7 @@ impl Uploader {
 
     fn check_owner(&self, listing: &Listing, leads: bool) -> Result<(), Error> {
         let own = format!("{}\n", self.settings.cluster);
-        // Without the right to read objects, a listing still shows the name.
+        // The owner's id is in the object's name, because members may list objects but not read them.
         let name = |cluster: &str| format!("{OWNER}-{}", cluster.trim_end());
         let owners = listing.client.list(Some(OWNER))?.into_iter().map(|(name, _)| name);
         let owners: Vec<String> = owners.filter(|it| it.starts_with(&name(""))).collect();
@@ -225,7 +225,7 @@ impl Uploader {
             return Ok(());
         };
         if self.checked.is_some_and(|(timeline, _)| timeline == last.timeline) {
-            // Another member leads by now, or this directory is an older copy.
+            // Refuse without marking the bucket as lost: another member leads by now, or the data directory is an older copy.
             let revision = last.end.revision;
             return Err(
                 self.refusal(format!("it has revision {revision}, which this member lacks"))
@@ -326,7 +326,7 @@ impl Uploader {
             });
             let mut records: Vec<Record> = fitting.cloned().collect();
             for Record { moment, .. } in &mut records {
-                // The clock of the former leader may be ahead.
+                // Keep the archive's times from going backwards: the clock of the former leader may be ahead.
                 moment.time = moment.time.max(end.time);
                 end = Moment { revision: moment.revision.max(end.revision), ..*moment };
             }
@@ -373,7 +373,7 @@ impl Uploader {
         newest.inspect(|span| self.status.complete(span.end()));
         let text = Piece { timeline, kind: Kind::Base, first: end.index, end }.name() + "\n";
         if fs::read_to_string(&self.settings.progress).ok().as_ref() != Some(&text) {
-            // Without the file, a restart may cause a new base.
+            // Ignore a failed write: without the progress file, a restart only causes a new base snapshot.
             fs::write(&self.settings.progress, text).ok();
         }
     }

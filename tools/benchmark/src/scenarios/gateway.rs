@@ -78,7 +78,6 @@ impl Gateway {
     }
 }
 
-/// A client's connection.
 struct Connection {
     /// The idle session. `None` while a request is open, and after a failed one.
     session: Cell<Option<Box<Session<TcpStream>>>>,
