@@ -3,6 +3,7 @@
 //! TLS is the server's own ([`crate::tls`]), which uses the I/O traits of `futures`. Two adapters translate them to those of
 //! tokio and hyper.
 
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -261,11 +262,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Read for Connection<S> {
         cx: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut bytes = [0; READ_BYTES];
+        thread_local! {
+        /// The buffer for reads, kept so that it is zeroed only once. hyper's own buffer is not initialized.
+        static RECEIVED: Cell<Option<Vec<u8>>> = const { Cell::new(None) };
+        }
+        let mut bytes = RECEIVED.take().unwrap_or_else(|| vec![0; READ_BYTES]);
         let length = buffer.remaining().min(READ_BYTES);
-        let read = ready!(Pin::new(&mut self.0).poll_read(cx, &mut bytes[..length]))?;
-        buffer.put_slice(&bytes[..read]);
-        Poll::Ready(Ok(()))
+        let read = Pin::new(&mut self.0).poll_read(cx, &mut bytes[..length]);
+        let read = read.map_ok(|length| buffer.put_slice(&bytes[..length]));
+        RECEIVED.set(Some(bytes));
+        read
     }
 }
 

@@ -40,11 +40,14 @@ pub(crate) struct GatewayArgs {
 pub(crate) struct Gateway {
     args: GatewayArgs,
     timeout: Duration,
+    /// The value of all puts, in base64.
+    value: String,
 }
 
 impl Gateway {
     pub(crate) fn new(args: &GatewayArgs, common: &Common) -> Gateway {
-        Gateway { args: args.clone(), timeout: common.dial_timeout() }
+        let value = STANDARD.encode(vec![b'v'; args.val_size as usize]);
+        Gateway { args: args.clone(), timeout: common.dial_timeout(), value }
     }
 
     /// The request with this number. Keys have 8 bytes.
@@ -52,8 +55,7 @@ impl Gateway {
         let key = STANDARD.encode((number % self.args.key_space_size).to_be_bytes());
         let (path, body) = match self.args.operation {
             Operation::Put => {
-                let value = STANDARD.encode(vec![b'v'; self.args.val_size as usize]);
-                ("/v3/kv/put", format!(r#"{{"key":"{key}","value":"{value}"}}"#))
+                ("/v3/kv/put", format!(r#"{{"key":"{key}","value":"{}"}}"#, self.value))
             }
             Operation::Range => ("/v3/kv/range", format!(r#"{{"key":"{key}"}}"#)),
         };
