@@ -16,36 +16,24 @@ impl Form {
     /// Reads the fields of the body and the query. Any malformed field is an error, even an unused one.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, String> {
         let mut form = Self::default();
-        let may_have_body = [Method::PUT, Method::POST, Method::PATCH].contains(request.method());
-        let body = if may_have_body { form.read_body(request) } else { Ok(()) };
-        let query = form.read_fields(request.uri().query().unwrap_or_default().as_bytes());
-        body.and(query).map(|()| form)
+        if [Method::PUT, Method::POST, Method::PATCH].contains(request.method())
+            && let Some(kind) = request.headers().get(header::CONTENT_TYPE)
+            && media_type(&String::from_utf8_lossy(kind.as_bytes()))?
+                == "application/x-www-form-urlencoded"
+        {
+            form.read_fields(request.body())?;
+        }
+        form.read_fields(request.uri().query().unwrap_or_default().as_bytes())?;
+        Ok(form)
     }
 
-    fn read_body(&mut self, request: &Request<Bytes>) -> Result<(), String> {
-        let Some(kind) = request.headers().get(header::CONTENT_TYPE) else { return Ok(()) };
-        let (kind, validity) = media_type(&String::from_utf8_lossy(kind.as_bytes()));
-        let read = if kind == "application/x-www-form-urlencoded" {
-            self.read_fields(request.body())
-        } else {
-            Ok(())
-        };
-        validity.and(read)
-    }
-
-    /// Reads all valid fields, and returns the first error.
     fn read_fields(&mut self, text: &[u8]) -> Result<(), String> {
         if text.iter().filter(|byte| **byte == b'&').count() >= limits::TEXT_REQUEST_ITEMS_MAX {
             let max = limits::TEXT_REQUEST_ITEMS_MAX;
             return Err(format!("the form has more than {max} fields"));
         }
-        let mut outcome = Ok(());
-        for field in text.split(|byte| *byte == b'&').filter(|field| !field.is_empty()) {
-            if let Err(error) = self.read_field(field) {
-                outcome = outcome.and(Err(error));
-            }
-        }
-        outcome
+        let mut fields = text.split(|byte| *byte == b'&').filter(|field| !field.is_empty());
+        fields.try_for_each(|field| self.read_field(field))
     }
 
     fn read_field(&mut self, field: &[u8]) -> Result<(), String> {
@@ -93,18 +81,15 @@ fn escaped(digits: &[u8]) -> Option<u8> {
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()
 }
 
-/// The type in a `Content-Type`, in lower case, and whether the header is valid.
-pub(super) fn media_type(header: &str) -> (String, Result<(), String>) {
+/// The type in a `Content-Type`, in lower case. An invalid header gets the error text of Go's `mime` package.
+pub(super) fn media_type(header: &str) -> Result<String, String> {
     let (kind, parameters) = header.split_once(';').unwrap_or((header, ""));
     let kind = kind.trim().to_ascii_lowercase();
     if header.is_empty() {
-        return (kind, Ok(()));
+        return Ok(kind);
     }
-    let validity = checked_type(&kind).and_then(|()| {
-        let has_parameters = header.contains(';');
-        if has_parameters { checked_parameters(parameters) } else { Ok(()) }
-    });
-    (kind, validity.map_err(|text| format!("mime: {text}")))
+    let validity = checked_type(&kind).and_then(|()| checked_parameters(parameters));
+    validity.map(|()| kind).map_err(|text| format!("mime: {text}"))
 }
 
 fn checked_type(kind: &str) -> Result<(), &'static str> {

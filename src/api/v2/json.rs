@@ -105,11 +105,10 @@ pub(super) fn string(text: &mut String, bytes: &[u8]) {
             let (plain, odd) = rest.split_at(rest.bytes().take_while(is_plain).count());
             text.push_str(plain);
             let mut odd = odd.chars();
-            if let Some(character) = odd.next() {
-                match character {
-                    char::REPLACEMENT_CHARACTER => text.push_str("\\ufffd"),
-                    character => push_json(text, character),
-                }
+            match odd.next() {
+                Some(char::REPLACEMENT_CHARACTER) => text.push_str("\\ufffd"),
+                Some(character) => push_json(text, character),
+                None => {}
             }
             rest = odd.as_str();
         }

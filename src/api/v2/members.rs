@@ -16,7 +16,7 @@ use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 
 use super::auth::access;
 use super::guard::Admission;
-use super::refusal::{Refusal, refusal};
+use super::refusal::{Outcome, Refusal, finish, refusal};
 use super::{form, json};
 use crate::api::node::{Log, State};
 use crate::rpc::encoded::Encoded;
@@ -38,20 +38,17 @@ pub(super) async fn serve<N: Log>(
     if *method != Method::GET && !access::is_root(node, request).await {
         return Refusal::unauthorized().into_response();
     }
-    let mut response = match *method {
+    let outcome = match *method {
         Method::GET => get(&**node, rest),
-        Method::POST => add(node, request, admission).await.unwrap_or_else(Refusal::into_response),
+        Method::POST => add(node, request, admission).await,
         // Without a member id, etcd's router rejects these methods.
         Method::DELETE | Method::PUT if ["", "/"].contains(&rest) => {
-            responses::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
+            Ok(responses::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"))
         }
-        Method::DELETE => {
-            remove(node, rest, admission).await.unwrap_or_else(Refusal::into_response)
-        }
-        _ => update(node, request, rest, admission).await.unwrap_or_else(Refusal::into_response),
+        Method::DELETE => remove(node, rest, admission).await,
+        _ => update(node, request, rest, admission).await,
     };
-    responses::add_cluster(node.state().identity.cluster, &mut response);
-    response
+    finish(node.state().identity.cluster, outcome)
 }
 
 /// `/v2/machines`: the client URLs of all members.
@@ -67,29 +64,23 @@ pub(super) fn machines<N: State>(node: &N, method: &Method) -> Response<Bytes> {
     responses::with_type(StatusCode::OK, responses::TEXT, urls.join(", "))
 }
 
-fn get<N: State>(node: &N, rest: &str) -> Response<Bytes> {
+fn get<N: State>(node: &N, rest: &str) -> Outcome {
     let published = node.published();
-    match rest {
+    let text = match rest {
         "" | "/" => {
             let members = published.view.members().iter().map(member).collect::<Vec<_>>();
-            responses::json(StatusCode::OK, format!("{{\"members\":[{}]}}\n", members.join(",")))
+            format!("{{\"members\":[{}]}}", members.join(","))
         }
-        "/leader" => {
-            let leader = published.leader.and_then(|id| published.view.members().get(id));
-            match leader {
-                Some(leader) => responses::json(StatusCode::OK, member(leader) + "\n"),
-                None => refusal(StatusCode::SERVICE_UNAVAILABLE, "During election").into_response(),
-            }
-        }
-        _ => refusal(StatusCode::NOT_FOUND, "Not found").into_response(),
-    }
+        "/leader" => match published.leader.and_then(|id| published.view.members().get(id)) {
+            Some(leader) => member(leader),
+            None => return Err(refusal(StatusCode::SERVICE_UNAVAILABLE, "During election")),
+        },
+        _ => return Err(refusal(StatusCode::NOT_FOUND, "Not found")),
+    };
+    Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
-async fn add<N: Log>(
-    node: &Rc<N>,
-    request: &Request<Bytes>,
-    admission: &Admission,
-) -> Result<Response<Bytes>, Refusal> {
+async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>, admission: &Admission) -> Outcome {
     let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     let change = Command::MemberAdd(MemberAdd {
@@ -105,11 +96,7 @@ async fn add<N: Log>(
     Ok(responses::json(StatusCode::CREATED, member(&added) + "\n"))
 }
 
-async fn remove<N: Log>(
-    node: &Rc<N>,
-    rest: &str,
-    admission: &Admission,
-) -> Result<Response<Bytes>, Refusal> {
+async fn remove<N: Log>(node: &Rc<N>, rest: &str, admission: &Admission) -> Outcome {
     let (id, text) = named(rest)?;
     check_permission(&**node, admission)?;
     check_known(&**node, id, text)?;
@@ -123,7 +110,7 @@ async fn update<N: Log>(
     request: &Request<Bytes>,
     rest: &str,
     admission: &Admission,
-) -> Result<Response<Bytes>, Refusal> {
+) -> Outcome {
     let (id, text) = named(rest)?;
     let peer_ur_ls = peer_urls(request)?;
     check_permission(&**node, admission)?;
@@ -160,10 +147,7 @@ fn check_known<N: State>(node: &N, id: MemberId, text: &str) -> Result<(), Refus
     if published.view.is_removed(id) {
         return Err(refusal(StatusCode::GONE, format!("Member permanently removed: {text}")));
     }
-    match published.view.members().get(id) {
-        Some(_) => Ok(()),
-        None => Err(unknown_member(text)),
-    }
+    published.view.members().get(id).map(drop).ok_or_else(|| unknown_member(text))
 }
 
 fn unknown_member(text: &str) -> Refusal {
@@ -174,7 +158,7 @@ fn unknown_member(text: &str) -> Refusal {
 fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, Refusal> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = kind.map_or("".into(), |kind| String::from_utf8_lossy(kind.as_bytes()));
-    if form::media_type(&kind) != ("application/json".to_owned(), Ok(())) {
+    if form::media_type(&kind).as_deref() != Ok("application/json") {
         let text = format!("Bad Content-Type {kind}, accept application/json");
         return Err(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
@@ -198,16 +182,12 @@ fn listed(body: &[u8]) -> Result<Vec<String>, String> {
         _ => return Err("the body is not a JSON object".to_owned()),
     };
     let field = fields.into_iter().rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));
-    let urls = match field {
-        Some((_, Value::Array(urls))) => urls,
-        Some((_, Value::Null)) | None => return Ok(Vec::new()),
-        Some(_) => return Err("peerURLs must be a list of URLs".to_owned()),
-    };
-    let texts = urls.into_iter().map(|url| match url {
-        Value::String(text) => Ok(text),
-        _ => Err("peerURLs must be a list of URLs".to_owned()),
-    });
-    texts.collect()
+    match field {
+        Some((_, Value::Null)) | None => Ok(Vec::new()),
+        Some((_, urls)) => {
+            serde_json::from_value(urls).map_err(|_| "peerURLs must be a list of URLs".to_owned())
+        }
+    }
 }
 
 async fn reconfigure<N: Log>(node: &Rc<N>, change: &Command) -> Result<Bytes, Status> {

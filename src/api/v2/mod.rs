@@ -35,9 +35,8 @@ pub use watch::deliver_events;
 
 use self::guard::Part;
 use self::refusal::Refusal;
-use super::http::paths::{clean, redirect_to};
+use super::http::paths::{below, clean, redirect_to};
 use super::node::Node;
-use crate::api::http::paths::below;
 use crate::rpc::body::Body;
 use crate::rpc::call::Client;
 use crate::rpc::responses;

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use urd_base::ids::ClusterId;
 
 use super::json;
 use crate::rpc::responses;
+
+pub(super) type Outcome = Result<Response<Bytes>, Refusal>;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
@@ -29,6 +32,13 @@ impl Refusal {
     pub(super) fn into_response(self) -> Response<Bytes> {
         responses::json(self.status, json::message(&self.text))
     }
+}
+
+/// Turns the outcome of a request into its response, and adds the header with the cluster id.
+pub(super) fn finish(cluster: ClusterId, outcome: Outcome) -> Response<Bytes> {
+    let mut response = outcome.unwrap_or_else(Refusal::into_response);
+    responses::add_cluster(cluster, &mut response);
+    response
 }
 
 /// The text for a caller without the permission.

@@ -128,7 +128,7 @@ impl<N: Tasks + Watching> Watch<N> {
             return self.end();
         }
         loop {
-            let found = match self.place {
+            let (index, bytes) = match self.place {
                 Some(place) => {
                     let polled = self.node.state().v2_watchers.borrow_mut().poll(place, context);
                     match std::task::ready!(polled) {
@@ -149,7 +149,6 @@ impl<N: Tasks + Watching> Watch<N> {
                     Err(_) => return self.end(),
                 },
             };
-            let (index, bytes) = found;
             self.next = index + 1;
             if !self.is_stream {
                 self.has_ended = true;

@@ -14,16 +14,14 @@ use model::{GUEST, Malformed, ROOT, Role, User, conflict};
 use urd_store::View;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Error, ErrorCode};
 
-use super::refusal::{Refusal, refusal};
+use super::refusal::{Outcome, Refusal, finish, refusal};
 use super::{guard, json};
 use crate::api::http::paths::below;
-use crate::api::node::{Log, State, linearizable};
+use crate::api::node::{Log, linearizable};
 use crate::rpc::responses;
 
 /// Attempts to change a record while other requests change it.
 const ATTEMPTS: usize = 16;
-
-type Outcome = Result<Response<Bytes>, Refusal>;
 
 /// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: Log>(
@@ -40,7 +38,7 @@ pub(super) async fn serve<N: Log>(
         if *method != Method::GET && !access::is_root(node, request).await {
             return Refusal::unauthorized().into_response();
         }
-        return finish(node, enable(node, method).await);
+        return finish(node.state().identity.cluster, enable(node, method).await);
     }
     let (are_users, name) = match (below(rest, records::USERS), below(rest, records::ROLES)) {
         (Some(name), _) => (true, name),
@@ -71,13 +69,7 @@ pub(super) async fn serve<N: Log>(
         (true, name, _) => delete_user(node, name).await,
         (false, name, _) => delete_role(node, name).await,
     };
-    finish(node, outcome)
-}
-
-fn finish<N: State>(node: &Rc<N>, outcome: Outcome) -> Response<Bytes> {
-    let mut response = outcome.unwrap_or_else(Refusal::into_response);
-    responses::add_cluster(node.state().identity.cluster, &mut response);
-    response
+    finish(node.state().identity.cluster, outcome)
 }
 
 fn done() -> Outcome {
@@ -296,13 +288,11 @@ async fn update_user<N: Log>(node: &Rc<N>, asked: User) -> Outcome {
         let known = find_user(node, &asked.name).await?;
         let (known, index) = known.ok_or_else(|| unknown("User", &asked.name))?;
         let mut changed = known.changed(&asked)?;
-        if !asked.password.is_empty() {
-            let made = match hash.take() {
-                Some(made) => made,
-                None => access::hash(node, asked.password.clone()).await?,
-            };
-            changed.password.clone_from(&made);
-            hash = Some(made);
+        if hash.is_none() && !asked.password.is_empty() {
+            hash = Some(access::hash(node, asked.password.clone()).await?);
+        }
+        if let Some(hash) = &hash {
+            changed.password.clone_from(hash);
         }
         if changed == known {
             let text = "auth: User not updated. Use grant/revoke/password to update the user.";

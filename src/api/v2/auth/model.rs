@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use http::StatusCode;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::api::v2::json;
 use crate::api::v2::refusal::{Refusal, refusal};
@@ -49,13 +49,13 @@ pub(super) struct Malformed;
 
 impl User {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Malformed> {
-        let fields = fields(&first_value(body)?)?;
+        let object = first_value(body)?;
         Ok(Self {
-            name: text(&fields, "user")?,
-            password: text(&fields, "password")?,
-            roles: names(&fields, "roles")?,
-            grant: names(&fields, "grant")?.unwrap_or_default(),
-            revoke: names(&fields, "revoke")?.unwrap_or_default(),
+            name: text(field(&object, "user")?)?,
+            password: text(field(&object, "password")?)?,
+            roles: names(&object, "roles")?,
+            grant: names(&object, "grant")?.unwrap_or_default(),
+            revoke: names(&object, "revoke")?.unwrap_or_default(),
         })
     }
 
@@ -119,12 +119,12 @@ impl Role {
     }
 
     pub(super) fn parse(body: &[u8]) -> Result<Self, Malformed> {
-        let fields = fields(&first_value(body)?)?;
+        let object = first_value(body)?;
         Ok(Self {
-            name: text(&fields, "role")?,
-            access: access(&fields, "permissions")?.unwrap_or_default(),
-            grant: access(&fields, "grant")?,
-            revoke: access(&fields, "revoke")?,
+            name: text(field(&object, "role")?)?,
+            access: access(&object, "permissions")?.unwrap_or_default(),
+            grant: access(&object, "grant")?,
+            revoke: access(&object, "revoke")?,
         })
     }
 
@@ -200,11 +200,7 @@ fn granted(has: &Names, grant: &Names, what: &str) -> Result<Vec<String>, Refusa
 }
 
 fn without(has: &Names, revoke: &Names) -> Vec<String> {
-    let mut has = set(has);
-    revoke.iter().flatten().for_each(|pattern| {
-        has.remove(pattern);
-    });
-    has.into_iter().collect()
+    set(has).difference(&set(revoke)).cloned().collect()
 }
 
 pub(super) fn conflict(text: impl std::fmt::Display) -> Refusal {
@@ -223,50 +219,38 @@ fn first_value(body: &[u8]) -> Result<Value, Malformed> {
     values.next().and_then(Result::ok).ok_or(Malformed)
 }
 
-/// The fields of an object. Go reads `null` as an object without fields.
-fn fields(value: &Value) -> Result<Map<String, Value>, Malformed> {
+/// A field of a JSON object, or `null` if it is missing. As in Go, the name's case is ignored, and `null` is an empty object.
+fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, Malformed> {
+    let found = match object {
+        Value::Object(fields) => fields.iter().rfind(|(field, _)| field.eq_ignore_ascii_case(name)),
+        Value::Null => None,
+        _ => return Err(Malformed),
+    };
+    Ok(found.map_or(&Value::Null, |(_, value)| value))
+}
+
+fn text(value: &Value) -> Result<String, Malformed> {
     match value {
-        Value::Object(fields) => Ok(fields.clone()),
-        Value::Null => Ok(Map::new()),
-        _ => Err(Malformed),
-    }
-}
-
-/// The value of a JSON field, unless it is missing or `null`. As in Go, the case of the name does not matter.
-fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
-    let mut found = fields.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
-    found.next_back().map(|(_, value)| value).filter(|value| !value.is_null())
-}
-
-fn text(fields: &Map<String, Value>, name: &str) -> Result<String, Malformed> {
-    match field(fields, name) {
-        None => Ok(String::new()),
-        Some(Value::String(text)) => Ok(text.clone()),
-        Some(_) => Err(Malformed),
-    }
-}
-
-fn names(fields: &Map<String, Value>, name: &str) -> Result<Names, Malformed> {
-    let names = match field(fields, name) {
-        None => return Ok(None),
-        Some(Value::Array(names)) => names,
-        Some(_) => return Err(Malformed),
-    };
-    let names = names.iter().map(|name| match name {
-        Value::String(text) => Ok(text.clone()),
         Value::Null => Ok(String::new()),
+        Value::String(text) => Ok(text.clone()),
         _ => Err(Malformed),
-    });
-    names.collect::<Result<_, _>>().map(Some)
+    }
 }
 
-fn access(of: &Map<String, Value>, name: &str) -> Result<Option<Access>, Malformed> {
-    let Some(value) = field(of, name) else { return Ok(None) };
-    let kv = match field(&fields(value)?, "kv") {
-        Some(kv) => fields(kv)?,
-        None => Map::new(),
+fn names(object: &Value, name: &str) -> Result<Names, Malformed> {
+    match field(object, name)? {
+        Value::Null => Ok(None),
+        Value::Array(names) => names.iter().map(text).collect::<Result<_, _>>().map(Some),
+        _ => Err(Malformed),
+    }
+}
+
+fn access(object: &Value, name: &str) -> Result<Option<Access>, Malformed> {
+    let kv = match field(object, name)? {
+        Value::Null => return Ok(None),
+        value => field(value, "kv")?,
     };
-    Ok(Some(Access { read: names(&kv, "read")?, write: names(&kv, "write")? }))
+    Ok(Some(Access { read: names(kv, "read")?, write: names(kv, "write")? }))
 }
 
 #[cfg(test)]
