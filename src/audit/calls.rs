@@ -86,14 +86,9 @@ pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
     if !is_change(call.method) {
         return call;
     }
-    let client = &call.credentials.client;
     let entry = Entry {
         log: Arc::clone(log),
-        actor: Actor {
-            user: None,
-            certificate: client.common_name.clone(),
-            address: client.address,
-        },
+        actor: Actor::from(&*call.credentials.client),
         method: call.method,
         message: call.message.clone(),
     };

@@ -17,7 +17,7 @@ use crate::rpc::Method;
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = Fields::default();
     // A malformed request has an error, and no fields.
-    let Ok(is_change) = add(&mut fields, method, message, response) else {
+    let Ok(is_change) = add(&mut fields, method, message.clone(), response) else {
         return Some(String::new());
     };
     is_change.then_some(fields.0)
@@ -27,64 +27,61 @@ pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Opti
 fn add(
     fields: &mut Fields,
     method: Method,
-    message: &Bytes,
+    message: Bytes,
     response: &[u8],
 ) -> Result<bool, prost::DecodeError> {
-    fn read<M: Message + Default>(message: &Bytes) -> Result<M, prost::DecodeError> {
-        M::decode(message.clone())
-    }
     match method {
-        Method::Put => add_put(fields, &read(message)?),
+        Method::Put => add_put(fields, &pb::PutRequest::decode(message)?),
         Method::DeleteRange => {
-            let request: pb::DeleteRangeRequest = read(message)?;
+            let request = pb::DeleteRangeRequest::decode(message)?;
             add_range(fields, &request.key, &request.range_end);
             if let Some(deleted) = second_number(response) {
                 fields.plain("deleted", deleted);
             }
         }
-        Method::Txn => return Ok(add_txn(fields, &urd_proto::txn::decode(message)?, response)),
+        Method::Txn => return Ok(add_txn(fields, &urd_proto::txn::decode(&message)?, response)),
         Method::Compact => {
-            let request: pb::CompactionRequest = read(message)?;
+            let request = pb::CompactionRequest::decode(message)?;
             fields.plain("compacted", request.revision);
         }
         Method::LeaseGrant => {
-            let request: pb::LeaseGrantRequest = read(message)?;
+            let request = pb::LeaseGrantRequest::decode(message)?;
             // The server may have chosen the id.
             let id = second_number(response).unwrap_or(request.id as u64);
             fields.id("lease", id).plain("ttl", request.ttl);
         }
         Method::LeaseRevoke => {
-            let request: pb::LeaseRevokeRequest = read(message)?;
+            let request = pb::LeaseRevokeRequest::decode(message)?;
             fields.id("lease", request.id as u64);
         }
         Method::Lock => {
-            let request: lock::LockRequest = read(message)?;
+            let request = lock::LockRequest::decode(message)?;
             fields.bytes("name", &request.name).id("lease", request.lease as u64);
         }
         Method::Unlock => {
-            let request: lock::UnlockRequest = read(message)?;
+            let request = lock::UnlockRequest::decode(message)?;
             fields.bytes("key", &request.key);
         }
         Method::Campaign => {
-            let request: election::CampaignRequest = read(message)?;
+            let request = election::CampaignRequest::decode(message)?;
             fields.bytes("name", &request.name).id("lease", request.lease as u64);
         }
         Method::Proclaim => {
-            let request: election::ProclaimRequest = read(message)?;
+            let request = election::ProclaimRequest::decode(message)?;
             fields.bytes("key", &request.leader.unwrap_or_default().key);
         }
         Method::Resign => {
-            let request: election::ResignRequest = read(message)?;
+            let request = election::ResignRequest::decode(message)?;
             fields.bytes("key", &request.leader.unwrap_or_default().key);
         }
         Method::Alarm => {
-            let request: pb::AlarmRequest = read(message)?;
+            let request = pb::AlarmRequest::decode(message)?;
             fields.text("action", request.action().as_str_name());
             fields.text("alarm", request.alarm().as_str_name()).id("member", request.member_id);
             return Ok(request.action() != pb::alarm_request::AlarmAction::Get);
         }
         Method::Downgrade => {
-            let request: pb::DowngradeRequest = read(message)?;
+            let request = pb::DowngradeRequest::decode(message)?;
             fields.text("action", request.action().as_str_name()).text("version", &request.version);
             return Ok(request.action() != pb::downgrade_request::DowngradeAction::Validate);
         }
@@ -97,9 +94,8 @@ fn add(
 fn add_administration(
     fields: &mut Fields,
     method: Method,
-    message: &Bytes,
+    message: Bytes,
 ) -> Result<(), prost::DecodeError> {
-    let message = message.clone();
     match method {
         Method::MemberAdd => {
             let request = pb::MemberAddRequest::decode(message)?;
@@ -219,9 +215,7 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
         if !writes.is_empty() {
             writes.push(',');
         }
-        writes.push('{');
-        writes.push_str(&fields.0);
-        writes.push('}');
+        writes.extend(["{", &fields.0, "}"]);
     }
 }
 
@@ -231,11 +225,10 @@ const SECOND_NUMBER_TAG: u8 = 0x10;
 
 /// The header of a response, which is its first field, and the rest.
 fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
-    let (&tag, mut rest) = response.split_first()?;
+    let mut rest = response.strip_prefix(&[HEADER_TAG])?;
     let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
     let (header, rest) = rest.split_at_checked(length)?;
-    let header = (tag == HEADER_TAG).then(|| pb::ResponseHeader::decode(header).ok())??;
-    Some((header, rest))
+    Some((pb::ResponseHeader::decode(header).ok()?, rest))
 }
 
 /// The revision in the header of a response.
@@ -245,6 +238,5 @@ pub(super) fn revision(response: &[u8]) -> Option<i64> {
 
 /// Field 2 of a response, if it is a number other than zero.
 fn second_number(response: &[u8]) -> Option<u64> {
-    let (&tag, mut value) = header(response)?.1.split_first()?;
-    if tag == SECOND_NUMBER_TAG { decode_varint(&mut value).ok() } else { None }
+    decode_varint(&mut header(response)?.1.strip_prefix(&[SECOND_NUMBER_TAG])?).ok()
 }

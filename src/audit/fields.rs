@@ -10,18 +10,12 @@ use base64::engine::general_purpose::STANDARD;
 pub(super) struct Fields(pub(super) String);
 
 impl Fields {
-    fn name(&mut self, name: &str) {
+    /// Adds a number, a boolean, or JSON text.
+    pub(super) fn plain(&mut self, name: &str, value: impl Display) -> &mut Self {
         if !self.0.is_empty() {
             self.0.push(',');
         }
-        self.0.push('"');
-        self.0.push_str(name);
-        self.0.push_str("\":");
-    }
-
-    /// Adds a number, a boolean, or JSON text.
-    pub(super) fn plain(&mut self, name: &str, value: impl Display) -> &mut Self {
-        self.name(name);
+        self.0.extend(["\"", name, "\":"]);
         write!(self.0, "{value}").expect("invariant: writing to a String does not fail");
         self
     }

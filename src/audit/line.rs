@@ -11,17 +11,17 @@ use super::record::{AuditedRequest, Outcome, Record};
 
 /// Appends the line of a record, unless it has changed nothing.
 pub(super) fn write(lines: &mut String, record: &Record) {
-    let request = match &record.request {
+    let (method, details) = match &record.request {
         AuditedRequest::Call(method, message) => {
             let response = record.outcome.response();
-            let Some(fields) = changes::describe(*method, message, response) else { return };
-            called(method.path(), &fields)
+            let Some(details) = changes::describe(*method, message, response) else { return };
+            (method.path(), details)
         }
-        AuditedRequest::Described(method, fields) => called(method.path(), fields),
+        AuditedRequest::Described(method, details) => (method.path(), details.clone()),
         AuditedRequest::V2(method, path) => {
-            let mut fields = Fields::default();
-            fields.text("method", method.as_str()).text("path", path);
-            fields.0
+            let mut details = Fields::default();
+            details.text("path", path);
+            (method.as_str(), details.0)
         }
     };
     let mut fields = Fields::default();
@@ -36,8 +36,10 @@ pub(super) fn write(lines: &mut String, record: &Record) {
         Some(address) => fields.plain("address", format_args!("\"{address}\"")),
         None => fields.text("address", "unix socket"),
     };
-    fields.0.push(',');
-    fields.0.push_str(&request);
+    fields.text("method", method.trim_start_matches('/'));
+    if !details.is_empty() {
+        fields.0.extend([",", &details]);
+    }
     match &record.outcome {
         Outcome::Done(..) => {
             if let Some(revision) = changes::revision(record.outcome.response()) {
@@ -63,16 +65,6 @@ pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
         None => fields.text("error", "the file was written too slowly"),
     };
     format!("{{{}}}\n", fields.0)
-}
-
-fn called(path: &str, rest: &str) -> String {
-    let mut fields = Fields::default();
-    fields.text("method", path.trim_start_matches('/'));
-    if !rest.is_empty() {
-        fields.0.push(',');
-        fields.0.push_str(rest);
-    }
-    fields.0
 }
 
 fn time(time: SystemTime) -> String {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use crate::rpc::Method;
+use crate::rpc::{Client, Method};
 
 /// Bytes of a response that are kept: its header, which comes first, and the number after it.
 const RESPONSE_BYTES: usize = 64;
@@ -21,6 +21,12 @@ pub(super) struct Actor {
     pub(super) certificate: Option<Arc<str>>,
     /// The client's address. `None` for a unix socket.
     pub(super) address: Option<SocketAddr>,
+}
+
+impl From<&Client> for Actor {
+    fn from(client: &Client) -> Self {
+        Self { user: None, certificate: client.common_name.clone(), address: client.address }
+    }
 }
 
 #[derive(Debug)]

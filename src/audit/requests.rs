@@ -31,8 +31,7 @@ pub fn begin(
     if !is_write || !v2::is_ours(path) {
         return None;
     }
-    let actor =
-        Actor { user: None, certificate: client.common_name.clone(), address: client.address };
+    let actor = Actor::from(&**client);
     let logged = AuditedRequest::V2(request.method().clone(), path.to_owned());
     let user = v2::ProvenUser::default();
     request.extensions_mut().insert(user.clone());

@@ -1,7 +1,7 @@
 //! The thread that formats the queued records, and writes them to the file.
 
 use std::mem;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -88,8 +88,7 @@ impl Writer {
         self.status.lost.fetch_add(lost, Relaxed);
         if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
             self.warned = Some(Instant::now());
-            let path: &Path = &self.path;
-            tracing::warn!(path = %path.display(), lost, reason, "lines of the audit log are lost");
+            tracing::warn!(path = %self.path.display(), lost, reason, "lines of the audit log are lost");
         }
     }
 }
