@@ -56,20 +56,6 @@ impl Busiest {
         let (left, open) = (Cell::new(0), RefCell::new(Open::new(1)));
         Sampler { busiest: Arc::clone(self), shard, left, open }
     }
-
-    /// The busiest prefixes and clients of all shards.
-    #[must_use]
-    pub fn rates(&self, now: Instant) -> (Rates, Rates) {
-        let periods: Vec<Arc<Period>> =
-            self.0.iter().filter_map(ArcSwapOption::load_full).collect();
-        // A shard without calls publishes nothing.
-        let is_recent = |period: &&Arc<Period>| now.duration_since(period.ended) < 2 * PERIOD;
-        let recent = || periods.iter().filter(is_recent);
-        (
-            sum(recent().map(|period| (period.seconds(), &period.prefixes))),
-            sum(recent().map(|period| (period.seconds(), &period.clients))),
-        )
-    }
 }
 
 impl Period {
@@ -142,7 +128,15 @@ impl Sampler {
     /// The busiest prefixes and clients of all shards, as of now.
     #[must_use]
     pub fn rates(&self) -> (Rates, Rates) {
-        self.busiest.rates(Instant::now())
+        let now = Instant::now();
+        let periods = self.busiest.0.iter().filter_map(ArcSwapOption::load_full);
+        // Old periods are skipped: a shard without calls does not replace its last one.
+        let recent: Vec<_> =
+            periods.filter(|it| now.duration_since(it.ended) < 2 * PERIOD).collect();
+        (
+            sum(recent.iter().map(|period| (period.seconds(), &period.prefixes))),
+            sum(recent.iter().map(|period| (period.seconds(), &period.clients))),
+        )
     }
 
     fn sample(&self, call: &Call, now: Instant) {

@@ -3,7 +3,6 @@
 //! Each trait is one kind of need, so that a function's bounds show what it does to the member. [`Node`] is all of
 //! them.
 
-use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,13 +183,9 @@ impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
 /// waits, so it fails after the time that a request may take.
 pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
     let state = node.state();
-    let turn = async {
-        state.turns.next(share).await;
-        Ok(())
-    };
     let timeout =
         after(node.sleep(state.limits.request_timeout()), Err(Unavailable::TooManyRequests));
-    turn.or(timeout).await
+    after(state.turns.next(share), Ok(())).or(timeout).await
 }
 
 /// Waits until everything acknowledged before is applied here.

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::jwt::{Claims, Verified};
+use super::jwt::Verified;
 use super::simple::SimpleTokens;
 use super::{Passwords, SimpleToken, Tokens};
 
@@ -36,8 +36,8 @@ pub enum Proof {
     UserAt(Arc<str>, u64),
     /// The token may have been assigned by an entry that this shard does not know yet.
     Unknown,
-    /// The reason why the token is invalid.
-    Invalid(&'static str),
+    /// The token is malformed, expired or forged, or of a kind that this member does not accept.
+    Invalid,
 }
 
 /// The time of a request.
@@ -94,29 +94,22 @@ impl Authenticator {
         };
         let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
         match &*self.tokens {
-            Tokens::None => Proof::Invalid("this member accepts no tokens"),
+            Tokens::None => Proof::Invalid,
             Tokens::Simple { .. } => {
                 match self.simple.borrow().user(token, now.instant, password_hash) {
                     Some(user) => Proof::User(user),
-                    None if is_newest => Proof::Invalid("it is unknown or has expired"),
-                    None if SimpleToken::is_valid(token) => Proof::Unknown,
-                    None => Proof::Invalid("it is not a simple token"),
+                    None if !is_newest && SimpleToken::is_valid(token) => Proof::Unknown,
+                    None => Proof::Invalid,
                 }
             }
             Tokens::Jwt(jwt) => {
-                if let Some(Claims { user, revision, .. }) =
-                    self.verified.borrow().get(token, now.unix)
-                {
-                    return Proof::UserAt(Arc::clone(user), *revision);
+                if let Some(claims) = self.verified.borrow().get(token, now.unix) {
+                    return Proof::UserAt(Arc::clone(&claims.user), claims.revision);
                 }
-                match jwt.verify(token, now.unix) {
-                    Ok(claims) => {
-                        let proof = Proof::UserAt(Arc::clone(&claims.user), claims.revision);
-                        self.verified.borrow_mut().insert(token, claims, now.unix);
-                        proof
-                    }
-                    Err(reason) => Proof::Invalid(reason),
-                }
+                let Ok(claims) = jwt.verify(token, now.unix) else { return Proof::Invalid };
+                let proof = Proof::UserAt(Arc::clone(&claims.user), claims.revision);
+                self.verified.borrow_mut().insert(token, claims, now.unix);
+                proof
             }
         }
     }
@@ -185,8 +178,8 @@ mod tests {
             Proof::User("alice".into())
         );
         assert_eq!(identify(Some(b"abcdefghABCDEFGH.7"), false), Proof::Unknown);
-        assert!(matches!(identify(Some(b"abcdefghABCDEFGH.7"), true), Proof::Invalid(_)));
-        assert!(matches!(identify(Some(b""), false), Proof::Invalid(_)));
+        assert_eq!(identify(Some(b"abcdefghABCDEFGH.7"), true), Proof::Invalid);
+        assert_eq!(identify(Some(b""), false), Proof::Invalid);
         let nobody = authenticator.identify(None, None, now(), false, |_| None);
         assert_eq!(nobody, Proof::Nothing);
         authenticator.learn(&[], true);

@@ -18,9 +18,10 @@ use serde_json::{Value, json};
 use urd_base::ids::LeaseId;
 use urd_store::View;
 
-use super::requests::{number, rank_of};
+use super::requests::number;
+use crate::api::http::user::{Rank, rank_of};
 use crate::api::node::Log;
-use crate::api::v3::{Rank, migration};
+use crate::api::v3::migration;
 use crate::rpc::responses;
 use crate::rpc::status::Code;
 

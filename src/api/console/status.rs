@@ -15,13 +15,14 @@ use serde_json::{Value, json};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 
-use super::requests::{number, rank_of};
+use super::requests::number;
 use crate::api::busiest::Sampler;
-use crate::api::member_report::{MemberReport, Reported, UpkeepReport};
+use crate::api::http::user::{Rank, rank_of};
+use crate::api::member_report::{MemberReport, UpkeepReport};
 use crate::api::node::{Log, State, Upkeep};
 use crate::api::samples::Sample;
 use crate::api::v2;
-use crate::api::v3::{Rank, migration};
+use crate::api::v3::migration;
 use crate::rpc::responses;
 
 pub(super) async fn serve<N: Log + Upkeep>(
@@ -94,7 +95,7 @@ fn members<N: Upkeep>(node: &N) -> Value {
             "learner": member.is_learner,
             "leader": published.leader == Some(id),
             "report": reported.and_then(|reported| reported.report.as_ref().ok()).map(report),
-            "error": reported.and_then(error),
+            "error": reported.and_then(|reported| reported.report.as_ref().err()),
             // `null` for this member.
             "round_trip_seconds": peer.map(|peer| peer.round_trips.last.as_secs_f64()),
             "connected": peer.map(|peer| peer.is_active),
@@ -134,10 +135,6 @@ fn upkeep(report: &UpkeepReport) -> Value {
         "archive_age": report.archive_age,
         "caught_up": report.caught_up,
     })
-}
-
-fn error(reported: &Reported) -> Option<&str> {
-    reported.report.as_ref().err().map(String::as_str)
 }
 
 fn alarms<N: State>(node: &N) -> Value {

@@ -6,7 +6,6 @@
 //!
 //! A member without a complete copy of the etcd that it follows refuses all reads. It is alive, but neither ready nor healthy.
 
-use std::fmt::Write as _;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -126,14 +125,13 @@ impl Checks {
             node.count_check(endpoint, check.name(), outcome.is_ok());
             let is_hint = check == Check::DiskSpace && !is_one;
             match outcome {
-                Ok(()) if is_hint => Ok(()),
-                Ok(()) => writeln!(report, "[+]{} ok", check.name()),
+                Ok(()) if is_hint => {}
+                Ok(()) => report += &format!("[+]{} ok\n", check.name()),
                 Err(error) => {
                     healthy &= is_hint;
-                    writeln!(report, "[-]{} failed: {error}", check.name())
+                    report += &format!("[-]{} failed: {error}\n", check.name());
                 }
             }
-            .expect("invariant: a String takes any text");
         }
         if !healthy {
             return text(StatusCode::SERVICE_UNAVAILABLE, report + "\n");
@@ -167,10 +165,10 @@ pub(super) async fn health<N: Log + Upkeep>(
 ) -> Response<Bytes> {
     let reason = find_fault(node, parameters).await;
     node.count_check("health", "", reason.is_empty());
-    let healthy = if reason.is_empty() { "true" } else { "false" };
+    let healthy = reason.is_empty();
     // Written by hand, in the order of etcd's fields.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));
-    match reason.is_empty() {
+    match healthy {
         true => with_type(StatusCode::OK, TEXT, body),
         false => text(StatusCode::SERVICE_UNAVAILABLE, body + "\n"),
     }

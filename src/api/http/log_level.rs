@@ -6,10 +6,11 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 
-use crate::api::node::{Log, Upkeep};
+use super::user::{Rank, known_rank};
+use crate::api::node::{Log, Upkeep, linearizable};
 use crate::api::{v2, v3};
 use crate::rpc::responses::{method_not_allowed, text, with_status};
 
@@ -44,8 +45,9 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
     if !node.is_auth_enabled() {
         return v2::is_root(node, request).await;
     }
-    let token = request.headers().get(header::AUTHORIZATION);
-    v3::is_root(node, token.map(|token| Bytes::copy_from_slice(token.as_bytes()))).await
+    let is_root = || known_rank(&**node, request) == Rank::Root;
+    // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
+    is_root() || (linearizable(node).await.is_ok() && is_root())
 }
 
 /// The field `level` of a JSON body, translated to Urd's names of log levels.

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use serde::Serialize;
-use urd_proto::etcdserverpb::Member;
 
 use super::pages;
 use super::paths::redirect;
@@ -26,18 +25,6 @@ struct Entry<'a> {
     client_urls: &'a [String],
 }
 
-impl<'a> Entry<'a> {
-    fn new(member: &'a Member) -> Self {
-        Self {
-            id: member.id,
-            peer_urls: &member.peer_ur_ls,
-            is_learner: member.is_learner,
-            name: &member.name,
-            client_urls: &member.client_ur_ls,
-        }
-    }
-}
-
 pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -53,7 +40,14 @@ pub(super) async fn serve<N: Log + Upkeep>(
 
 fn members(node: &impl State) -> Response<Bytes> {
     let published = node.published();
-    let entries: Vec<Entry<'_>> = published.view.members().iter().map(Entry::new).collect();
+    let entries = published.view.members().iter().map(|member| Entry {
+        id: member.id,
+        peer_urls: &member.peer_ur_ls,
+        is_learner: member.is_learner,
+        name: &member.name,
+        client_urls: &member.client_ur_ls,
+    });
+    let entries: Vec<_> = entries.collect();
     let body = serde_json::to_string(&entries).expect("invariant: strings and numbers are JSON");
     let mut response = json(StatusCode::OK, body + "\n");
     add_cluster(node.state().identity.cluster, &mut response);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use urd_store::auth::User;
 
-use crate::api::node::{Log, linearizable};
+use crate::api::node::{Log, Tasks, linearizable};
 use crate::api::v3;
 use crate::auth::Secret;
 use crate::rpc::call::{Client, Credentials};
@@ -47,6 +47,51 @@ pub(in crate::api) async fn identify<N: Log>(
     // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
     let may_be_new = found.is_none() && credentials.token.is_some();
     Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
+}
+
+/// Access of a token's user to information about the cluster, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::api) enum Rank {
+    /// The caller may do only what needs no user.
+    Nobody,
+    /// The caller may see the members and alarms.
+    User,
+    /// The caller may see everything. Everybody has this rank while authentication is disabled.
+    Root,
+}
+
+/// The access level of the user whose token is in the request's `Authorization` header.
+pub(in crate::api) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
+    if v3::migration::is_closed(&**node) {
+        return Rank::Nobody;
+    }
+    if !node.is_auth_enabled() {
+        return Rank::Root;
+    }
+    if !request.headers().contains_key(header::AUTHORIZATION) {
+        return Rank::Nobody;
+    }
+    let known = known_rank(&**node, request);
+    // A linearizable read brings new tokens to this shard. Without a leader, the read would only time out.
+    let may_be_new = known == Rank::Nobody && !node.is_leaderless();
+    if may_be_new && linearizable(node).await.is_ok() {
+        known_rank(&**node, request)
+    } else {
+        known
+    }
+}
+
+/// The access level that a request's token proves, by the tokens and users that this shard knows now.
+pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> Rank {
+    let token = request.headers().get(header::AUTHORIZATION);
+    let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
+    let published = node.published();
+    let auth = published.view.auth();
+    match v3::identify(node, auth, &Credentials { token, client: Rc::default() }) {
+        Ok(Some(caller)) if auth.check_root(Some(&caller)).is_ok() => Rank::Root,
+        Ok(Some(_)) => Rank::User,
+        Ok(None) | Err(_) => Rank::Nobody,
+    }
 }
 
 /// The name and password of HTTP's Basic authentication.

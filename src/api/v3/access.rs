@@ -17,10 +17,9 @@ use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_store::auth::{Auth, Caller};
 
-use super::requests::decode;
-use super::requests::is_heavy;
-use super::{kv, migration};
-use crate::api::node::{Log, Node, Serve, Tasks, linearizable};
+use super::kv;
+use super::requests::{decode, is_heavy};
+use crate::api::node::{Node, Serve, Tasks, linearizable};
 use crate::auth::{Now, Proof, Secret};
 use crate::rpc::call::{Call, Client, Credentials};
 use crate::rpc::layer::{Layer, Step};
@@ -194,7 +193,7 @@ fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
         Proof::Nothing => Ok(None),
         Proof::User(user) => Ok(Some(Caller { user, revision: auth.revision() })),
         Proof::UserAt(user, revision) => Ok(Some(Caller { user, revision })),
-        Proof::Unknown | Proof::Invalid(_) => Err(Rejected::InvalidAuthToken),
+        Proof::Unknown | Proof::Invalid => Err(Rejected::InvalidAuthToken),
     }
 }
 
@@ -205,55 +204,6 @@ pub(in crate::api) fn identify<N: Tasks>(
     credentials: &Credentials,
 ) -> Result<Option<Caller>, Rejected> {
     caller(prove(node, auth, credentials, true), auth)
-}
-
-/// Whether the user of a token has the role `root`. False while authentication is disabled.
-pub(in crate::api) async fn is_root<N: Log>(node: &Rc<N>, token: Option<Bytes>) -> bool {
-    let credentials = Credentials { token: token.map(Secret), client: Rc::default() };
-    let is_root = || {
-        let published = node.published();
-        let auth = published.view.auth();
-        let caller = identify(&**node, auth, &credentials);
-        caller.is_ok_and(|caller| caller.is_some() && auth.check_root(caller.as_ref()).is_ok())
-    };
-    // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
-    is_root() || (linearizable(node).await.is_ok() && is_root())
-}
-
-/// Access of a token's user to information about the cluster, in ascending order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::api) enum Rank {
-    /// The caller may do only what needs no user.
-    Nobody,
-    /// The caller may see the members and alarms.
-    User,
-    /// The caller may see everything. Everybody has this rank while authentication is disabled.
-    Root,
-}
-
-/// The rank of a token's user.
-pub(in crate::api) async fn rank<N: Log>(node: &Rc<N>, token: Option<Bytes>) -> Rank {
-    if migration::is_closed(&**node) {
-        return Rank::Nobody;
-    }
-    if !node.is_auth_enabled() {
-        return Rank::Root;
-    }
-    let Some(token) = token else { return Rank::Nobody };
-    let credentials = Credentials { token: Some(Secret(token)), client: Rc::default() };
-    let rank = || {
-        let published = node.published();
-        let auth = published.view.auth();
-        match identify(&**node, auth, &credentials) {
-            Ok(Some(caller)) if auth.check_root(Some(&caller)).is_ok() => Rank::Root,
-            Ok(Some(_)) => Rank::User,
-            Ok(None) | Err(_) => Rank::Nobody,
-        }
-    };
-    let known = rank();
-    // A linearizable read brings new tokens to this shard. Without a leader, the read would only time out.
-    let may_be_new = known == Rank::Nobody && !node.is_leaderless();
-    if may_be_new && linearizable(node).await.is_ok() { rank() } else { known }
 }
 
 /// Adds the user to a reply, and logs rejected requests.

@@ -39,7 +39,7 @@ use crate::rpc::call::Call;
 use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
 
-pub(super) use self::access::{Rank, identify, is_root, rank};
+pub(super) use self::access::identify;
 
 /// Starts a call. The response goes to `call.reply`, now or later.
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
