@@ -61,7 +61,7 @@ impl<N: Node> Agent<N> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
-        let (reply, mut answers) = pipe(None, None, &self.credentials);
+        let (reply, mut answers) = self.pipe(None, None);
         (self.routes.dispatch)(&self.node, self.new_call(method, request, reply));
         let answer = answers.next().await.map_err(without_code)?;
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
@@ -74,7 +74,7 @@ impl<N: Node> Agent<N> {
 
     pub(super) fn watch(&self, request: WatchCreateRequest) -> Watching {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        let (reply, answers) = pipe(Some(request.encode_to_vec().into()), None, &self.credentials);
+        let (reply, answers) = self.pipe(Some(request.encode_to_vec().into()), None);
         (self.routes.dispatch)(&self.node, self.new_call(Method::Watch, &(), reply));
         Watching(answers)
     }
@@ -88,7 +88,7 @@ impl<N: Node> Agent<N> {
         for _ in 0..REMOVALS_MAX {
             let revision = self.node.published().view.auth().revision();
             let user = self.user.borrow().clone().map(|user| Caller { revision, ..user });
-            let (reply, mut answers) = pipe(None, user, &self.credentials);
+            let (reply, mut answers) = self.pipe(None, user);
             (self.routes.serve)(&self.node, self.new_call(method, request, reply));
             match answers.next().await {
                 // A member that stops does not retry.
@@ -110,6 +110,13 @@ impl<N: Node> Agent<N> {
         let drained = self.node.drained();
         let stopped = after(drained, Err(Unavailable::Stopped.into()));
         unless_cancelled(reply, or(stopped, work)).await
+    }
+
+    fn pipe(&self, request: Option<Bytes>, caller: Option<Caller>) -> (Answering, Answers) {
+        let pipe = Rc::new(RefCell::new(Pipe { request, ..Pipe::default() }));
+        let connection = self.credentials.client.connection;
+        let user = caller.map(|caller| Proven { caller, is_at_revision: true });
+        (Answering { pipe: Rc::clone(&pipe), user, connection }, Answers(pipe))
     }
 
     fn new_call(&self, method: Method, request: &impl Message, reply: Answering) -> Call {
@@ -177,17 +184,6 @@ impl Pipe {
     fn wait(&mut self, context: &Context<'_>) {
         self.writer = Some(context.waker().clone());
     }
-}
-
-fn pipe(
-    request: Option<Bytes>,
-    caller: Option<Caller>,
-    credentials: &Credentials,
-) -> (Answering, Answers) {
-    let pipe = Rc::new(RefCell::new(Pipe { request, ..Pipe::default() }));
-    let connection = credentials.client.connection;
-    let user = caller.map(|caller| Proven { caller, is_at_revision: true });
-    (Answering { pipe: Rc::clone(&pipe), user, connection }, Answers(pipe))
 }
 
 /// The agent's end of a `Pipe`.

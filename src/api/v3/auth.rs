@@ -46,14 +46,10 @@ pub fn call<N: Log>(
 ) {
     let working = Rc::clone(node);
     node.spawn(async move {
-        let answered = match method {
-            Method::Authenticate => {
-                let answered = authenticate(&working, &message, &credentials).await;
-                answered.map(Answer::Message)
-            }
-            _ => answer(&working, method, &message, &*reply).await,
-        };
-        match answered {
+        if method == Method::Authenticate {
+            return reply.respond(authenticate(&working, &message, &credentials).await);
+        }
+        match answer(&working, method, &message, &*reply).await {
             Ok(Answer::Message(message)) => reply.unary(message),
             Ok(Answer::Change(change)) => working.propose(Kind::Auth, &change, reply),
             Err(status) => reply.fail(status),

@@ -14,8 +14,7 @@ use urd_base::ids::{MemberId, Revision};
 use urd_base::url;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-    MemberRemoveRequest, MemberUpdateRequest,
+    MemberAddRequest, MemberListRequest, MemberListResponse, MemberUpdateRequest,
 };
 use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 use urd_store::members::Members;
@@ -36,13 +35,11 @@ const NO_LEARNER: Status = Status {
 };
 
 pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let mut auto_promotes = false;
     let checked = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;
         let mut peer_urls = checked_urls(&request.peer_ur_ls)?;
         peer_urls.sort_unstable();
-        auto_promotes = request.urd_auto_promote;
-        if auto_promotes && !request.is_learner {
+        if request.urd_auto_promote && !request.is_learner {
             return Err(NO_LEARNER);
         }
         Ok(Command::MemberAdd(MemberAdd {
@@ -50,28 +47,26 @@ pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) 
             peer_urls,
             is_learner: request.is_learner,
             learners_max: node.state().limits.learners,
-            auto_promotes,
+            auto_promotes: request.urd_auto_promote,
         }))
     });
-    if !auto_promotes || checked.is_err() {
+    if !matches!(&checked, Ok(Command::MemberAdd(add)) if add.auto_promotes) {
         return reconfigure(node, checked, reply);
     }
     let working = Rc::clone(node);
     node.spawn(async move {
         let feature = Feature::AutoPromotion;
-        match await_feature(&working, feature, "learners that promote themselves").await {
-            Ok(()) => reconfigure(&working, checked, reply),
-            Err(status) => reply.fail(status),
-        }
+        let awaited = await_feature(&working, feature, "learners that promote themselves").await;
+        reconfigure(&working, awaited.and(checked), reply);
     });
 }
 
 pub fn member_remove<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    reconfigure(node, decode::<MemberRemoveRequest>(message).map(Command::MemberRemove), reply);
+    reconfigure(node, decode(message).map(Command::MemberRemove), reply);
 }
 
 pub fn member_promote<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    reconfigure(node, decode::<MemberPromoteRequest>(message).map(Command::MemberPromote), reply);
+    reconfigure(node, decode(message).map(Command::MemberPromote), reply);
 }
 
 fn reconfigure<N: Log>(node: &Rc<N>, checked: Result<Command, Status>, reply: Box<dyn Reply>) {

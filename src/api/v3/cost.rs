@@ -14,8 +14,7 @@ use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
 use urd_store as store;
 
-use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, is_heavy};
-use super::requests::{decode_txn, malformed};
+use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
 use crate::api::node::State;
 use crate::fair::{Decoded, Memory};
 use crate::rpc::call::Call;

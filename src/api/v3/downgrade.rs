@@ -26,12 +26,7 @@ pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     node.spawn(async move {
         match judge(&working, &message).await {
             Ok(Next::Propose(change)) => {
-                match await_feature(&working, Feature::Downgrade, "downgrades").await {
-                    Ok(()) => {
-                        working.propose(Kind::Downgrade, &change.encode_to_vec().into(), reply)
-                    }
-                    Err(status) => reply.fail(status),
-                }
+                working.propose(Kind::Downgrade, &change.encode_to_vec().into(), reply);
             }
             Ok(Next::Answer(version)) => {
                 let header = Some(working.header(&working.published()));
@@ -61,22 +56,19 @@ async fn judge<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
     let members = published.view.members();
     let cluster = parse(members.etcd_version()).ok_or(DOWNGRADE_VERSION_FORMAT)?;
     let version = format!("{}.{}", cluster.0, cluster.1);
-    let Some((major, minor)) = target else {
-        let canceled = Downgrade { target: String::new(), version: version.clone() };
-        // As in etcd, it is no error if no downgrade is enabled.
-        let is_enabled = members.downgrade().is_some();
-        return Ok(if is_enabled { Next::Propose(canceled) } else { Next::Answer(version) });
+    let is_enabled = members.downgrade().is_some();
+    let target = match target {
+        None if is_enabled => String::new(),
+        // As in etcd, it is no error to cancel while no downgrade is enabled.
+        None => return Ok(Next::Answer(version)),
+        Some(target) if target != (cluster.0, cluster.1 - 1) => return Err(DOWNGRADE_TARGET),
+        Some(_) if is_enabled => return Err(Rejected::DowngradeInProgress.into()),
+        Some(_) if action == DowngradeAction::Validate => return Ok(Next::Answer(version)),
+        Some((major, minor)) => format!("{major}.{minor}.0"),
     };
-    if (major, minor) != (cluster.0, cluster.1 - 1) {
-        return Err(DOWNGRADE_TARGET);
-    }
-    if members.downgrade().is_some() {
-        return Err(Rejected::DowngradeInProgress.into());
-    }
-    Ok(match action {
-        DowngradeAction::Validate => Next::Answer(version),
-        _ => Next::Propose(Downgrade { target: format!("{major}.{minor}.0"), version }),
-    })
+    drop(published);
+    await_feature(node, Feature::Downgrade, "downgrades").await?;
+    Ok(Next::Propose(Downgrade { target, version }))
 }
 
 /// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`.

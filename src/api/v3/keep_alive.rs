@@ -102,11 +102,8 @@ impl<N: Leader> KeepAlives<N> {
             && self.waiting.len() < limits::KEEP_ALIVES_PER_STREAM
             && let Poll::Ready(request) = self.stream.poll_request(context)
         {
-            match request {
-                Some(Ok(message)) => match decode::<LeaseKeepAliveRequest>(&message) {
-                    Ok(request) => self.renew(LeaseId(request.id)),
-                    Err(status) => return Some(status),
-                },
+            match request.map(|message| decode::<LeaseKeepAliveRequest>(&message?)) {
+                Some(Ok(request)) => self.renew(LeaseId(request.id)),
                 Some(Err(status)) => return Some(status),
                 None => self.has_ended = true,
             }

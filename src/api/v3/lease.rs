@@ -9,7 +9,7 @@ use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::LeaseId;
 use urd_base::limits;
-use urd_member::lease_request::LeaseRequest;
+use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -20,7 +20,7 @@ use urd_store::{View, validate};
 
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
-use crate::api::node::{Leader, State, Tasks, lend, linearizable, next_turn};
+use crate::api::node::{Leader, Tasks, lend, linearizable, next_turn};
 use crate::api::quota;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::{Reply, callback_for};
@@ -81,31 +81,26 @@ pub fn time_to_live<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Rep
     let answer = node.request_lease(LeaseRequest::Remaining(LeaseId(request.id)));
     let working = Rc::clone(node);
     node.spawn(async move {
-        match answer.await.unwrap_or(Err(Unavailable::Stopped)) {
-            Ok(remaining) => {
-                // This member may not have applied the grant yet.
-                let published = working.published();
-                if published.leader != Some(working.state().identity.member)
-                    && let Err(unavailable) = linearizable(&working).await
-                {
-                    return reply.fail(unavailable.into());
-                }
-                let remaining = hold::remaining(&*working, LeaseId(request.id), remaining).await;
-                answer_time_to_live(&*working, &request, remaining, reply).await;
-            }
-            Err(unavailable) => reply.fail(unavailable.into()),
-        }
+        let remaining = answer.await.unwrap_or(Err(Unavailable::Stopped));
+        let response = describe(&working, &request, remaining, &*reply).await;
+        reply.respond(response);
     });
 }
 
-async fn answer_time_to_live<N: Tasks>(
-    node: &N,
+/// The response to `LeaseTimeToLive`. `remaining` is the leader's answer: the seconds that the lease has left.
+async fn describe<N: Leader>(
+    node: &Rc<N>,
     request: &LeaseTimeToLiveRequest,
-    remaining: Option<i64>,
-    reply: Box<dyn Reply>,
-) {
+    remaining: LeaseResponse,
+    reply: &dyn Reply,
+) -> Result<Encoded, Status> {
+    let (id, remaining) = (LeaseId(request.id), remaining?);
+    // A follower may not have applied the lease's grant yet, so it makes a linearizable read first.
+    if node.published().leader != Some(node.state().identity.member) {
+        linearizable(node).await?;
+    }
+    let remaining = hold::remaining(&**node, id, remaining).await;
     let published = node.published();
-    let id = LeaseId(request.id);
     // The lease may have ended since the response of the leader.
     let view = published.view.clone();
     let found = remaining.zip(node.aside(move || view.lease(id)).await);
@@ -118,24 +113,18 @@ async fn answer_time_to_live<N: Tasks>(
         keys: Vec::new(),
     });
     if found.is_none() || !request.keys {
-        return reply.unary(encoded);
+        return Ok(encoded);
     }
     let reader = reply.reader(published.view.auth().revision());
     let view = published.view.clone();
-    let permitted = node.aside(move || view.permit_lease_keys(reader.as_ref(), id)).await;
-    if let Err(rejected) = permitted {
-        return reply.fail(rejected.into());
-    }
+    node.aside(move || view.permit_lease_keys(reader.as_ref(), id)).await?;
     let view = published.view.clone();
-    let slice = move |from: Vec<u8>, out: &mut Encoded| keys_slice(&view, id, &from, out);
-    in_slices(node, reply, encoded, Vec::new(), slice).await;
-}
-
-/// Appends some of the keys of a lease. Returns the next one.
-fn keys_slice(view: &View, id: LeaseId, from: &[u8], encoded: &mut Encoded) -> Option<Vec<u8>> {
-    view.for_each_attached(id, from, limits::RANGE_SLICE_BYTES, |key| {
-        prost::encoding::bytes::encode(KEYS_FIELD, &key.to_vec(), encoded.buffer());
-    })
+    let slice = move |from: Vec<u8>, out: &mut Encoded| {
+        view.for_each_attached(id, &from, limits::RANGE_SLICE_BYTES, |key| {
+            prost::encoding::bytes::encode(KEYS_FIELD, &key.to_vec(), out.buffer());
+        })
+    };
+    in_slices(&**node, reply, encoded, Vec::new(), slice).await
 }
 
 /// `LeaseTimeToLiveResponse.keys`.
@@ -165,7 +154,8 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             out.append(&LeaseLeasesResponse { header: None, leases });
             next
         };
-        in_slices(&*working, reply, encoded, LeaseId(i64::MIN), slice).await;
+        let response = in_slices(&*working, &*reply, encoded, LeaseId(i64::MIN), slice).await;
+        reply.respond(response);
     });
 }
 
@@ -199,67 +189,47 @@ pub(super) async fn permit_list<N: Tasks>(
     Ok(())
 }
 
-/// Builds and sends a message in slices, with other work between them. `slice` appends one, and returns the next position.
-async fn in_slices<
-    N: Tasks,
-    P: Send + 'static,
-    S: FnMut(P, &mut Encoded) -> Option<P> + Send + 'static,
->(
+/// Builds a response in slices, with other work between them. `slice` appends one, and returns the next position.
+async fn in_slices<N: Tasks, P: Send + 'static>(
     node: &N,
-    reply: Box<dyn Reply>,
+    reply: &dyn Reply,
     mut encoded: Encoded,
     begin: P,
-    mut slice: S,
-) {
-    let one_slice = |state: (S, Encoded), place: P| {
-        node.aside(lend(state, move |(slice, encoded)| slice(place, encoded)))
-    };
+    mut slice: impl FnMut(P, &mut Encoded) -> Option<P> + Send + 'static,
+) -> Result<Encoded, Status> {
     let mut next;
-    ((slice, encoded), next) = one_slice((slice, encoded), begin).await;
+    ((slice, encoded), next) =
+        node.aside(lend((slice, encoded), move |(slice, out)| slice(begin, out))).await;
     if next.is_none() {
-        return reply.unary(encoded);
+        return Ok(encoded);
     }
-    let Some(reply) = begin_large(node, reply).await else { return };
-    let share = reply.share();
-    let status = loop {
-        if let Err(unavailable) = next_turn(node, &share).await {
-            break Some(unavailable.into());
-        }
-        if let Some(status) = in_vain(&*reply, &encoded) {
-            break Some(status);
-        }
-        let Some(place) = next else { break None };
-        ((slice, encoded), next) = one_slice((slice, encoded), place).await;
-    };
-    end_large(node);
-    match status {
-        None => reply.unary(encoded),
-        Some(status) => reply.fail(status),
-    }
-}
-
-/// Interval at which a waiting large response checks whether it may begin.
-const LARGE_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Waits until the shard encodes fewer than [`limits::LARGE_RESPONSES_PER_SHARD_MAX`] large responses, which limits
-/// their memory. `None` if the client has gone.
-async fn begin_large<N: Tasks>(node: &N, reply: Box<dyn Reply>) -> Option<Box<dyn Reply>> {
+    // A shard builds only a few large responses at a time, which limits their memory.
     let large = &node.state().large_responses;
     while reply.congested() || large.get() >= limits::LARGE_RESPONSES_PER_SHARD_MAX {
         if reply.cancelled() {
-            reply.fail(CANCELLED);
-            return None;
+            return Err(CANCELLED);
         }
         node.sleep(LARGE_INTERVAL).await;
     }
     large.set(large.get() + 1);
-    Some(reply)
+    let share = reply.share();
+    let response = loop {
+        if let Err(unavailable) = next_turn(node, &share).await {
+            break Err(unavailable.into());
+        }
+        if let Some(status) = in_vain(reply, &encoded) {
+            break Err(status);
+        }
+        let Some(place) = next else { break Ok(encoded) };
+        ((slice, encoded), next) =
+            node.aside(lend((slice, encoded), move |(slice, out)| slice(place, out))).await;
+    };
+    large.set(large.get() - 1);
+    response
 }
 
-fn end_large<N: State>(node: &N) {
-    let large = &node.state().large_responses;
-    large.set(large.get() - 1);
-}
+/// Interval at which a waiting large response checks whether it may begin.
+const LARGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The reason to stop encoding a large response, if there is one.
 fn in_vain(reply: &dyn Reply, encoded: &Encoded) -> Option<Status> {

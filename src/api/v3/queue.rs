@@ -101,18 +101,10 @@ impl QueueKey {
                 }
             }
         }
-        self.check_caller(agent, reply).await.map(Some)
-    }
-
-    /// Leaves the queue if the caller has gone. A key from before this call stays.
-    async fn check_caller<N: Node>(
-        self,
-        agent: &Agent<N>,
-        reply: &dyn Reply,
-    ) -> Result<Self, Status> {
         if !reply.cancelled() {
-            return Ok(self);
+            return Ok(Some(self));
         }
+        // The caller has gone, so its key is removed, unless the key was first in the queue before this call.
         if !self.is_first || self.value.is_none() {
             self.leave(agent).await;
         }

@@ -41,7 +41,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         return reply.fail(Status::new(Code::Unavailable, text));
     }
     let plan = Plan::new(view);
-    let under_way = UnderWay::begin(node);
+    let under_way = UnderWay { node: Rc::clone(node), number: node.snapshot_begun() };
     node.spawn(async move {
         let node = &*under_way.node;
         let export = match measure(node, plan, &*reply).await {
@@ -61,12 +61,6 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
 struct UnderWay<N: Upkeep> {
     node: Rc<N>,
     number: u64,
-}
-
-impl<N: Upkeep> UnderWay<N> {
-    fn begin(node: &Rc<N>) -> Self {
-        Self { node: Rc::clone(node), number: node.snapshot_begun() }
-    }
 }
 
 impl<N: Upkeep> Drop for UnderWay<N> {

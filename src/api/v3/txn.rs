@@ -13,8 +13,7 @@ use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
 
-use super::answers;
-use super::answers::answer_later;
+use super::answers::{self, answer_later};
 use super::large::{self, Origin};
 use crate::api::node::{Tasks, Upkeep};
 use crate::api::operations::Operations;
@@ -143,13 +142,8 @@ fn answer_draft<N: Tasks>(
                     reply.record(Event::Applied(&draft.head()));
                 }
                 let header = node.header_at(&published, draft.revision());
-                large::answer(
-                    node,
-                    (LargeRead::draft(view, draft), origin),
-                    header,
-                    reply,
-                    details,
-                );
+                let read = LargeRead::draft(view, draft);
+                large::answer(node, (read, origin), header, reply, details);
             }
         }
     });

@@ -1,6 +1,6 @@
 //! Waits that several services share: for the loss of the leader, and for the cluster version.
 
-use std::future::Future;
+use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,17 +26,13 @@ pub(super) fn end_without_leader<N: Leader>(
     let migrating = node.state().migration.is_on().then(|| Rc::clone(node));
     async move {
         let leaderless = async {
-            match lost {
-                Some(lost) => lost.await,
-                None => std::future::pending().await,
-            }
+            let Some(lost) = lost else { return pending().await };
+            lost.await;
             Unavailable::NoLeader
         };
         let aborted = async {
-            match migrating {
-                Some(node) => node.state().migration.aborted().await,
-                None => std::future::pending().await,
-            }
+            let Some(node) = migrating else { return pending().await };
+            node.state().migration.aborted().await;
             Unavailable::Incomplete
         };
         Some(or(leaderless, aborted).await.into())

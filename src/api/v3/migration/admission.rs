@@ -11,8 +11,7 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
 
-use super::common::NO_CLIENT;
-use super::common::{ASK_TIMEOUT, within};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
 use super::status;
 use crate::api::node::{Node, Serve, State, Tasks};
 use crate::auth::Secret;

@@ -11,8 +11,7 @@ use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_store::mirror::{Failover, Step};
 
-use super::common::NO_CLIENT;
-use super::common::{ASK_TIMEOUT, why_incomplete, within};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
 use super::switch::{newest, propose, refused};
 use crate::api::node::{Log, linearizable};
 use crate::rpc::status::{Code, Status};

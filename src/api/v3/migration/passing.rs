@@ -15,17 +15,15 @@ use futures_lite::future::{or, zip};
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::LeaseId;
-use urd_client::{Client, Raw};
-use urd_proto::etcdserverpb::{
-    LeaseTimeToLiveRequest, RangeRequest, RangeResponse, ResponseHeader,
-};
+use urd_client::{CALL_TIMEOUT, Client, Raw};
+use urd_proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use urd_store::command::Command;
 use urd_store::mirror::Phase;
 use urd_store::{self as store, View};
 
 use super::super::lease;
-use super::alarms;
 use super::common::NO_CLIENT;
+use super::{alarms, switch};
 use crate::api::node::{Log, Node, Serve, State, Tasks, after, linearizable};
 use crate::api::v3::requests::{decode, decode_txn};
 use crate::rpc::call::Call;
@@ -202,16 +200,10 @@ pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
             Some(Phase::Following | Phase::Switching) => {}
         }
         let revision = etcd?;
-        let progress = migration
-            .wait_for(|progress| {
-                matches!(progress.phase, Some(Phase::Copying | Phase::Aborted))
-                    || progress.revision >= revision
-            })
-            .await;
-        match progress.phase {
-            Some(Phase::Copying | Phase::Aborted) => Err(Unavailable::Incomplete),
-            _ => Ok(()),
-        }
+        let is_incomplete = |phase| matches!(phase, Some(Phase::Copying | Phase::Aborted));
+        let progress =
+            migration.wait_for(|it| is_incomplete(it.phase) || it.revision >= revision).await;
+        if is_incomplete(progress.phase) { Err(Unavailable::Incomplete) } else { Ok(()) }
     };
     let late = after(node.sleep(node.state().limits.request_timeout()), Err(Unavailable::TimedOut));
     or(work, late).await
@@ -220,13 +212,8 @@ pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
 /// etcd's newest revision.
 async fn newest<N: State>(node: &N) -> Result<i64, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
-    let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
-    let answer = client.unary::<_, RangeResponse>(Method::Range.path(), request).await;
-    match answer {
-        Ok(answer) => Ok(answer.header.map_or(0, |header| header.revision)),
-        Err(status) => {
-            tracing::debug!(reason = status.message(), "cannot ask etcd for its newest revision");
-            Err(Unavailable::TimedOut)
-        }
-    }
+    switch::newest(client, CALL_TIMEOUT).await.map_err(|status| {
+        tracing::debug!(reason = &*status.message, "cannot ask etcd for its newest revision");
+        Unavailable::TimedOut
+    })
 }

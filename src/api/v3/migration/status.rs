@@ -6,8 +6,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
 use urd_store::mirror::Phase;
 
-use super::common::NO_CLIENT;
-use super::common::{ASK_TIMEOUT, within};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
 use super::switch::newest;
 use super::{alarms, hold};
 use crate::api::node::{Leader, State};

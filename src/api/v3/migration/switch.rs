@@ -30,8 +30,7 @@ use urd_store::mirror::{Finish, MirrorRequest, Phase, SetPhase, Step};
 
 use super::super::maintenance;
 use super::alarms;
-use super::common::NO_CLIENT;
-use super::common::why_incomplete;
+use super::common::{NO_CLIENT, why_incomplete};
 use crate::api::node::{Log, State, Tasks, Upkeep, after};
 use crate::api::quota;
 use crate::fair::Share;
@@ -121,13 +120,11 @@ pub(super) async fn finish<N: Log + Upkeep>(
 
 /// Compares the data at etcd's last revision, while this cluster accepts writes.
 async fn compare_after<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> (u32, Check) {
-    let compared = compare(node, client, revision).await;
-    let (hash, passed) = (compared.clone().unwrap_or_default(), compared.is_ok());
-    let text = match compared {
-        Ok(hash) => format!("{hash} at revision {revision}"),
+    let (hash, passed, text) = match compare(node, client, revision).await {
+        Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
         Err(status) => {
             tracing::error!(reason = %status.message, "cannot say that the data are equal after the migration");
-            status.message.into_owned()
+            (0, false, status.message.into_owned())
         }
     };
     (hash, Check { name: "HashKV after the switch".to_owned(), passed, text })

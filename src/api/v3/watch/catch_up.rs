@@ -12,8 +12,7 @@ use super::groups::Member;
 use super::hub::Hub;
 use super::large::Large;
 use super::range::{Options, Range};
-use super::sizes::STEP_BYTES;
-use super::sizes::Sizes;
+use super::sizes::{STEP_BYTES, Sizes};
 use super::stream::Progress;
 
 /// Work of one step of catching up a stream. A watcher that catches up in one read counts as 1. The shard does other work

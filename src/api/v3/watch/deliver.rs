@@ -29,7 +29,7 @@ const STEP_WATCHERS: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Delivery {
     /// The first revision that was read.
-    begin: Revision,
+    pub(super) begin: Revision,
     /// Set while the last revision is only partly read: the events so far, the position to continue at, and the view to read.
     unread: Option<(Reading, Position, View)>,
     /// Groups with events, and the events unless they are too large.
@@ -79,12 +79,6 @@ impl Reading {
     }
 }
 
-impl Delivery {
-    pub(super) fn begin(&self) -> Revision {
-        self.begin
-    }
-}
-
 impl Hub {
     /// Reads and queues some of the new events in `view`. True if none are left.
     pub fn step(&mut self, view: &View) -> bool {
@@ -95,10 +89,8 @@ impl Hub {
         self.is_current = self.deliver() && self.next > view.revision();
         if self.is_current {
             for stream in std::mem::take(&mut self.progress_wanted) {
-                if self
-                    .streams
-                    .get_mut(stream)
-                    .is_some_and(|it| std::mem::take(&mut it.wants_progress))
+                if let Some(watching) = self.streams.get_mut(stream)
+                    && std::mem::take(&mut watching.wants_progress)
                 {
                     self.progress(stream);
                 }
@@ -146,8 +138,8 @@ impl Hub {
 
     /// Continues reading the last revision of a delivery, if it is only partly read.
     fn read_rest(&mut self, delivery: &mut Delivery) {
-        let Some((mut reading, position, saved_view)) = delivery.unread.take() else { return };
-        let (view, mut work) = (saved_view.clone(), 0);
+        let Some((mut reading, position, view)) = delivery.unread.take() else { return };
+        let mut work = 0;
         let stop = walk_changes(&view, position, self.next, |change| {
             if work >= STEP_BYTES {
                 return ControlFlow::Break(());
@@ -156,7 +148,7 @@ impl Hub {
             ControlFlow::Continue(())
         });
         match stop {
-            Some(position) => delivery.unread = Some((reading, position, saved_view)),
+            Some(position) => delivery.unread = Some((reading, position, view)),
             None => delivery.groups = self.take_events(reading),
         }
     }

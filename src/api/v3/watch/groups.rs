@@ -72,10 +72,7 @@ impl Groups {
 
     /// Counts one more watcher, and returns its group.
     pub(super) fn enter(&mut self, range: Range, options: Options) -> u32 {
-        let group = match self.find(&range, options) {
-            Some(group) => group,
-            None => self.add(range, options),
-        };
+        let group = self.find(&range, options).unwrap_or_else(|| self.add(range, options));
         self.slab[group as usize].watchers += 1;
         group
     }
@@ -115,28 +112,20 @@ impl Groups {
     }
 
     fn find(&self, range: &Range, options: Options) -> Option<u32> {
+        let mut found = Vec::new();
         match &range.end {
-            End::OneKey => {
-                let mut found = Vec::new();
-                self.find_key(&range.key, &mut found);
-                found.into_iter().find(|group| self.slab[*group as usize].options == options)
+            End::OneKey => self.find_key(&range.key, &mut found),
+            End::Prefix => found = self.prefixes.get(&range.key)?.all(),
+            End::Before(_) | End::None => {
+                return self.others.get(&(range.clone(), options)).copied();
             }
-            End::Prefix => {
-                let groups = self.prefixes.get(&range.key)?.all();
-                groups.into_iter().find(|group| self.slab[*group as usize].options == options)
-            }
-            End::Before(_) | End::None => self.others.get(&(range.clone(), options)).copied(),
         }
+        found.into_iter().find(|group| self.slab[*group as usize].options == options)
     }
 
     fn add(&mut self, range: Range, options: Options) -> u32 {
-        let group = Group {
-            range: range.clone(),
-            options,
-            watchers: 0,
-            synced: Few::default(),
-            events: None,
-        };
+        let group =
+            Group { range: range.clone(), options, watchers: 0, synced: Few::None, events: None };
         let group = self.slab.insert(group);
         let group = u32::try_from(group).expect("invariant: memory ends before the numbers");
         match range.end {

@@ -311,7 +311,7 @@ impl Hub {
     pub fn interval(&mut self, from: usize) -> Option<usize> {
         let (last, _) = self.streams.iter().next_back()?;
         // Watchers without events in the current delivery may still get them.
-        let next = self.delivery.as_ref().map_or(self.next, Delivery::begin);
+        let next = self.delivery.as_ref().map_or(self.next, |delivery| delivery.begin);
         let header = self.header;
         let mut work = 0;
         for key in from..=last {

@@ -17,13 +17,12 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_lite::future::or;
+use futures_lite::future::{BoxedLocal, or};
 use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -81,12 +80,9 @@ pub fn watch<N: Leader + Watching>(
             }
         };
         let end = or(leaderless, passes).await;
-        let is_empty = {
-            let mut hub = watching.state().watchers.borrow_mut();
-            hub.close(key);
-            hub.is_empty()
-        };
-        if is_empty {
+        let hub = &watching.state().watchers;
+        hub.borrow_mut().close(key);
+        if hub.borrow().is_empty() {
             watching.set_watching(false);
         }
         if let Some(status) = end {
@@ -105,7 +101,7 @@ struct Requests {
 
 /// Prefetches the events that a stream's watchers have to catch up with, if reads must not block the shard.
 #[derive(Default)]
-struct Prefetch(Option<Pin<Box<dyn Future<Output = ()>>>>);
+struct Prefetch(Option<BoxedLocal<()>>);
 
 impl Prefetch {
     /// Whether the next step of catching up finds its pages in memory. If not, the stream is woken later.
@@ -120,7 +116,7 @@ impl Prefetch {
         if self.0.is_none() && node.reads_aside() {
             self.0 = hub.reader(stream).map(|read| {
                 let view = view.clone();
-                Box::pin(node.aside(move || read(&view))) as Pin<Box<_>>
+                Box::pin(node.aside(move || read(&view))) as BoxedLocal<()>
             });
         }
         poll_done(&mut self.0, context)
@@ -130,7 +126,7 @@ impl Prefetch {
 /// Makes a stream whose watchers catch up take turns with the shard's other large reads.
 struct Turn {
     share: Share,
-    waits: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    waits: Option<BoxedLocal<()>>,
 }
 
 impl Turn {
@@ -145,10 +141,7 @@ impl Turn {
 }
 
 /// Polls a wait, and removes it once it is over. Returns whether no wait is left.
-fn poll_done(
-    wait: &mut Option<Pin<Box<dyn Future<Output = ()>>>>,
-    context: &mut Context<'_>,
-) -> bool {
+fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bool {
     wait.take_if(|wait| wait.as_mut().poll(context).is_ready());
     wait.is_none()
 }
@@ -176,10 +169,7 @@ fn pass<N: Tasks + Watching>(
     if node.is_draining() {
         return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
     }
-    let unfinished = match take_requests(node, key, stream, requests, context) {
-        Ok(unfinished) => unfinished,
-        Err(status) => return Poll::Ready(Err(Some(status))),
-    };
+    let unfinished = take_requests(node, key, stream, requests, context).map_err(Some)?;
     if requests.has_ended && stream.poll_cancelled(context).is_ready() {
         return Poll::Ready(Err(None));
     }
@@ -194,19 +184,11 @@ fn pass<N: Tasks + Watching>(
             && hub.catch_up(key, &published.view)
     };
     while node.state().watchers.borrow().has_output(key) {
-        match stream.poll_ready(context) {
-            Poll::Ready(Ok(())) => {}
-            Poll::Ready(Err(_)) => return Poll::Ready(Err(None)),
-            Poll::Pending => return Poll::Pending,
-        }
+        ready!(stream.poll_ready(context)).map_err(|_| None)?;
         let output = node.state().watchers.borrow_mut().pop(key);
         match output {
             Some(Output::Short(messages)) => stream.send_all(messages),
-            Some(Output::Long(message)) => {
-                if let Err(status) = send(stream, message) {
-                    return Poll::Ready(Err(Some(status)));
-                }
-            }
+            Some(Output::Long(message)) => send(stream, message).map_err(Some)?,
             Some(Output::Large(large)) => return Poll::Ready(Ok(large)),
             None => {}
         }

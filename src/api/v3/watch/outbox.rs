@@ -101,6 +101,30 @@ impl Batch {
             ..WatchResponse::default()
         }
     }
+
+    /// Encodes responses until there are enough bytes. Returns the number of their events.
+    fn write(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
+        let space = FRAMES_BYTES.saturating_sub(frames.bytes());
+        frames.reserve(space.min(self.left() * (HEAD_BYTES + self.part.events.len())));
+        // All responses have the same header.
+        let header = Some(ResponseHeader { revision: self.revision.0, ..header });
+        let begin = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
+        let end = WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };
+        let mut events = 0;
+        while let Some(watch_id) = self.watch_ids.get(self.taken)
+            && frames.bytes() < FRAMES_BYTES
+        {
+            frames.push(|buffer: &mut BytesMut| {
+                buffer.put_slice(&begin);
+                int64::encode(WATCH_ID_FIELD, watch_id, buffer);
+                end.encode_raw(buffer);
+                buffer.put_slice(&self.part.events);
+            });
+            self.taken += 1;
+            events += self.part.count;
+        }
+        events
+    }
 }
 
 #[derive(Debug, Default)]
@@ -211,31 +235,5 @@ impl Outbox {
             // Free the memory: streams are long-lived, and mostly idle.
             self.queue = VecDeque::new();
         }
-    }
-}
-
-impl Batch {
-    /// Encodes responses until there are enough bytes. Returns the number of their events.
-    fn write(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
-        let space = FRAMES_BYTES.saturating_sub(frames.bytes());
-        frames.reserve(space.min(self.left() * (HEAD_BYTES + self.part.events.len())));
-        // All responses have the same header.
-        let header = Some(ResponseHeader { revision: self.revision.0, ..header });
-        let begin = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
-        let end = WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };
-        let mut events = 0;
-        while let Some(watch_id) = self.watch_ids.get(self.taken)
-            && frames.bytes() < FRAMES_BYTES
-        {
-            frames.push(|buffer: &mut BytesMut| {
-                buffer.put_slice(&begin);
-                int64::encode(WATCH_ID_FIELD, watch_id, buffer);
-                end.encode_raw(buffer);
-                buffer.put_slice(&self.part.events);
-            });
-            self.taken += 1;
-            events += self.part.count;
-        }
-        events
     }
 }
