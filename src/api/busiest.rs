@@ -28,10 +28,10 @@ const SHOWN: usize = 8;
 /// Longest key prefix for which calls are counted. Longer prefixes are truncated.
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// Names with their calls a second, the busiest first.
+/// Key prefixes or client addresses with their calls a second, the busiest first.
 pub type Rates = Vec<(Vec<u8>, f64)>;
 
-/// A shard's counters for one period.
+/// A shard's call counts by key prefix and by client, for one finished sampling period.
 #[derive(Debug)]
 struct Period {
     begun: Instant,
@@ -40,7 +40,7 @@ struct Period {
     clients: Counts,
 }
 
-/// The last period of each shard.
+/// The call counts of each shard's last finished sampling period.
 #[derive(Debug)]
 pub struct Busiest(Vec<ArcSwapOption<Period>>);
 
@@ -50,7 +50,6 @@ impl Busiest {
         Self((0..shards).map(|_| ArcSwapOption::empty()).collect())
     }
 
-    /// Creates the sampler of a shard.
     #[must_use]
     pub fn sampler(self: &Arc<Self>, shard: usize) -> Sampler {
         let (left, open) = (Cell::new(0), RefCell::new(Open::new(1)));
@@ -105,7 +104,7 @@ pub struct Sampler {
     open: RefCell<Open>,
 }
 
-/// The current period.
+/// The call counts of the sampling period that is still running.
 #[derive(Debug)]
 struct Open {
     begun: Instant,
@@ -130,7 +129,7 @@ impl Sampler {
     pub fn rates(&self) -> (Rates, Rates) {
         let now = Instant::now();
         let periods = self.busiest.0.iter().filter_map(ArcSwapOption::load_full);
-        // Old periods are skipped: a shard without calls does not replace its last one.
+        // Skip old sampling periods: a shard without calls does not replace its last one.
         let recent: Vec<_> =
             periods.filter(|it| now.duration_since(it.ended) < 2 * PERIOD).collect();
         (
@@ -159,7 +158,7 @@ impl Sampler {
     }
 
     fn publish(&self, open: &mut Open, now: Instant) {
-        // With fewer samples than half of the limit, the interval shrinks again.
+        // After a period with few samples, the next period samples calls twice as often.
         let is_sparse = open.samples < SAMPLES_MAX / 2;
         let every = if is_sparse { (open.every / 2).max(1) } else { open.every };
         let Open { begun, prefixes, clients, .. } = std::mem::replace(open, Open::new(every));

@@ -29,7 +29,7 @@ pub struct Limits {
     pub v2: bool,
     /// `--enable-v2=true` was given: v3's authentication does not guard the v2 API.
     pub is_v2_open: bool,
-    /// `--v2-history`.
+    /// `--v2-history`: how many events of the v2 API are kept for watches.
     pub v2_history: u64,
     /// `--enable-pprof`.
     pub serves_profiles: bool,

@@ -37,7 +37,7 @@ pub struct MemberReport {
     /// gRPC calls that clients have started since the member's start.
     #[prost(uint64, tag = "8")]
     pub calls: u64,
-    /// Requests that the member has applied since its start, also those of other members.
+    /// Requests that the member has applied since its start, whichever member proposed them.
     #[prost(uint64, tag = "13")]
     pub requests_applied: u64,
     /// Time of the report by the member's clock, in nanoseconds of Unix time.
@@ -46,7 +46,7 @@ pub struct MemberReport {
     /// Time of the member's start, in nanoseconds of Unix time.
     #[prost(int64, tag = "9")]
     pub started: i64,
-    /// The release's version.
+    /// The version of the member's binary.
     #[prost(string, tag = "10")]
     pub version: String,
     #[prost(bool, tag = "11")]
@@ -66,7 +66,7 @@ pub struct UpkeepReport {
     /// Time of the last scrub that has found no damage.
     #[prost(uint64, tag = "2")]
     pub scrubbed: u64,
-    /// Time of the last repair.
+    /// Unix time, in seconds, at which the member last repaired damaged files. 0: never.
     #[prost(uint64, tag = "3")]
     pub repaired: u64,
     #[prost(bool, tag = "4")]
@@ -76,7 +76,7 @@ pub struct UpkeepReport {
     /// Newest revision that can be restored from the archive.
     #[prost(int64, tag = "6")]
     pub archived_revision: i64,
-    /// Age of the newest moment that can be restored, in seconds.
+    /// Age of the newest state that can be restored from the backup archive, in seconds.
     #[prost(uint64, tag = "7")]
     pub archive_age: u64,
     /// Time up to which all changes of a migration's source are copied. Only the leader updates it.
@@ -91,7 +91,7 @@ pub struct Reported {
     pub report: Result<MemberReport, String>,
 }
 
-/// The newest reports of all members. They are of the same time, so that they can be compared.
+/// The newest status reports of all members. They are collected together, so that their numbers can be compared.
 #[derive(Default)]
 pub struct MemberReports {
     pub is_wanted: AtomicBool,

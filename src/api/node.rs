@@ -35,19 +35,16 @@ pub trait State: Sized + 'static {
     fn is_starting(&self) -> bool {
         false
     }
-    /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
     /// Whether v3's authentication is enabled.
     fn is_auth_enabled(&self) -> bool;
-    /// Whether no leader is known.
     fn is_leaderless(&self) -> bool;
-    /// Bytes of the data that are kept.
+    /// Bytes of the store that are in use: the size that counts against the quota.
     fn bytes_in_use(&self) -> u64;
     /// The header of a response, with the newest revision of `published`.
     fn header(&self, published: &Published) -> ResponseHeader {
         self.header_at(published, published.view.revision())
     }
-    /// The header of a response at `revision`.
     fn header_at(&self, published: &Published, revision: Revision) -> ResponseHeader {
         let identity = &self.state().identity;
         ResponseHeader {
@@ -59,19 +56,16 @@ pub trait State: Sized + 'static {
     }
 }
 
-/// Tasks, threads and the clock.
+/// Gives the services access to tasks, worker threads and the clock.
 pub trait Tasks: State {
     /// Starts a task on this shard.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
-    /// Nanoseconds of Unix time.
     fn unix_nanoseconds(&self) -> i64;
-    /// Seconds of Unix time.
     fn unix_seconds(&self) -> u64 {
         u64::try_from(self.unix_nanoseconds() / 1_000_000_000).unwrap_or_default()
     }
-    /// Whether reads of the store may wait for the disk, and must not block this shard. They go to [`Tasks::aside`]
-    /// then.
+    /// Whether reads of the store may wait for the disk. If so, [`Tasks::aside`] runs them on another thread.
     fn reads_aside(&self) -> bool;
     /// Runs a read on another thread if [`Tasks::reads_aside`], else at once.
     fn aside<T: Send + 'static>(
@@ -85,23 +79,22 @@ pub trait Tasks: State {
     ) -> impl Future<Output = T> + 'static;
     /// Whether the member is stopping, so that streams have to end.
     fn is_draining(&self) -> bool;
-    /// Waits until [`Tasks::is_draining`].
+    /// Waits until the member begins to stop.
     fn drained(&self) -> impl Future<Output = ()> + 'static;
 }
 
-/// The replicated log.
+/// Lets the services propose entries to the raft log, and make linearizable reads.
 pub trait Log: Tasks {
-    /// Proposes a validated request of [`Respond::caller`].
+    /// Proposes a validated request to raft, on behalf of the user that `reply` names. The response goes to `reply`.
     fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>);
     /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome goes to
     /// [`answer_write`](super::v3::txn::answer_write).
     fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>);
-    /// Proposes a change of v2's keys. The implementor sets the length of the history.
+    /// Proposes a change of v2's keys. The implementor adds the value of `--v2-history` to the request.
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
     /// Proposes a change of the members: an encoded batch with one request.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>);
-    /// Continues `read` with [`resume`](super::v3::resume) after everything acknowledged before this call is applied
-    /// here.
+    /// Passes `read` to [`resume`](super::v3::resume) once this member has applied all writes acknowledged before this call.
     fn read(&self, read: Read);
 }
 
@@ -122,12 +115,11 @@ pub trait Leader: Log {
     fn leader_since(&self) -> Option<(MemberId, i64)>;
 }
 
-/// Notifications for watchers.
+/// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events that they need.
 pub trait Watching: State {
     /// Whether [`deliver_events`](super::v3::watch::deliver_events) is to be called after each change of the published state.
     fn set_watching(&self, watching: bool);
-    /// Whether the function for [v2's watches](super::v2::deliver_events) is to be called after each change of the published
-    /// state.
+    /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change of the published state.
     fn set_v2_watching(&self, watching: bool);
     /// Reports that this shard's watchers need no event before `next` any more, so that it may be compacted.
     fn set_watched(&self, next: Revision);
@@ -152,7 +144,7 @@ pub trait Upkeep: Tasks {
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
     /// Counts a range request in the metrics.
     fn count_range(&self);
-    /// Counts the duration of a read.
+    /// Records the duration of a read in the metrics.
     fn measure(&self, read: Measured, took: Duration);
     /// Counts a snapshot that is sent to a client. Returns a number for [`Upkeep::snapshot_ended`].
     fn snapshot_begun(&self) -> u64;
@@ -174,7 +166,7 @@ pub trait Node: Leader + Watching + Upkeep {}
 
 impl<N: Leader + Watching + Upkeep> Node for N {}
 
-/// The next step of a call that has passed a check.
+/// A function that serves a gRPC call after an admission check, such as authentication, has passed it.
 pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
 
 impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
@@ -188,7 +180,7 @@ pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavaila
     after(state.turns.next(share), Ok(())).or(timeout).await
 }
 
-/// Waits until everything acknowledged before is applied here.
+/// Waits until this member has applied all writes that the cluster acknowledged before this call.
 pub async fn linearizable<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
     let (sender, receiver) = oneshot::channel();
     node.read(Read::Wake(sender));

@@ -12,7 +12,7 @@ pub struct Operations {
     pub deletes: u64,
     /// Transactions, including nested ones.
     pub txns: u64,
-    /// Ranges in transactions. Other ranges are not counted here.
+    /// Ranges inside transactions. Standalone `Range` calls are not included.
     pub ranges: u64,
 }
 

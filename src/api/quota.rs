@@ -21,7 +21,7 @@ use urd_store::{View, v2};
 use crate::api::node::{Log, State};
 use crate::rpc::reply::{Respond, callback};
 
-/// Cost of a key without its bytes and those of its value.
+/// Bytes that each put counts against the quota, in addition to the lengths of its key and its value.
 const KEY_COST: u64 = 256;
 pub const LEASE_COST: u64 = 64;
 
@@ -33,7 +33,7 @@ pub fn v2_cost(request: &v2::V2Request) -> u64 {
     KEY_COST + (request.path.len() + request.value.len()) as u64
 }
 
-/// The cost of the more expensive branch. 0 without puts.
+/// A transaction's bytes against the quota: those of the puts in its more expensive branch.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
     let cost = |ops: &[RequestOp]| {
         let of = |op: &RequestOp| match &op.request {

@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 
 use crate::rpc::reply::Reply;
 
-/// A read that waits until everything acknowledged before it is applied here.
+/// A linearizable read, which waits until this member has applied all writes that were acknowledged before the read began.
 pub enum Read {
     Range(RangeRequest, Box<dyn Reply>),
     RangeStream(RangeRequest, Box<dyn Reply>),

@@ -4,17 +4,17 @@ use std::sync::{Mutex, PoisonError};
 
 #[derive(Clone, Debug, Default)]
 pub struct ScrubState {
-    /// The first damage that this process has found.
+    /// Description of the first damage that this process has found in the member's files.
     pub damage: Option<String>,
     /// The damage is in an index file, whose content is derived from other files.
     pub is_index_damaged: bool,
-    /// The numbers of the newest scrubs that were requested, have begun and have ended.
+    /// Sequence number of the newest scrub that was requested. The fields `begun` and `ended` use the same numbers.
     requested: u64,
     begun: u64,
     pub ended: u64,
     /// Bytes that the last scrub has read.
     pub bytes: u64,
-    /// Unix times of the last scrub without damage and of the last repair, in seconds; 0 for none.
+    /// Unix time, in seconds, of the last scrub without damage; 0 for none. `repaired` is the time of the last repair.
     pub scrubbed: u64,
     pub repaired: u64,
 }

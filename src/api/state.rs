@@ -31,16 +31,16 @@ pub struct ShardState {
     pub slow_calls: Rc<SlowCalls>,
     /// Finds the busiest prefixes and clients, if the console is enabled.
     pub sampler: Option<Sampler>,
-    /// Large responses that the shard is encoding.
+    /// Number of long lease listings that the shard is encoding.
     pub large_responses: Cell<usize>,
-    /// v3's watchers.
+    /// The shard's watchers of the v3 API.
     pub watchers: RefCell<Hub>,
     pub v2_watchers: RefCell<v2_hub::Hub>,
     /// Passwords of v2's users that this shard has verified.
     pub v2_logins: Logins,
     /// Counters for v2's statistics. All shards share them.
     pub v2_tally: Arc<v2_hub::Tally>,
-    /// Scrubs and damage. All shards share them.
+    /// The progress of scrubs, and the damage found in the member's files. All shards share this state.
     pub scrubs: Arc<Scrubs>,
     /// The queue in which this shard's large reads take turns, one slice at a time.
     pub turns: Turns,

@@ -10,8 +10,8 @@ use crate::rpc::layer::Step;
 use crate::rpc::observed::{End, Observer};
 use crate::rpc::{Call, Event, Method};
 
-/// Requests up to this size are copied: a reference would keep the connection's whole buffer in memory. Larger ones are
-/// described at once.
+/// Requests up to this size are copied for the writer thread: a reference would keep the connection's whole buffer in memory.
+/// Larger ones are converted to JSON fields at once.
 const COPIED_BYTES_MAX: usize = 4096;
 
 /// Whether a method may change something. Logins and renewed leases do not count.
@@ -19,7 +19,7 @@ fn is_change(method: Method) -> bool {
     match method {
         Method::Put
         | Method::DeleteRange
-        // A transaction that only reads is left out later.
+        // Read-only transactions are filtered out later, when the request is decoded.
         | Method::Txn
         | Method::Compact
         | Method::LeaseGrant
@@ -28,7 +28,7 @@ fn is_change(method: Method) -> bool {
         | Method::MemberRemove
         | Method::MemberUpdate
         | Method::MemberPromote
-        // A request that only lists alarms is left out later.
+        // Requests that only list alarms are filtered out later, when the request is decoded.
         | Method::Alarm
         | Method::Defragment
         | Method::Scrub

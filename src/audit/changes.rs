@@ -16,7 +16,7 @@ use crate::rpc::Method;
 /// The JSON fields of a call; `None` if it has only read. `response` has the first bytes of the response, if there was one.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = Fields::default();
-    // A malformed request has an error, and no fields.
+    // A request that cannot be decoded still gets an audit line, with its error but without details.
     let Ok(is_change) = add(&mut fields, method, message.clone(), response) else {
         return Some(String::new());
     };
@@ -46,7 +46,7 @@ fn add(
         }
         Method::LeaseGrant => {
             let request = pb::LeaseGrantRequest::decode(message)?;
-            // The server may have chosen the id.
+            // Prefer the lease id in the response: the server chooses one if the request has 0.
             let id = second_number(response).unwrap_or(request.id as u64);
             fields.id("lease", id).plain("ttl", request.ttl);
         }
@@ -151,7 +151,7 @@ fn add_administration(
             fields.text("role", &request.role);
             add_range(fields, &request.key, &request.range_end);
         }
-        // The lines of all other methods have no fields.
+        // Methods such as `Defragment` and `AuthEnable` are logged without details.
         _ => {}
     }
     Ok(())
@@ -176,7 +176,7 @@ fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bo
     if !store::has_writes(request) {
         return false;
     }
-    // Protobuf omits a field that is false.
+    // `succeeded` is field 2 of a `TxnResponse`. Protobuf omits it if it is false, so a missing field means failure.
     let succeeded = (!response.is_empty()).then(|| second_number(response) == Some(1));
     let mut writes = String::new();
     if succeeded != Some(false) {
@@ -219,7 +219,7 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     }
 }
 
-/// Protobuf's tags of field 1 with bytes, and of field 2 with a number.
+/// Protobuf's tag of a response's header: field 1, length-delimited. `SECOND_NUMBER_TAG` is field 2 as a varint.
 const HEADER_TAG: u8 = 0x0a;
 const SECOND_NUMBER_TAG: u8 = 0x10;
 

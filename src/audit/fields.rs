@@ -24,12 +24,12 @@ impl Fields {
         self.plain(name, serde_json::Value::from(value))
     }
 
-    /// Adds an id, in hexadecimal digits like etcdctl. JSON's numbers are too short for some.
+    /// Adds an id as a hexadecimal string, as etcdctl prints it. JSON's numbers cannot hold all 64-bit ids exactly.
     pub(super) fn id(&mut self, name: &str, id: u64) -> &mut Self {
         self.plain(name, format_args!("\"{id:x}\""))
     }
 
-    /// Adds bytes as text. If they are not UTF-8, the field has base64, and a name that says so.
+    /// Adds bytes as text. Bytes that are not UTF-8 are written in base64, and the field's name gets the suffix `_base64`.
     pub(super) fn bytes(&mut self, name: &str, value: &[u8]) -> &mut Self {
         match std::str::from_utf8(value) {
             Ok(text) => self.text(name, text),

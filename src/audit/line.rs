@@ -9,7 +9,7 @@ use super::changes;
 use super::fields::Fields;
 use super::record::{AuditedRequest, Outcome, Record};
 
-/// Appends the line of a record, unless it has changed nothing.
+/// Appends the JSON line of an audited request, unless the request has only read.
 pub(super) fn write(lines: &mut String, record: &Record) {
     let (method, details) = match &record.request {
         AuditedRequest::Call(method, message) => {

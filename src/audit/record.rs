@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::rpc::{Client, Method};
 
-/// Bytes of a response that are kept: its header, which comes first, and the number after it.
+/// Bytes kept from the start of a response: enough for its header and its second field, such as a lease id or `succeeded`.
 const RESPONSE_BYTES: usize = 64;
 
 /// The sender of a request.
@@ -33,7 +33,7 @@ impl From<&Client> for Actor {
 pub(super) enum AuditedRequest {
     /// A gRPC call with its encoded request, which the audit log's writer thread decodes.
     Call(Method, Bytes),
-    /// A call whose fields are already JSON.
+    /// A large gRPC call, with the JSON fields that describe it in place of its request.
     Described(Method, String),
     /// A request to the v2 API: method and path.
     V2(http::Method, String),
@@ -45,7 +45,7 @@ pub(super) enum Outcome {
     Done([u8; RESPONSE_BYTES], usize),
     /// The v2 API's index after the change.
     DoneV2(u64),
-    /// The error's text.
+    /// The request has failed with this error text.
     Refused(Cow<'static, str>),
 }
 

@@ -12,7 +12,7 @@ use super::record::{Actor, AuditedRequest, Outcome, Record};
 use crate::api::v2;
 use crate::rpc::{Body, Client};
 
-/// A request without an outcome. If it is dropped, the client has gone, and the change may have been made.
+/// An audited v2 request in progress. Dropping it logs "there was no response": the change may still have been made.
 pub struct Entry {
     log: Arc<AuditLog>,
     /// The sender and the request. `None` once their record is queued for the audit log.

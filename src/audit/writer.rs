@@ -12,13 +12,13 @@ use super::line;
 use super::record::Record;
 use crate::logging::Sink;
 
-/// Memory for records that are not written yet: tens of thousands.
+/// Memory limit for audit records that wait to be written. It is enough for tens of thousands.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
-/// How long the thread gathers records.
+/// How long the writer thread lets records accumulate before it writes a batch.
 const GATHER: Duration = Duration::from_millis(10);
 /// Bytes of lines that are written at once.
 const WRITE_BYTES: usize = 256 << 10;
-/// Pause between two warnings in the member's log.
+/// Least time between two warnings about lost audit lines in the member's log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Counters for the metrics.
@@ -37,7 +37,7 @@ pub(super) struct Writer {
     status: Arc<Status>,
     /// When the last warning was logged.
     warned: Option<Instant>,
-    /// Lines to write.
+    /// Formatted audit lines that are not yet written to the file.
     text: String,
 }
 
@@ -50,7 +50,7 @@ impl Writer {
         loop {
             let (mut records, mut bytes) = (Vec::new(), 0);
             if queue.wait() {
-                // So a busy shard seldom has to wake this thread.
+                // Let records accumulate, so that a busy shard seldom has to wake the writer thread.
                 queue.pause(GATHER, usize::MAX);
             }
             let lost = queue.take(&mut records);

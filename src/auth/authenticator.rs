@@ -66,7 +66,7 @@ impl Authenticator {
         }
     }
 
-    /// Adds simple tokens that the log has assigned. Before that, removes all others if `has_ended`.
+    /// Adds simple tokens that applied raft entries have assigned. With `has_ended`, first removes all known tokens.
     pub fn learn(&self, tokens: &[Arc<SimpleToken>], has_ended: bool) {
         let mut simple = self.simple.borrow_mut();
         if has_ended {

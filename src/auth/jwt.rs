@@ -29,16 +29,15 @@ use super::options::{Algorithm, JwtOptions};
 
 /// Signed with the private key and verified with the public key at the start, to detect keys that are not a pair.
 const PROBE: &[u8] = b"urd";
-/// Tokens that a shard remembers.
+/// Most verified tokens that a shard caches, to skip the check of their signatures.
 const VERIFIED_MAX: usize = 16 * 1024;
 
 /// Why a member cannot start with its keys for tokens.
 #[derive(Debug, Error)]
 pub enum KeyError {
-    /// A file cannot be read.
     #[error("--auth-token: read {setting} {}: {source}", path.display())]
     Read {
-        /// `pub-key` or `priv-key`.
+        /// The setting of `--auth-token` that names the file: `pub-key` or `priv-key`.
         setting: &'static str,
         path: PathBuf,
         source: io::Error,
@@ -49,10 +48,9 @@ pub enum KeyError {
         path.display()
     )]
     Invalid {
-        /// `pub-key` or `priv-key`.
+        /// The setting of `--auth-token` that names the file: `pub-key` or `priv-key`.
         setting: &'static str,
         path: PathBuf,
-        /// `sign-method`.
         algorithm: &'static str,
         /// The kind of key that the algorithm needs.
         expected: &'static str,
@@ -60,23 +58,16 @@ pub enum KeyError {
     /// No key is given that the algorithm can use.
     #[error("--auth-token: sign-method={algorithm} needs {needed}")]
     Missing {
-        /// `sign-method`.
         algorithm: &'static str,
         /// The settings that the algorithm needs.
         needed: &'static str,
     },
-    /// The keys are not a pair.
     #[error(
         "--auth-token: pub-key {} does not belong to priv-key {}",
         public.display(),
         private.display()
     )]
-    Mismatch {
-        /// `pub-key`.
-        public: PathBuf,
-        /// `priv-key`.
-        private: PathBuf,
-    },
+    Mismatch { public: PathBuf, private: PathBuf },
 }
 
 /// The verified content of a token.
@@ -127,7 +118,7 @@ impl Jwt {
             Some(hmac) => {
                 let missing =
                     KeyError::Missing { algorithm: algorithm.name(), needed: "priv-key=FILE" };
-                // Without PEM: the file's bytes are the key.
+                // An HMAC key file is not PEM: its raw bytes are the secret.
                 let secret = private.filter(|secret| !secret.is_empty()).ok_or(missing)?;
                 let key = hmac::Key::new(hmac, &secret);
                 (Verifying::Hmac(key.clone()), Some(Signing::Hmac(key)))
@@ -232,7 +223,7 @@ fn hmac_algorithm(algorithm: Algorithm) -> Option<hmac::Algorithm> {
     }
 }
 
-/// Signs and verifies with a pair of keys.
+/// The family of an asymmetric signing algorithm, with the parameters that its private key needs.
 enum Scheme {
     Rsa(&'static dyn RsaEncoding),
     Ecdsa(&'static EcdsaSigningAlgorithm),
@@ -356,7 +347,7 @@ impl Verified {
         self.0.get(token).filter(|claims| now < claims.until)
     }
 
-    /// Adds a token. If there are too many, removes the expired ones, or all.
+    /// Caches a token. A full cache first drops its expired tokens, and all tokens if it is still half full after that.
     pub fn insert(&mut self, token: &[u8], claims: Claims, now: u64) {
         if self.0.len() >= VERIFIED_MAX {
             self.0.retain(|_, claims| now < claims.until);
@@ -364,7 +355,7 @@ impl Verified {
                 self.0.clear();
             }
         }
-        // A copy, since the token may be part of a large buffer.
+        // Copy the token, so that the cache does not keep the request's large buffer alive.
         self.0.insert(Bytes::copy_from_slice(token), claims);
     }
 }

@@ -36,7 +36,6 @@ pub enum Tokens {
         /// `--auth-token-ttl`.
         ttl: Duration,
     },
-    /// Signed tokens.
     Jwt(Arc<Jwt>),
 }
 

@@ -31,7 +31,7 @@ pub enum TokenOptions {
 /// The settings of signed tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtOptions {
-    /// `sign-method`.
+    /// The setting `sign-method` of `--auth-token`.
     pub algorithm: Algorithm,
     /// `pub-key`: a file. Enough to verify tokens.
     pub public_key: Option<PathBuf>,
@@ -82,8 +82,7 @@ algorithms! {
 }
 
 impl TokenOptions {
-    /// Reads the value of `--auth-token`. `simple_ttl` is `--auth-token-ttl`, and `duration` reads durations in Go's
-    /// form.
+    /// Reads the value of `--auth-token`. `simple_ttl` is `--auth-token-ttl`, and `duration` reads durations in Go's form.
     pub fn parse(
         text: &str,
         simple_ttl: Duration,
@@ -115,7 +114,7 @@ impl JwtOptions {
         settings: &[(&str, &str)],
         duration: impl Fn(&str) -> Result<Duration, String>,
     ) -> Result<Self, String> {
-        // As in etcd, an empty value is no value.
+        // As in etcd, a setting with an empty value counts as missing.
         let value = |name: &str| {
             let found = settings.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| *value).filter(|value| !value.is_empty())

@@ -19,13 +19,13 @@ const WAITING_MAX: usize = 64;
 const KNOWN_MAX: usize = 1024;
 const KNOWN_SECONDS: u64 = 300;
 
-/// Passwords that a shard has verified, for one set of users.
+/// A shard's cache of verified passwords, for either v2's or v3's users.
 #[derive(Default)]
 pub struct Passwords {
     /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a collision.
     keys: [RandomState; 2],
     known: RefCell<HashMap<String, Known>>,
-    /// Comparisons in progress.
+    /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share one.
     attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
     waiting: Rc<Cell<usize>>,
 }
@@ -83,7 +83,7 @@ impl Passwords {
         compared.await.ok().copied()
     }
 
-    /// The comparison in progress, or a new one.
+    /// The result cell of the running bcrypt comparison for this user and password, or a new cell if none is running.
     fn attempt(&self, attempt: Attempt) -> Rc<OnceCell<bool>> {
         let mut attempts = self.attempts.borrow_mut();
         if let Some(found) = attempts.get(&attempt).and_then(Weak::upgrade) {
@@ -101,7 +101,7 @@ impl Passwords {
         })
     }
 
-    /// Adds a correct password.
+    /// Caches the digest of a password that bcrypt has verified.
     fn learn(&self, user: &str, hash: Bytes, password: &[u8], now: u64) {
         let mut known = self.known.borrow_mut();
         if known.len() >= KNOWN_MAX {
@@ -121,7 +121,7 @@ impl Passwords {
     }
 }
 
-/// A place in the queue of passwords, until it is dropped.
+/// A slot in the bounded queue for the bcrypt thread. Dropping the permit frees the slot.
 #[derive(Debug)]
 pub struct Permit(Rc<Cell<usize>>);
 

@@ -24,7 +24,7 @@ const KNOWN_MAX: usize = 256 * 1024;
 /// Expired tokens are removed when the map has twice as many tokens as after the last removal, and at least this many.
 const SEARCH_MIN: usize = 1024;
 
-/// Creates a token with this number. Fails without random numbers from the system.
+/// Creates a token of random letters, a dot and `index`. Fails if the system gives no random numbers.
 pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspecified> {
     const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut token = String::with_capacity(LETTERS + 21);
@@ -42,7 +42,7 @@ pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspeci
     Ok(Secret(token))
 }
 
-/// A token that the log assigned. All shards of a member share it.
+/// A token that the raft entry of a login has assigned to a user. All shards of a member share it.
 pub struct SimpleToken {
     /// The token as clients send it.
     text: Bytes,

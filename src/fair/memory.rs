@@ -14,15 +14,15 @@ const CHANGE_BYTES_MIN: usize = 8 * 1024;
 /// The memory budget for requests and responses. All shards share it.
 #[derive(Debug)]
 pub struct Memory {
-    /// The limit for the whole process.
+    /// The memory limit of the whole process, in bytes.
     limit: AtomicU64,
     budget: AtomicUsize,
     used: AtomicUsize,
-    /// Bytes of all [`Decoded`].
+    /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
     decoded: AtomicUsize,
     /// The part of `used` that calls hold until they end: see [`Held::until_the_end`].
     in_calls: AtomicUsize,
-    /// Slices of large reads that wait for their turn, or for memory.
+    /// Number of large reads that are queued for CPU time, or for memory.
     waiting: AtomicUsize,
     refused: AtomicU64,
 }
@@ -33,7 +33,7 @@ pub enum Level {
     Plenty,
     /// Half of the budget is used.
     Short,
-    /// Three quarters are used. Only large reads of clients that take their responses get the rest.
+    /// Three quarters of the budget are used. The rest is only for large reads whose clients keep reading.
     Scarce,
 }
 
@@ -89,14 +89,14 @@ impl Memory {
         }
     }
 
-    /// Whether large reads must wait until clients take responses. Responses always get a quarter of the budget, whatever calls
-    /// hold: a call may need more turns before it can end and free its memory.
+    /// Whether large reads must pause until clients have read responses. Unsent responses may always use a quarter of the budget,
+    /// however much running calls hold: a paused call could never end and free its memory.
     pub fn is_exhausted(&self) -> bool {
         let (used, budget) = (self.used(), self.budget());
         used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4
     }
 
-    /// Slices of large reads that wait.
+    /// Number of large reads that are queued for CPU time, or for memory.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Relaxed)
     }
@@ -132,7 +132,7 @@ impl Held {
         Self { memory, counted: 0, is_in_call: false }
     }
 
-    /// Counts memory that a call frees only when it ends. The call may need several turns of a large read until then.
+    /// Tracks memory that a call frees only when it ends, such as the keys of a sort, in contrast to unsent responses.
     pub fn until_the_end(memory: Arc<Memory>) -> Self {
         Self { memory, counted: 0, is_in_call: true }
     }
@@ -145,7 +145,7 @@ impl Held {
     }
 
     fn count(&mut self, bytes: usize) {
-        // The counters wrap, so this also subtracts.
+        // A decrease wraps around, so that adding `change` to the counters subtracts from them.
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted, bytes));
         self.memory.used.fetch_add(change, Relaxed);
         if self.is_in_call {
@@ -172,9 +172,8 @@ impl Drop for Held {
     }
 }
 
-/// Memory for the decoded form of a request. Dropping it gives the memory back.
-///
-/// It is counted apart from what connections hold: the request may wait for a turn, and turns wait for that memory.
+/// A reservation of memory for the decoded form of a request. Dropping it gives the memory back. It is not part of
+/// [`Memory::used`]: large reads wait for that number to fall, so a request would wait for itself.
 #[derive(Debug)]
 pub struct Decoded {
     memory: Arc<Memory>,
@@ -202,7 +201,7 @@ impl Drop for Decoded {
 /// Smallest response that `counted` charges to the memory budget.
 const COUNTED_BYTES_MIN: usize = 64 * 1024;
 
-/// Counts a response that is sent as a whole until it is dropped.
+/// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its clones are dropped.
 pub fn counted(memory: &Arc<Memory>, bytes: Bytes) -> Bytes {
     if bytes.len() < COUNTED_BYTES_MIN {
         return bytes;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// The user and the connection that pay for a piece of work.
+/// The user and the connection to which the fair scheduler charges a large read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
     /// The user's name. `None` while authentication is disabled.
@@ -19,14 +19,14 @@ pub struct Rounds<T> {
     users: Ring<Option<Arc<str>>, Ring<u64, VecDeque<T>>>,
 }
 
-/// Number of items in the queue.
+/// The numbers of queued items of one user, and of one of its connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
     pub user: usize,
     pub connection: usize,
 }
 
-/// Queues that take turns. A queue that becomes empty leaves, and comes back as the last one.
+/// Queues that are served round-robin. An empty queue is removed, and rejoins at the end with its next item.
 #[derive(Debug)]
 struct Ring<K, Q> {
     queues: HashMap<K, Q>,
@@ -35,7 +35,7 @@ struct Ring<K, Q> {
     len: usize,
 }
 
-/// One level of [`Rounds`].
+/// One level of the nested round-robin queue: all users, the connections of a user, or the items of a connection.
 trait Queue: Default {
     type Item;
 
@@ -67,7 +67,7 @@ impl<T> Rounds<T> {
         self.len() == 0
     }
 
-    /// The items of a user and of one of its connections.
+    /// Counts the queued items of the user and of the connection that `share` names.
     pub fn of(&self, share: &Share) -> Waiting {
         let Some(user) = self.users.queues.get(&share.user) else { return Waiting::default() };
         let connection = user.queues.get(&share.connection).map_or(0, VecDeque::len);

@@ -24,12 +24,12 @@ const SHARED_TURN_BYTES: usize = 128 * 1024;
 #[derive(Debug, Default)]
 pub struct Credit(usize);
 
-/// The tasks of one shard that wait to do a slice of work.
+/// A shard's fair scheduler for large reads: each waits for a turn, in which it does one bounded step of its work.
 #[derive(Default)]
 pub struct Turns {
     memory: Arc<Memory>,
     waiting: RefCell<Rounds<Waiting>>,
-    /// The task that grants turns, while it has nothing to do.
+    /// Wakes the scheduler's task, which sleeps while no large read waits for a turn.
     granter: RefCell<Option<Waker>>,
 }
 
@@ -57,7 +57,7 @@ impl Turns {
         Self { memory, waiting: RefCell::default(), granter: RefCell::default() }
     }
 
-    /// The budget that turns wait for.
+    /// The memory budget. No large read gets a turn while the budget is exhausted.
     pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
     }
@@ -73,7 +73,7 @@ impl Turns {
         refuses
     }
 
-    /// Waits for the next turn. A task takes one for each slice.
+    /// Waits until the scheduler lets this task do the next step of its large read.
     pub async fn next(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
         self.memory.add_waiting();
@@ -82,7 +82,7 @@ impl Turns {
         if let Some(granter) = self.granter.borrow_mut().take() {
             granter.wake();
         }
-        // An error means that the shard has ended.
+        // An error is ignored: the sender is only dropped when the shard ends.
         granted.await.ok();
     }
 
@@ -114,7 +114,7 @@ impl Turns {
         false
     }
 
-    /// Waits until a task waits for its turn. Only one task may call this.
+    /// Waits until some large read is queued. Only the scheduler's one task may call this.
     pub async fn wanted(&self) {
         poll_fn(|context| {
             if !self.waiting.borrow().is_empty() {

@@ -28,13 +28,13 @@ use crate::rpc::status::Code;
 const PAGE_LEASES: usize = 50;
 /// The keys of a lease are counted up to this number.
 const COUNTED_KEYS_MAX: usize = 1000;
-/// Bytes of keys in the response for one lease.
+/// Limit of the bytes of keys that the console lists for one lease.
 const LISTED_BYTES_MAX: usize = 32 * 1024;
 /// Most bytes of a key that the console shows. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;
 
 pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
-    // Without the gateway, HTTP must not show keys.
+    // Leases show keys. With the JSON gateway disabled, plain HTTP must show no keys, so the response is 404.
     if !node.state().limits.gateway {
         return responses::not_found();
     }
@@ -59,7 +59,7 @@ pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Res
     responses::json(StatusCode::OK, node.compute(read).await)
 }
 
-/// An error in the form of the gateway.
+/// An error response with the same JSON fields as the gRPC gateway's errors.
 fn refuse(status: StatusCode, code: Code, message: &str) -> Response<Bytes> {
     responses::json(status, json!({"code": code as u8, "message": message}).to_string())
 }

@@ -19,7 +19,7 @@ use super::node::{Log, Upkeep};
 use crate::api::http::paths::below;
 use crate::rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 
-/// The address of the page. Its files are below it.
+/// The URL path of the console's page. The page's scripts and styles are served below this path.
 const PAGE: &str = "/console";
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -33,7 +33,7 @@ macro_rules! script {
     };
 }
 
-/// Name, type and text of each file. The page itself has no name.
+/// Name, content type and text of each file of the console. The HTML page has the empty name.
 const FILES: &[(&str, &str, &str)] = &[
     ("", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -75,7 +75,7 @@ pub(super) fn is_ours(path: &str) -> bool {
     below(path, PAGE).is_some()
 }
 
-/// Answers a request for a path that [`is_ours`].
+/// Answers a request for `/console` or a path below it.
 pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -95,8 +95,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     secure(with_type(StatusCode::OK, content_type, *text))
 }
 
-/// Redirects `/console/`, where the relative addresses in the page would be wrong. The address is relative, too: a proxy
-/// may serve the page below another path.
+/// Redirects `/console/`, where the page's relative links would break. `Location` is relative, since a proxy may add a prefix.
 fn to_page() -> Response<Bytes> {
     let mut response = with_status(StatusCode::PERMANENT_REDIRECT);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("../console"));
@@ -108,7 +107,7 @@ fn secure(mut response: Response<Bytes>) -> Response<Bytes> {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // The files change with the binary.
+        // Browsers must revalidate the console's files, which change with each upgrade of the binary.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     for (name, value) in fields {

@@ -31,7 +31,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
 ) -> Response<Bytes> {
     let rank = rank_of(node, request).await;
     let samples = number(request, "samples").map(|after| node.samples(after)).unwrap_or_default();
-    // The page reports a missing leader itself.
+    // Without a leader, skip the check that needs a linearizable read: the page shows a missing leader separately.
     let refusal = match node.is_leaderless() {
         true => migration::why_incomplete(&**node),
         false => migration::find_obstacle(node).await,
@@ -72,7 +72,7 @@ fn majority<N: Upkeep>(node: &N) -> Value {
     })
 }
 
-/// Time, calls, writes, and the percentiles of the stages in microseconds. Only users see the calls to other members.
+/// A load sample as JSON: time, calls, writes, put latencies in microseconds. Without a login, `calls` are only this member's.
 fn sample(sample: &Sample, rank: Rank) -> Value {
     let calls = if rank >= Rank::User { sample.calls } else { sample.own_calls };
     let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
@@ -96,7 +96,7 @@ fn members<N: Upkeep>(node: &N) -> Value {
             "leader": published.leader == Some(id),
             "report": reported.and_then(|reported| reported.report.as_ref().ok()).map(report),
             "error": reported.and_then(|reported| reported.report.as_ref().err()),
-            // `null` for this member.
+            // The round trip is `null` for the member that serves this request.
             "round_trip_seconds": peer.map(|peer| peer.round_trips.last.as_secs_f64()),
             "connected": peer.map(|peer| peer.is_active),
         })

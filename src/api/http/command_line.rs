@@ -16,7 +16,7 @@ fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
             Some((flag, _)) => (flag, true),
             None => (&*argument, false),
         };
-        // `--discovery-user` may have the password after a colon.
+        // The value of `--discovery-user` is hidden like a password, since it may have the form `name:password`.
         if !matches!(flag.trim_start_matches('-'), "discovery-user" | "discovery-password") {
             return argument;
         }

@@ -13,7 +13,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const REASON: &str =
     "another member still runs etcd, and only members that run Urd count for a majority";
 
-/// The times of the last request and of the last warning. A process has one member.
+/// Times of the last raft request from an etcd peer, and of the last warning about one. A process runs only one member.
 static LAST: Mutex<Option<(Instant, Instant)>> = Mutex::new(None);
 
 /// Records a request to the peer port, if it is a raft stream of etcd.

@@ -22,7 +22,7 @@ enum Check {
     DiskSpace,
     LinearizableRead,
     NonLearner,
-    /// The shard can read the published state. Has the name of [`Check::SerializableRead`], as in etcd.
+    /// The liveness check, which passes if the shard responds. As in etcd, its name is `serializable_read`.
     Responsive,
     SerializableRead,
 }
@@ -59,13 +59,13 @@ impl Check {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
             Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
-            // A shard that runs this check can read the published state.
+            // Earlier arms match a full disk and a learner. `Responsive` always passes: the shard is running this check.
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
                 Err(format!("{}{}", self::STARTING, super::etcd_peers::hint()))
             }
-            // The read times out without a leader or a quorum.
+            // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {
                 unless(migration::why_incomplete(&**node))?;
                 linearizable(node).await.map_err(|error| format!("etcdserver: {error}"))?;
@@ -88,7 +88,7 @@ fn unless(obstacle: Option<&str>) -> Result<(), String> {
 pub(super) struct Checks {
     endpoint: &'static str,
     chosen: Vec<Check>,
-    /// The path names one check.
+    /// The request's path names a single check, as in `/readyz/disk_space`.
     is_one: bool,
 }
 
@@ -166,7 +166,7 @@ pub(super) async fn health<N: Log + Upkeep>(
     let reason = find_fault(node, parameters).await;
     node.count_check("health", "", reason.is_empty());
     let healthy = reason.is_empty();
-    // Written by hand, in the order of etcd's fields.
+    // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));
     match healthy {
         true => with_type(StatusCode::OK, TEXT, body),

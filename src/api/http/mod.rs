@@ -26,7 +26,7 @@ use crate::rpc::responses::{self, not_found, text};
 use crate::rpc::scope::Scope;
 use crate::rpc::status::Status;
 
-/// Answers a request to an address of `scope`.
+/// Answers a plain HTTP request. `scope` is the kind of listener that has received it, and decides which paths are served.
 pub async fn serve<N: Node>(
     node: &Rc<N>,
     scope: Scope,
@@ -55,7 +55,7 @@ async fn serve_clients<N: Node>(
 ) -> Response<Body> {
     let (path, limits) = (request.uri().path(), &node.state().limits);
     let mut response = if request.method() == Method::OPTIONS {
-        // A browser's CORS preflight needs only the header fields. The path does not matter.
+        // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
         if v3::migration::is_closed(&**node) {

@@ -46,7 +46,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     }
     let path = request.uri().path();
     if path == "/metrics" {
-        // Prometheus' Go client allows any method.
+        // `/metrics` is served for any HTTP method, as by Prometheus' Go client.
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         return with_type(StatusCode::OK, content_type, node.metrics());
     }
@@ -66,7 +66,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
 }
 
 fn version<N: State>(node: &N) -> Response<Bytes> {
-    // Written by hand, in the order of etcd's fields. No field needs escaping.
+    // The JSON of `/version` is formatted by hand, to keep etcd's order of fields. No field needs escaping.
     let published = node.published();
     let members = published.view.members();
     let (cluster, own) = (members.etcd_version(), env!("CARGO_PKG_VERSION"));

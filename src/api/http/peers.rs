@@ -11,7 +11,7 @@ use super::paths::redirect;
 use crate::api::node::{Log, State, Upkeep};
 use crate::rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
-/// A member. Names and order of the fields are etcd's.
+/// A member in the JSON of `/members`. Names and order of the fields are etcd's.
 #[derive(Serialize)]
 struct Entry<'a> {
     id: u64,

@@ -28,9 +28,9 @@ etcd_server_is_leader 0
 # TYPE urd_damaged gauge
 urd_damaged ";
 
-/// The service of `--listen-metrics-urls` until the data are open.
+/// Answers probes on `--listen-metrics-urls` until the member has opened its data directory.
 pub struct Starting {
-    /// The reason in failed probes.
+    /// The text with which `/readyz` explains why the member is not ready.
     pub reason: &'static str,
 }
 
@@ -57,7 +57,7 @@ fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
             let page = format!("{METRICS}{}\n", u8::from(reason == REPAIRING));
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }
-        // Kubernetes manifests for an etcd without `/livez` use this request as their liveness probe.
+        // A starting member passes this check: Kubernetes manifests for an etcd without `/livez` use it as their liveness probe.
         "/health" if parameters.any(|parameter| parameter == "serializable=true") => {
             with_type(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#)
         }

@@ -30,7 +30,7 @@ pub(in crate::api) async fn identify<N: Log>(
         let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await;
         return Ok(is_right?.then(|| proven(user)));
     }
-    // A browser presents its certificate for the scripts and forms of any site.
+    // Ignore the client certificate of a request with `Origin`: a browser presents it for the scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
         return Ok(None);
     }
@@ -40,7 +40,7 @@ pub(in crate::api) async fn identify<N: Log>(
         let published = node.published();
         let auth = published.view.auth();
         let caller = v3::identify(&**node, auth, &credentials).ok()??;
-        // As for v3's keys, a signed token ends with each change of users or roles.
+        // Reject a JWT that was signed before the last change of users or roles, as v3's KV service does.
         auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
     };
     let found = find();
@@ -52,7 +52,7 @@ pub(in crate::api) async fn identify<N: Log>(
 /// Access of a token's user to information about the cluster, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::api) enum Rank {
-    /// The caller may do only what needs no user.
+    /// The caller has no valid token, and sees only public information such as the metrics.
     Nobody,
     /// The caller may see the members and alarms.
     User,

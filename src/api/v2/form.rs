@@ -75,7 +75,7 @@ pub(super) fn unescape(text: &[u8], plus: u8) -> Result<Vec<u8>, String> {
     Ok(plain)
 }
 
-/// The byte of the first two hexadecimal digits.
+/// Decodes the two hexadecimal digits that follow the `%` of a URL escape.
 fn escaped(digits: &[u8]) -> Option<u8> {
     let digit = |nth| digits.get(nth).and_then(|byte| char::from(*byte).to_digit(16));
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()

@@ -35,18 +35,17 @@ pub(super) enum Denied {
     Unavailable(Status),
 }
 
-/// The proof that a request was admitted.
+/// The result of a v2 request's access check, kept so that access can be checked again on later states of the store.
 #[derive(Clone, Default)]
 pub(super) struct Admission {
-    /// The user's name and password hash, if a user was needed.
+    /// The name and password hash of the request's v3 user. `None` if the request needed no user.
     user: Option<(Arc<str>, Bytes)>,
-    /// The request has no user, and the store has to check that it needs none.
+    /// The write has no user. The store rejects its entry if authentication requires a user by the time it is applied.
     pub(super) is_guest: bool,
 }
 
 impl Admission {
-    /// Whether the request may read this view. False after authentication was enabled, or after the user has lost the role
-    /// or got another password.
+    /// Whether the request may still read `view`. False if it now needs root and lacks that role, or the password has changed.
     pub(super) fn holds(&self, limits: &Limits, view: &View) -> bool {
         !is_guarded(limits, view) || self.is_root(view)
     }
@@ -83,7 +82,7 @@ pub(super) enum Part {
     Other,
 }
 
-/// Checks the user of a request.
+/// Checks that a v2 request has a v3 user with the role `root`, if only v3's authentication is enabled.
 pub(super) async fn admit<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,
@@ -93,7 +92,7 @@ pub(super) async fn admit<N: Log>(
     if node.state().limits.is_v2_open {
         return Ok(Admission::default());
     }
-    // A guest is denied without a read.
+    // Check against the local state first, so that a denied request costs no linearizable read.
     let admission = check(node, client, request).await?;
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
     if !is_write && part != Part::Auth {
@@ -107,7 +106,7 @@ pub(super) async fn admit<N: Log>(
     check(node, client, request).await
 }
 
-/// Checks a request against this member's view.
+/// Checks a request's user against this member's local state, which may lag.
 async fn check<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,

@@ -17,7 +17,7 @@ use urd_store::v2::{FoundEvent, Interest};
 
 use super::json;
 
-/// Events that may wait for one client.
+/// Most events that are queued for one streaming watch.
 const EVENTS_PER_WATCH_MAX: usize = 100;
 /// Events that are read before other tasks run.
 const EVENTS_PER_SLICE: usize = 256;
@@ -44,21 +44,21 @@ struct Watch {
     waker: Option<Waker>,
 }
 
-/// Counters of a member for its statistics.
+/// A member's counters of v2 reads and watches, for `/v2/stats/store` and the metrics.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub gets: AtomicU64,
     pub gets_failed: AtomicU64,
     /// Requests that wait for events.
     pub waiters: AtomicU64,
-    /// Requests that have waited, including those that still do.
+    /// Watches that have waited for events since the member's start, including those that still wait.
     pub waits: AtomicU64,
 }
 
 /// Why a watch has to read the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Missed {
-    /// There was no space for the event with this index.
+    /// The watch's queue was full when the event with this index arrived.
     Since(u64),
     /// The history no longer had the events that the hub needed.
     All,
@@ -192,7 +192,7 @@ impl Hub {
         found
     }
 
-    /// Watches may have missed their event: it is no longer in the history.
+    /// Marks all watches as having missed events that the history no longer has, and continues at index `next`.
     fn miss_all(&mut self, next: u64) {
         self.next = next;
         for (_, watch) in &mut self.watches {

@@ -47,7 +47,7 @@ fn write(text: &mut String, arguments: std::fmt::Arguments<'_>) {
 fn node(text: &mut String, node: &Node) {
     let begin = text.len();
     text.push('{');
-    // The root has no key.
+    // As in etcd, the JSON of the root directory has no field `key`.
     if node.key != "/" {
         text.push_str(r#""key":"#);
         string(text, node.key.as_bytes());
@@ -101,7 +101,7 @@ pub(super) fn string(text: &mut String, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
         let mut rest = chunk.valid();
         while !rest.is_empty() {
-            // Most text needs no escapes.
+            // Copy the run of bytes that need no escape at once: usually it is the whole string.
             let (plain, odd) = rest.split_at(rest.bytes().take_while(is_plain).count());
             text.push_str(plain);
             let mut odd = odd.chars();

@@ -32,7 +32,7 @@ const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;
 const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
-/// Answers a request for the key `named`. Permissions apply to this text with its final slash.
+/// Answers a request to `/v2/keys`. Permissions are checked against the key as the URL has it, with any trailing slash.
 pub(super) async fn serve<N: Log + Watching>(
     node: &Rc<N>,
     connection: u64,
@@ -121,7 +121,7 @@ async fn list<N: Tasks>(
             return Err(too_large());
         }
         match found {
-            // The nodes are always sorted.
+            // The parameter `sorted` needs no work: a listing's nodes are always sorted.
             Some(event) => return Ok((event, listing.bytes())),
             None if !held.try_set(listing.held_bytes()) => return Err(no_memory()),
             None => {
@@ -173,7 +173,7 @@ async fn write<N: Log>(
     Ok(event(&node.published(), &done, bare))
 }
 
-/// The change that a request asks for.
+/// Translates the HTTP method and the parameters of a write into a request for the v2 store.
 fn change<N: Tasks>(
     node: &Rc<N>,
     method: &Method,

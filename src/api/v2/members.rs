@@ -154,7 +154,7 @@ fn unknown_member(text: &str) -> Refusal {
     refusal(StatusCode::NOT_FOUND, format!("No such member: {text}"))
 }
 
-/// The URLs of a JSON body, checked in etcd's order and sorted.
+/// The peer URLs in a request's JSON body, sorted. Errors have the same precedence as in etcd.
 fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, Refusal> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = kind.map_or("".into(), |kind| String::from_utf8_lossy(kind.as_bytes()));

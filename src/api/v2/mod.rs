@@ -41,13 +41,13 @@ use crate::rpc::body::Body;
 use crate::rpc::call::Client;
 use crate::rpc::responses;
 
-/// Whether a path is for [`serve`].
+/// Whether a path is `/v2` or below it.
 #[must_use]
 pub fn is_ours(path: &str) -> bool {
     below(path, "/v2").is_some()
 }
 
-/// Answers a request if its path [`is_ours`].
+/// Answers a request for `/v2` or a path below it.
 pub async fn serve<N: Node>(
     node: &Rc<N>,
     client: &Rc<Client>,

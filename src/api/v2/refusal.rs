@@ -20,7 +20,7 @@ pub(super) fn refusal(status: StatusCode, text: impl Into<String>) -> Refusal {
 }
 
 impl Refusal {
-    /// An error whose reason clients do not get, as in etcd.
+    /// An HTTP 500 error. As in etcd, the client is not told the cause.
     pub(super) fn internal() -> Self {
         refusal(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
     }

@@ -18,7 +18,7 @@ use super::json;
 use crate::api::node::{Leader, State, Upkeep};
 use crate::rpc::responses;
 
-/// `/v2/stats/self`.
+/// Answers `/v2/stats/self`: this member's raft state, its leader, and its counts of appends.
 pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own = node.state().identity.member;
@@ -44,7 +44,7 @@ pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {
     responses::json(StatusCode::OK, text)
 }
 
-/// `/v2/stats/store`.
+/// Answers `/v2/stats/store`: the counts of v2 operations and watchers.
 pub(super) fn store<N: State>(node: &N) -> Response<Bytes> {
     let tally = &node.state().v2_tally;
     let gets = (tally.gets.load(Relaxed), tally.gets_failed.load(Relaxed));

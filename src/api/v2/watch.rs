@@ -34,7 +34,7 @@ pub(super) struct Watch<N: Tasks + Watching> {
     is_stream: bool,
     /// Index of the next event.
     next: u64,
-    /// The watch's key in the hub, while the watch waits there.
+    /// The watch's id in the shard's `Hub`, while it is registered there for new events.
     place: Option<usize>,
     has_ended: bool,
     admission: Admission,
@@ -71,7 +71,7 @@ impl<N: Tasks + Watching> Watch<N> {
         Ok(watch)
     }
 
-    /// Waits in the hub, after reading the history up to `seen`.
+    /// Registers the watch for new events, after it has read the history up to index `seen`.
     fn enter(&mut self, seen: u64) {
         self.interest.hidden = false;
         let mut hub = self.node.state().v2_watchers.borrow_mut();
@@ -145,7 +145,7 @@ impl<N: Tasks + Watching> Watch<N> {
                 None => match std::task::ready!(self.seek(context)) {
                     Ok(Some(found)) => found,
                     Ok(None) => continue,
-                    // The response has begun, so it cannot become an error.
+                    // The history has lost the event. The HTTP status is already sent, so the body just ends.
                     Err(_) => return self.end(),
                 },
             };
@@ -162,7 +162,7 @@ impl<N: Tasks + Watching> Watch<N> {
 impl<N: Tasks + Watching> Pieces for Watch<N> {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let event = self.poll_event(context);
-        // Access is checked after the poll, so that the view is at least as new as the event.
+        // Access is checked after the event was read, against a state that is at least as new as the event.
         match self.admission.holds(&self.node.state().limits, &self.node.published().view) {
             true => event,
             false => self.end(),

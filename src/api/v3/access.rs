@@ -33,15 +33,15 @@ const LOGGED_NAME_BYTES: usize = 64;
 /// The user that a method needs while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
-    /// No user. The credentials are not read.
+    /// The method needs no user, and the credentials are not read.
     Nobody,
-    /// Any user or none. The requests that the service makes for its caller are checked, with the same credentials.
+    /// The credentials are checked only in the inner calls that a lock or an election makes for its caller.
     CheckedLater,
     /// Any user or none, but credentials must be valid. The service checks permissions.
     Anybody,
     /// Any user or none. The service checks credentials and permissions for each request of the stream.
     AnybodyEachTime,
-    /// Any user.
+    /// The method needs an authenticated user, with any roles.
     User,
     /// A user with the role `root`.
     Root,
@@ -63,7 +63,7 @@ fn need(method: Method, message: &Bytes) -> Need {
         | Method::Leader
         | Method::Observe
         | Method::Resign => Need::CheckedLater,
-        // `kv` and the store check permissions for keys. The store checks changes of users and roles.
+        // KV and Auth calls are admitted with any user or none: their services and the store check the permissions.
         Method::Range
         | Method::RangeStream
         | Method::Put
@@ -127,7 +127,7 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     }
     let waiting = Rc::clone(node);
     node.spawn(async move {
-        // The log shard sends new tokens before the response to a read, so after a linearizable read this shard has them.
+        // The token is unknown, but may be new. After a linearizable read, this shard has all tokens assigned before.
         if let Err(unavailable) = linearizable(&waiting).await {
             return call.reply.fail(unavailable.into());
         }
@@ -161,7 +161,7 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
     });
     let status = match checked {
         Ok(()) => return serve(node, call),
-        // As in etcd, an error of the request itself comes first, unless it is costly to find.
+        // As in etcd, a validation error has precedence over invalid credentials, unless the request is costly to decode.
         Err(rejected @ (Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
             if !is_heavy(call.method, &call.message) =>
         {
@@ -172,7 +172,7 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
     call.reply.fail(status);
 }
 
-/// Whether a guest's request would be costly to decode, or to write to the log, where the store would refuse it.
+/// Whether a write is so large that a caller without credentials is rejected at once, before the write reaches the raft log.
 fn is_costly(call: &Call) -> bool {
     matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
         && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX
@@ -197,7 +197,7 @@ fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
     }
 }
 
-/// The user of a request in a stream with these credentials. `Ok(None)` if there are none.
+/// The user that credentials prove, by the tokens that this shard knows now. `Ok(None)` without a token or a certificate.
 pub(in crate::api) fn identify<N: Tasks>(
     node: &N,
     auth: &Auth,

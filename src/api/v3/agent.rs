@@ -29,11 +29,11 @@ use crate::rpc::status::{Code, Status};
 
 /// Maximum size of a part of a large response.
 const PART_BYTES_MAX: usize = 256 * 1024;
-/// Attempts of [`Agent::remove`], and the pause between two.
+/// Most attempts to remove the key or the lease that a failed lock or election call has left.
 const REMOVALS_MAX: u32 = 10;
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The ways by which an agent's calls reach the other services.
+/// The functions through which the lock and election services call the KV, Lease and Watch services.
 pub(super) struct Routes<N> {
     /// Starts a call with all checks of a client's call.
     pub(super) dispatch: fn(&Rc<N>, Call),
@@ -46,7 +46,7 @@ pub(super) struct Agent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
     routes: Routes<N>,
-    /// The user of the credentials, kept for [`Agent::remove`]: the token may have expired by then.
+    /// The caller's user, kept so that [`Agent::remove`] can clean up even after the caller's token has expired.
     user: RefCell<Option<Caller>>,
 }
 
@@ -91,11 +91,11 @@ impl<N: Node> Agent<N> {
             let (reply, mut answers) = self.pipe(None, user);
             (self.routes.serve)(&self.node, self.new_call(method, request, reply));
             match answers.next().await {
-                // A member that stops does not retry.
+                // Retry after a temporary error, unless the member is stopping.
                 Err(status) if is_passing(&status) && !self.node.is_draining() => {
                     self.node.sleep(REMOVAL_PAUSE).await;
                 }
-                // Any other error means that the key is gone, or ends with its lease.
+                // Stop after success or a lasting error: the key is gone, or ends with its lease.
                 _ => return,
             }
         }
@@ -131,7 +131,7 @@ impl<N: Node> Agent<N> {
     }
 }
 
-/// The error of an inner call for the agent's caller. As in etcd, it keeps its text, but not its code.
+/// Sets the code of an inner call's error to `Unknown`: etcd's lock and election services pass on only the text.
 fn without_code(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
@@ -153,18 +153,18 @@ impl Watching {
     }
 }
 
-/// Connects an agent with the service that it calls.
+/// An in-memory channel for one inner call that a lock or an election makes to another service.
 #[derive(Default)]
 struct Pipe {
     /// The only request of a streaming call, until the service takes it.
     request: Option<Bytes>,
-    /// Responses that the agent has not read.
+    /// Responses of the called service that the calling lock or election has not read yet.
     messages: VecDeque<Bytes>,
-    /// A message that arrives in parts, and the number of missing bytes.
+    /// The parts received so far of a large response. `missing` counts the bytes still to come.
     begun: BytesMut,
     missing: usize,
     end: Option<Status>,
-    /// The agent has dropped its end of the pipe.
+    /// The calling side has dropped its end of the pipe, which cancels the inner call.
     is_abandoned: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -186,7 +186,7 @@ impl Pipe {
     }
 }
 
-/// The agent's end of a `Pipe`.
+/// The calling side's end of a `Pipe`, from which it reads the responses of an inner call.
 struct Answers(Rc<RefCell<Pipe>>);
 
 impl Answers {
@@ -219,9 +219,9 @@ impl Drop for Answers {
 /// The called service's end of a `Pipe`.
 struct Answering {
     pipe: Rc<RefCell<Pipe>>,
-    /// The user, if it is already known.
+    /// The user of an inner call that skips the check of the credentials. `None` for all other calls.
     user: Option<Proven>,
-    /// The connection of the client that the agent works for.
+    /// The id of the connection on which the client's lock or election call arrived.
     connection: u64,
 }
 
@@ -233,7 +233,7 @@ impl Drop for Answering {
 
 impl Respond for Answering {
     fn under_way(&self) -> usize {
-        // An agent makes one request at a time. A refusal could leave the key of a lock behind.
+        // Report one request in flight, so that no inner call is refused for overload: that could leave a lock's key behind.
         1
     }
 

@@ -46,7 +46,7 @@ pub fn answer<N: State>(
         Ok(Response::MemberUpdate(mut response)) => filled!(response),
         Ok(Response::Auth(mut response)) => filled!(response),
         Ok(Response::Downgrade(mut response)) => filled!(response),
-        // Requests of the member itself.
+        // The member has proposed these entries itself, and needs only an empty response.
         Ok(Response::MemberPublish | Response::Mirror) => Encoded::with_capacity(0),
         Ok(
             Response::LeaseCheckpoints
@@ -63,11 +63,11 @@ pub fn answer<N: State>(
     reply.unary(encoded);
 }
 
-/// First and longest pause before a read looks again whether its client takes responses.
+/// First and longest pause between a read's checks whether its client's connection is still congested.
 const CONGESTED_PAUSES: (Duration, Duration) =
     (Duration::from_millis(1), Duration::from_millis(100));
 
-/// Continues with `answer` once the client has taken enough of the responses that wait for it.
+/// Calls `answer` once the client's connection is no longer congested with unread responses.
 #[cold]
 pub(super) fn answer_later<N: Tasks>(
     node: &Rc<N>,

@@ -33,7 +33,7 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::{Reply, response_to};
 use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 
-/// Attempts to log in while users change.
+/// Most attempts of one login. A login starts again if users or roles change meanwhile.
 const LOGIN_ATTEMPTS: usize = 16;
 
 /// Serves all methods of the Auth service.
@@ -59,7 +59,7 @@ pub fn call<N: Log>(
 
 enum Answer {
     Message(Encoded),
-    /// An encoded change. The response is that of its proposal.
+    /// An encoded change of users or roles, to be proposed to raft. The client gets the proposal's outcome.
     Change(Bytes),
 }
 
@@ -121,7 +121,7 @@ async fn read<N: Log>(
     })
 }
 
-/// `UserGet`: for root, and for the user itself.
+/// Answers `UserGet`. Root may read any user, and other users only themselves.
 fn user(
     auth: &Auth,
     caller: Option<&Caller>,
@@ -134,7 +134,7 @@ fn user(
     Ok(Encoded::new(&AuthUserGetResponse { header, roles: user.roles().to_vec() }))
 }
 
-/// `RoleGet`: for root, and for users that have the role.
+/// Answers `RoleGet`. Root may read any role, and other users only their own roles.
 fn role(
     auth: &Auth,
     caller: Option<&Caller>,
@@ -159,7 +159,7 @@ async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, 
     Ok(message.freeze())
 }
 
-/// The bcrypt hash of a password in base64, as in the log.
+/// Hashes a password with bcrypt, and encodes the hash in base64, the form that raft entries have.
 async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status> {
     let authenticator = &node.state().authenticator;
     if password.len() > Passwords::BYTES_MAX {

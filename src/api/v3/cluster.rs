@@ -83,8 +83,7 @@ fn reconfigure<N: Log>(node: &Rc<N>, checked: Result<Command, Status>, reply: Bo
     }
 }
 
-/// `MemberUpdate`. It does not change raft's configuration, so it is an ordinary proposal. As in etcd, its URLs are not
-/// sorted.
+/// Proposes `MemberUpdate` as an ordinary entry, since raft's configuration stays. As in etcd, the URLs are not sorted.
 pub fn member_update<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<MemberUpdateRequest>(message).and_then(|request| {
         check_size(node, message)?;

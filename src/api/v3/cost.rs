@@ -22,8 +22,7 @@ use crate::rpc::method::Method;
 use crate::rpc::observed::{End, Observer};
 use crate::rpc::status::{Code, Status};
 
-/// Bytes that a transaction reserves for each item: its decoded form, that of its response, and the
-/// unused capacity of their lists.
+/// Bytes reserved for each operation or compare of a transaction: its decoded form, its response, and spare list capacity.
 const REQUEST_ITEM_BYTES: usize = 512;
 /// A transaction with at most this many items reserves no memory.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
@@ -31,14 +30,14 @@ const UNCOUNTED_ITEMS_MAX: usize = 16;
 // A transaction that is nested too deeply must have enough items to reach `count_txn`, which rejects it.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
-/// Passes a call on, or fails it because of the items in its request.
+/// Reserves memory to decode a call's request. Fails the call, and returns `None`, if it has too many operations or URLs.
 pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
             match Census::of_request(&call.message).map(|census| census.items) {
                 Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
-                // The errors of a light transaction are left to validation, which finds them in etcd's order.
+                // A small transaction's limits are checked later, by validation, which reports errors in etcd's order.
                 Some(items @ ..=LIGHT_REQUEST_ITEMS_MAX) => Ok(items),
                 None if call.message.len() <= LIGHT_BYTES_MAX => return Some(call),
                 _ => count_txn(&call.message, state.limits.txn_ops),
@@ -59,7 +58,7 @@ pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
     }
 }
 
-/// The operations and compares of a transaction, unless it has a list that is too long, or is too deep.
+/// Counts the operations and compares of an encoded transaction. Fails if they exceed `ops_max`, or nest too deeply.
 fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     let census = Census::of_request(message);
     let census = census.ok_or_else(|| malformed("a field of the transaction is malformed"))?;
@@ -79,7 +78,7 @@ fn reserve(memory: &Arc<Memory>, items: usize) -> Result<Decoded, Status> {
     if items > items_max {
         return Err(too_many_items(items, items_max, "the member's --memory-limit"));
     }
-    // Heavy transactions must not keep ordinary ones out.
+    // Small transactions may exceed the budget by half, so that large ones cannot starve them.
     let spare = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
     Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, memory.budget().saturating_add(spare))
         .ok_or_else(|| Unavailable::TooManyRequests.into())
@@ -108,7 +107,7 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
 
 /// Whether a valid transaction would become an entry that some member cannot decode.
 pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bool {
-    // Each level takes four bytes or more.
+    // Skip short messages at once: each level of nested transactions takes four bytes or more.
     message.len() >= 4 * txn::DEEP
         && !node.published().view.members().version().has(Feature::DeepTransactions)
         && Census::of_request(message).is_some_and(|census| census.depth >= txn::DEEP)

@@ -39,7 +39,7 @@ pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
 
 enum Next {
     Propose(Downgrade),
-    /// The response has the cluster version.
+    /// Nothing is proposed: the client gets a response with this cluster version at once.
     Answer(String),
 }
 
@@ -82,7 +82,7 @@ fn parse(text: &str) -> Option<(i64, i64)> {
     let are_identifiers = |text: &str| text.is_empty() || text.split('.').all(is_identifier);
     let numbers: Option<Vec<i64>> = version.split('.').map(|part| part.parse().ok()).collect();
     match numbers?[..] {
-        // No suffix is allowed without a patch number.
+        // A version without a patch number is valid only if it has no suffix such as `-rc.1`.
         [major, minor] if version == text => Some((major, minor)),
         [major, minor, _] if are_identifiers(metadata) && are_identifiers(pre_release) => {
             Some((major, minor))

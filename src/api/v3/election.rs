@@ -77,14 +77,14 @@ async fn campaign<N: Node>(
         entry.leave(agent).await;
         return Err(status);
     }
-    // etcd does not check that the key still exists, and may have two leaders.
+    // Fail if the candidate's key was deleted while it waited. etcd lacks this check, and may elect two leaders.
     let entry = entry.wait_until_first(agent, reply).await?.ok_or_else(not_leader)?;
     let QueueKey { key, lease, revision, entered, .. } = entry;
     let leader = LeaderKey { name, key, rev: revision, lease: lease.id };
     Ok(Encoded::new(&CampaignResponse { header: entered, leader: Some(leader) }))
 }
 
-/// Changes the value of a leader's key, if the key is still that of `revision`.
+/// Changes the value of a candidate's key. Fails with "not leader" unless the key was created at `revision`.
 async fn put<N: Node>(
     agent: &Agent<N>,
     key: &Bytes,
@@ -102,7 +102,7 @@ async fn put<N: Node>(
     if answer.succeeded { Ok(answer.header) } else { Err(not_leader()) }
 }
 
-/// The key that a leader's request names.
+/// Unwraps the field `leader` of a `Proclaim` or `Resign` request, which is required.
 fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| failed("\"leader\" field must be provided"))
 }
@@ -158,7 +158,7 @@ pub(super) fn observe<N: Node>(
         loop {
             let gone = after(poll_fn(|context| stream.poll_cancelled(context)), Err(None));
             let over = async { Err(over.as_mut().await) };
-            // As in etcd, the client does not get the reason of a failed request.
+            // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without the reason.
             let next = async { leaders.next(&agent).await.map_err(|_| Some(Status::OK)) };
             match or(or(gone, over), next).await {
                 Ok(leader) => {
@@ -177,7 +177,7 @@ pub(super) fn observe<N: Node>(
 /// The leaders of an election, one after the other.
 struct Leaders {
     prefix: Bytes,
-    /// The watch, and whether there is a leader. It covers the leader's key, or without a leader all keys of the election.
+    /// The watch on the leader's key (`true`), or on all keys of the election while there is no leader (`false`).
     watching: Option<(Watching, bool)>,
     found: VecDeque<LeaderResponse>,
 }

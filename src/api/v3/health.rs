@@ -24,7 +24,7 @@ fn response(is_incomplete: bool) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-/// `Check` of the server (an empty service name).
+/// Answers `Health.Check`. Only the empty service name, which stands for the whole server, is known.
 pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     if !decode::<HealthCheckRequest>(message)?.service.is_empty() {
         return Err(Status::new(Code::NotFound, "unknown service"));
@@ -65,7 +65,7 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
                 Event::Stopped => return stream.finish(Unavailable::Stopped.into()),
                 Event::Changed => is_incomplete = !is_incomplete,
             }
-            // The status changes once for each copy of etcd, so few messages can queue up.
+            // No flow control is needed: the status changes only when a migration's copy of etcd begins or ends.
             stream.send(Encoded::new(&response(is_incomplete)));
         }
     });

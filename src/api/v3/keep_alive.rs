@@ -61,7 +61,7 @@ struct KeepAlives<N> {
     node: Rc<N>,
     credentials: Credentials,
     stream: Box<dyn ReplyStream>,
-    /// Responses whose TTL is not known yet. An error ends the stream.
+    /// Responses in request order, each with the channel that will bring its TTL, or with an error that ends the stream.
     waiting: VecDeque<(LeaseKeepAliveResponse, Result<oneshot::Receiver<LeaseResponse>, Status>)>,
     /// The client has closed its sending side.
     has_ended: bool,
@@ -96,7 +96,7 @@ impl<N: Leader> KeepAlives<N> {
         Poll::Pending
     }
 
-    /// Takes requests, as far as there is capacity. A status ends the stream.
+    /// Reads keep-alive requests until the stream's queue is full. Returns a status if the stream must end.
     fn read(&mut self, context: &mut Context<'_>) -> Option<Status> {
         while !self.has_ended
             && self.waiting.len() < limits::KEEP_ALIVES_PER_STREAM
@@ -115,7 +115,7 @@ impl<N: Leader> KeepAlives<N> {
         let published = self.node.published();
         let permitted = self.permit(&published.view, id);
         let answer = permitted.map(|()| renewal::renew(&self.node, id));
-        // As in etcd, the revision is that before the renewal.
+        // As in etcd, the response's header has the revision from before the lease is renewed.
         let header = self.node.header(&published);
         let response = LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl: 0 };
         self.waiting.push_back((response, answer));

@@ -39,7 +39,7 @@ use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 /// Initial capacity of the buffer for a range's response.
 const RANGE_FIRST_BYTES: usize = 512;
 
-/// The checks of a request that come before those of its credentials.
+/// Decodes and validates a KV request. As in etcd, its errors have precedence over invalid credentials.
 pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Result<(), Status> {
     match method {
         Method::Range => decode_valid(message, validate::range).map(drop),
@@ -192,7 +192,7 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     go_on_with_range(node, published, &request, (begun, start), reply);
 }
 
-/// The first slice of a range.
+/// Scans and encodes the first key-values of a range. A small range is complete after that.
 #[inline]
 fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), Rejected> {
     let mut encoded = Encoded::with_capacity(RANGE_FIRST_BYTES);
@@ -200,7 +200,7 @@ fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), 
     Ok((begun, encoded))
 }
 
-/// Sends a range that is complete after its first slice, or else waits for a turn to read more.
+/// Sends a range's response if the first scan has completed it, or else queues the rest as a large read.
 #[inline]
 fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
@@ -227,7 +227,7 @@ fn go_on_with_range<N: Upkeep>(
     }
 }
 
-/// Measures the duration of a range of several slices, which are read as fast as the client takes them.
+/// Records a large range's duration in the metrics when its call ends. The time includes waits for the client.
 struct LargeRange<N> {
     node: Rc<N>,
     start: Instant,
@@ -244,7 +244,7 @@ impl<N: Upkeep> Observer for LargeRange<N> {
     }
 }
 
-/// Reads the next slice of a range, and sends the range if that was the last one. Otherwise it is sent in parts.
+/// Queues for a second step of a range's scan. Sends the response whole if that step completes it, and in parts if not.
 fn read_on_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
@@ -280,7 +280,7 @@ fn read_on_in_turn<N: Tasks>(
     });
 }
 
-/// Measures a range and sends it in parts. Without `begun` the scan restarts, so that no key-values are held while it waits.
+/// Sends a large range in parts. Without `begun` the scan restarts, so that no key-values are held while the range is queued.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -344,9 +344,9 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
     });
 }
 
-/// Initial capacity of a piece: the slice and a key-value that exceeds it.
+/// Initial capacity of a `RangeStream` message: the bytes of one scan step, and a key-value that exceeds them.
 const PIECE_BYTES: usize = limits::RANGE_SLICE_BYTES + 64 * 1024;
-/// `RangeStreamResponse.range_response`.
+/// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;
 
 /// The fields of a `RangeResponse` that follow its keys.

@@ -20,7 +20,7 @@ use crate::rpc::reply::{Reply, ReplyStream};
 use crate::rpc::slow::Details;
 use crate::rpc::status::{CANCELLED, Code, Status};
 
-/// Bytes that one slice measures. That takes less time than to encode them.
+/// Bytes of key-values that one step adds up to find a response's size. Adding up is faster than encoding, so the step is larger.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
 
 /// A response that holds more memory is dropped on another thread: it may consist of millions of allocations.
@@ -30,7 +30,7 @@ const DROPPED_ASIDE_BYTES: usize = 4 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Read,
-    /// A request that was applied. An error has to say so, or the client would repeat it.
+    /// The response is for a write that was applied. An error must report that, or the client would repeat the write.
     Write,
 }
 
@@ -90,7 +90,7 @@ pub(super) fn answer<N: Tasks>(
             drop(held);
             return reply.fail(unsent.status(origin, header.revision));
         }
-        // The time to send the response depends on the client, and is not measured.
+        // The log of slow calls gets the time up to now: the time to send the response depends on the client.
         let took = Some(begun.elapsed());
         let mut stream = reply.stream();
         let message = send(&*working, read.into_message(header), &mut *stream, &share).await;
@@ -109,7 +109,7 @@ async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: us
     }
 }
 
-/// Measures the response in slices. The shard does other work between them.
+/// Computes the response's size in steps. The shard does other work between them.
 async fn measure<N: Tasks>(
     node: &N,
     (mut read, held): (LargeRead, &mut Held),
@@ -135,8 +135,8 @@ async fn measure<N: Tasks>(
     }
 }
 
-/// Waits until the client can take a part, and returns its best size. `None` if the client has gone, or has taken nothing for
-/// [`limits::RESPONSE_STALL_MAX`]: the old files that the response needs use space meanwhile.
+/// Waits until the client can take a part of the response, and returns the part's best size. `None` if the client has gone, or
+/// has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled response keeps obsolete data files on the disk.
 async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
     let is_open = async { poll_fn(|context| stream.poll_capacity(context)).await.ok() };
     let is_stalled = async {
@@ -148,7 +148,7 @@ async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<us
     is_open.or(is_stalled).await
 }
 
-/// Sends the response without its end. If the client has gone, the message that is returned has bytes left.
+/// Sends the response in parts, but not the final gRPC status. The returned message has bytes left if the client has gone.
 async fn send<N: Tasks>(
     node: &N,
     mut message: Message,
@@ -162,7 +162,7 @@ async fn send<N: Tasks>(
     while message.left() > 0 {
         let Some(wanted) = capacity(node, stream).await else { break };
         let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
-        // Other calls of the connection may have used the space.
+        // Check the capacity again: while this call was queued, other calls may have filled the connection's send buffer.
         let Some(capacity) = capacity(node, stream).await else { break };
         let capacity = capacity.min(granted);
         let part;

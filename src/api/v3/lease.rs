@@ -28,9 +28,9 @@ use crate::rpc::status::{CANCELLED, Code, Status};
 
 /// The TTL of a lease that does not exist.
 const NO_TTL: i64 = -1;
-/// Leases that are listed in one slice.
+/// Leases that `LeaseLeases` lists before the shard does other work.
 const LEASES_PER_SLICE: usize = 16 * 1024;
-/// Leases whose keys are checked in one slice.
+/// Leases for whose keys `LeaseLeases` checks the read permission before the shard does other work.
 const LEASES_PER_CHECK: usize = 1024;
 
 pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
@@ -49,7 +49,7 @@ pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
-/// Grants a lease with an id that is chosen here, and another one if that is taken.
+/// Grants a lease with a random id. Retries with another id if a lease with that id exists.
 fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<dyn Reply>) {
     let request = LeaseGrantRequest { id: node.choose_lease().0, ..request };
     let message = request.encode_to_vec().into();
@@ -101,7 +101,7 @@ async fn describe<N: Leader>(
     }
     let remaining = hold::remaining(&**node, id, remaining).await;
     let published = node.published();
-    // The lease may have ended since the response of the leader.
+    // Look the lease up locally: if it has ended since the leader reported its TTL, the response has TTL -1.
     let view = published.view.clone();
     let found = remaining.zip(node.aside(move || view.lease(id)).await);
     let (ttl, granted_ttl) = found.map_or((NO_TTL, 0), |(ttl, lease)| (ttl, lease.ttl));
@@ -127,11 +127,10 @@ async fn describe<N: Leader>(
     in_slices(&**node, reply, encoded, Vec::new(), slice).await
 }
 
-/// `LeaseTimeToLiveResponse.keys`.
+/// Protobuf's field number of `LeaseTimeToLiveResponse.keys`.
 const KEYS_FIELD: u32 = 5;
 
-/// `LeaseLeases`, in the order of the ids. As in etcd, no leader is needed: these are the leases in this member's
-/// state.
+/// Answers `LeaseLeases` from this member's local state, sorted by id. As in etcd, no leader is needed.
 pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<LeaseLeasesRequest>(message) {
         return reply.fail(status);
@@ -183,7 +182,7 @@ pub(super) async fn permit_list<N: Tasks>(
             permitted.map(|()| next)
         };
         place = node.aside(slice).await?;
-        // A timeout is ignored here: the call fails later if listing the leases gets no turn in time either.
+        // Let other work run. A timeout is ignored: if the shard stays overloaded, the listing after this check fails the call.
         next_turn(node, &reply.share()).await.ok();
     }
     Ok(())
@@ -236,7 +235,7 @@ fn in_vain(reply: &dyn Reply, encoded: &Encoded) -> Option<Status> {
     if reply.cancelled() {
         return Some(CANCELLED);
     }
-    // etcd's clients refuse larger messages.
+    // Fail a response above the size limit, since etcd's clients would refuse it.
     (encoded.payload_len() > limits::RESPONSE_BYTES_MAX).then(|| {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = format!("etcdserver: the answer is larger than {max} bytes");

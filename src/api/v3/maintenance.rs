@@ -32,7 +32,7 @@ const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which a call checks whether its scrub has ended.
 const SCRUBBED_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves the unary methods that take long, and `Scrub`.
+/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a task of its own, since they take long.
 pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     node.spawn(async move {
@@ -117,8 +117,7 @@ pub fn alarm<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     });
 }
 
-/// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the response has no
-/// header.
+/// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the response has no header.
 async fn defragment<N: Upkeep>(
     node: &N,
     message: &Bytes,
@@ -139,7 +138,7 @@ async fn defragment<N: Upkeep>(
     Err(CANCELLED)
 }
 
-/// `Scrub`: responds after a whole scrub. Calls that arrive before it begins share it.
+/// `Scrub`: responds after a whole check of the member's files. Calls that arrive before a check begins share that check.
 async fn scrub<N: Tasks>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
     let ScrubRequest {} = decode(message)?;
     let number = node.state().scrubs.request();
@@ -224,7 +223,7 @@ async fn in_slices<N: Tasks, T: Send + 'static>(
     }
 }
 
-/// `MoveLeader`. The response comes when the other member leads. As in etcd, it has no header.
+/// `MoveLeader`: responds once the target member leads. As in etcd, the response has no header.
 async fn move_leader<N: Leader>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let MoveLeaderRequest { target_id } = decode(message)?;
     node.move_leader(MemberId(target_id)).await.unwrap_or(Err(Unavailable::Stopped.into()))?;

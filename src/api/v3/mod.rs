@@ -47,7 +47,7 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
         sampler.count_call(&call);
     }
     if call.method.is_reflection() {
-        // Reflection needs no user, no leader and no data.
+        // gRPC reflection skips all admission checks: it needs no user, no leader and no data.
         return serve_here(node, call);
     }
     if node.is_learner() && !is_allowed_on_learner(call.method, &call.message) {
@@ -151,7 +151,7 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
     }
 }
 
-/// Serves a transaction once all members can decode it.
+/// Serves a deeply nested transaction once the cluster version shows that all members can decode it.
 #[cold]
 fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
@@ -177,7 +177,7 @@ fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
 pub fn resume<N: Upkeep>(node: &Rc<N>, read: Read, outcome: Result<(), Unavailable>) {
     match (read, outcome) {
         (Read::Wake(waiting), outcome) => {
-            // The task may have ended.
+            // A send error is ignored: it means that the task that waited for the read has ended.
             waiting.send(outcome).ok();
         }
         (Read::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),

@@ -25,13 +25,13 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{CANCELLED, Status};
 
-/// TTL in seconds of a lease that is granted for a call without one. It is not renewed.
+/// TTL in seconds of the lease that is granted for a lock or election request without one. That lease is not renewed.
 const LEASE_TTL: i64 = 60;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
     pub(super) id: i64,
-    /// The lease was granted for this call.
+    /// The server has granted the lease, because the lock or election request named none.
     is_new: bool,
 }
 
@@ -54,17 +54,17 @@ impl Lease {
     }
 }
 
-/// The key of a call in a queue.
+/// The key with which a caller queues for a lock or an election.
 #[derive(Debug)]
 pub(super) struct QueueKey {
     prefix: Bytes,
     pub(super) key: Bytes,
     pub(super) lease: Lease,
-    /// The key's revision of creation.
+    /// The `create_revision` of the caller's key, which is its position in the queue.
     pub(super) revision: i64,
     /// The header of the response to the request that created or found the key.
     pub(super) entered: Option<ResponseHeader>,
-    /// The header of the last response with the key.
+    /// The header of the last response that showed the caller's key to exist.
     pub(super) header: Option<ResponseHeader>,
     /// Value that the key had before this call. `None` if the call has created it.
     pub(super) value: Option<Bytes>,
@@ -73,7 +73,7 @@ pub(super) struct QueueKey {
 }
 
 impl QueueKey {
-    /// Enters the queue `name`. All calls of a lease share one key.
+    /// Queues the caller for the lock or election `name`. All calls with the same lease share one key.
     pub(super) async fn create<N: Node>(
         agent: &Agent<N>,
         (name, lease, value): (&[u8], i64, Bytes),
@@ -86,7 +86,7 @@ impl QueueKey {
         entered
     }
 
-    /// Waits until the key is the oldest one. `None` if it was deleted.
+    /// Waits until the caller's key is the oldest one in the queue. `None` if the key was deleted meanwhile.
     pub(super) async fn wait_until_first<N: Node>(
         mut self,
         agent: &Agent<N>,
@@ -111,7 +111,7 @@ impl QueueKey {
         Err(CANCELLED)
     }
 
-    /// Creates the key, unless the lease has one.
+    /// Creates the caller's key in the queue, or finds the key that its lease already has there.
     async fn enter<N: Node>(
         agent: &Agent<N>,
         name: &[u8],
@@ -191,7 +191,7 @@ async fn wait_for_deletion<N: Node>(agent: &Agent<N>, key: Bytes, from: i64) -> 
             break;
         }
     }
-    // If the events were compacted, the next read of the queue shows whether the key exists.
+    // A watch that a compaction has ended is no error: the caller reads the queue again to see whether the key exists.
     Ok(())
 }
 
@@ -199,7 +199,7 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Reads the oldest key of a queue.
+/// A request that reads the oldest key of a queue.
 pub(super) fn first_in(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -217,7 +217,7 @@ pub(super) fn end_of(prefix: &[u8]) -> Bytes {
     [name, b"0"].concat().into()
 }
 
-/// Deletes a key if it was created at `revision`.
+/// A transaction that deletes a key if it was created at `revision`.
 pub(super) fn deletion(key: &Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     TxnRequest {

@@ -120,7 +120,7 @@ pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output
     }
 }
 
-/// Returns the status that ends the stream, or `None` if the client has gone.
+/// Answers reflection requests. Returns the status that ends the stream, or `None` if the client has gone.
 async fn converse(stream: &mut dyn ReplyStream) -> Option<Status> {
     loop {
         let request = poll_fn(|context| match stream.poll_cancelled(context).is_ready() {
@@ -128,7 +128,7 @@ async fn converse(stream: &mut dyn ReplyStream) -> Option<Status> {
             false => stream.poll_request(context).map(Some),
         });
         let Some(request) = request.await? else { return Some(Status::OK) };
-        // A client that reads no responses gets no further ones.
+        // Wait until the client has read earlier responses, so that they do not pile up in memory.
         poll_fn(|context| stream.poll_ready(context)).await.ok()?;
         match request.and_then(|request| respond(&request)) {
             Ok(response) => stream.send(Encoded::new(&response)),

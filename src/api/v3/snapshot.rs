@@ -25,9 +25,9 @@ use crate::rpc::status::{CANCELLED, Code, Status};
 
 /// Records that one step of a snapshot for a client reads before the thread does other work.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
-/// `SnapshotResponse.blob`.
+/// Protobuf's field number of `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
-/// Space for the other fields of a `SnapshotResponse`.
+/// Bytes reserved for the fields of a `SnapshotResponse` besides `blob`.
 const HEAD_BYTES: usize = 64;
 
 pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
@@ -35,7 +35,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         return reply.fail(status);
     }
     let view = node.published().view.clone();
-    // A new copy may have begun since the call was admitted.
+    // Refuse a snapshot of incomplete data: a migration may have begun to copy etcd anew since the call was admitted.
     if view.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying) {
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));
@@ -50,7 +50,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         };
         let share = reply.share();
         let mut stream = reply.stream();
-        // A client that has gone needs no status.
+        // `send` fails only if the client has gone, in which case no final status is sent.
         if let Ok(status) = send(node, export, &mut *stream, &share).await {
             stream.finish(status);
         }
@@ -69,7 +69,7 @@ impl<N: Upkeep> Drop for UnderWay<N> {
     }
 }
 
-/// Measures the snapshot in steps, between which the thread does other work.
+/// Computes the snapshot's size in steps, between which the worker thread does other work.
 async fn measure<N: Tasks>(node: &N, mut plan: Plan, reply: &dyn Reply) -> Result<Export, Status> {
     loop {
         let is_measured;
@@ -87,7 +87,7 @@ async fn measure<N: Tasks>(node: &N, mut plan: Plan, reply: &dyn Reply) -> Resul
     }
 }
 
-/// Sends all pieces. Returns the status that the call ends with.
+/// Streams the snapshot to the client. Returns the status that the call ends with.
 async fn send<N: Tasks>(
     node: &N,
     export: Export,

@@ -112,7 +112,7 @@ fn answer_drafted<N: Upkeep>(
     answer_draft(node, view, (draft, Origin::Read), reply, move || Details::of_txn(&request));
 }
 
-/// Reads the key-values that a draft lacks from `view`, and sends the response. `details` are for the log of slow calls.
+/// Completes a response with the key-values from `view` that it still lacks, and sends it. `details` are for the slow call log.
 fn answer_draft<N: Tasks>(
     node: &Rc<N>,
     view: View,
@@ -130,7 +130,7 @@ fn answer_draft<N: Tasks>(
                 let answer = || answers::answer(&**node, &published, reply, Ok(response));
                 match origin {
                     Origin::Read => node.state().slow_calls.answer(answer, details),
-                    // The caller logs a slow write, with the details of its entry.
+                    // A slow write is logged by `server::shard`, which has the details of its raft entry.
                     Origin::Write => answer(),
                 }
             }

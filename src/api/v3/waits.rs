@@ -17,7 +17,7 @@ const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a request that needs a newer cluster version checks the version before it fails.
 const VERSION_CHECKS: u32 = 100;
 
-/// The status that ends a stream: if the leader is lost and its caller needs one, or if the migration is aborted.
+/// Waits for a reason to end a stream, and returns its status: a lost leader if `needs_leader`, or an aborted migration.
 pub(super) fn end_without_leader<N: Leader>(
     node: &Rc<N>,
     needs_leader: bool,

@@ -12,7 +12,7 @@ use crate::api::http::user::basic;
 use crate::api::node::Tasks;
 use crate::api::v2::refusal::Refusal;
 
-/// Hashes a password for a record.
+/// Hashes a v2 user's password with bcrypt, on another thread.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Refusal> {
     let _place = node.state().v2_logins.passwords.enter().ok_or_else(Refusal::internal)?;
     let cost = node.state().v2_logins.cost;
@@ -28,7 +28,7 @@ async fn is_password<N: Tasks>(node: &Rc<N>, user: &User, password: Vec<u8>) -> 
     let (given, expected) = (password.clone(), user.password.clone());
     let compare = move || bcrypt::verify(&given, &expected).unwrap_or(false);
     let (hash, now) = (user.password.clone().into(), node.unix_seconds());
-    // If too many passwords wait, this one is rejected.
+    // If the queue for bcrypt is full, the password counts as wrong.
     known.verify(&user.name, &hash, &password, now, || node.compute(compare)).await.unwrap_or(false)
 }
 
@@ -37,7 +37,7 @@ async fn is_password<N: Tasks>(node: &Rc<N>, user: &User, password: Vec<u8>) -> 
 enum Caller {
     Guest,
     Named(String, Vec<u8>),
-    /// The header is malformed, or has another scheme.
+    /// The `Authorization` header is malformed, or its scheme is not `Basic`.
     Unknown,
 }
 
@@ -49,7 +49,7 @@ fn caller(headers: &HeaderMap) -> Caller {
     basic(value).map_or(Caller::Unknown, |(name, password)| Caller::Named(name, password))
 }
 
-/// An extension of a request that gets the name of its user, once the credentials have proven it.
+/// An HTTP request extension in which authentication stores the user's name, for the audit log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProvenUser(pub(crate) Arc<OnceLock<Arc<str>>>);
 
@@ -60,7 +60,7 @@ pub(in crate::api::v2) fn report_user(request: &Request<Bytes>, name: &str) {
     }
 }
 
-/// The user with this name and password.
+/// Looks up a v2 user, and verifies its password. `None` if the user is unknown or the password is wrong.
 async fn user<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -75,7 +75,7 @@ async fn user<N: Tasks>(
     })
 }
 
-/// Whether a request has the rights of root. While authentication is disabled, all have.
+/// Whether a request has the rights of root. Always true while v2's authentication is disabled.
 pub(in crate::api) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
     if !node.published().view.v2_auth_enabled() {
         return true;
@@ -88,8 +88,7 @@ pub(in crate::api) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<By
     }
 }
 
-/// Whether a request may read or write a key, and with `recursive` all keys below it. For guests, etcd checks only the
-/// key itself.
+/// Whether a request may read or write a key, and with `recursive` all below it. As in etcd, `recursive` is ignored for guests.
 pub(in crate::api::v2) async fn is_permitted<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,

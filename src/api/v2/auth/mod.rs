@@ -20,7 +20,7 @@ use crate::api::http::paths::below;
 use crate::api::node::{Log, linearizable};
 use crate::rpc::responses;
 
-/// Attempts to change a record while other requests change it.
+/// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
 const ATTEMPTS: usize = 16;
 
 /// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
@@ -80,13 +80,13 @@ fn found(text: String) -> Outcome {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
-/// The state after a linearizable read.
+/// Makes a linearizable read, and returns the resulting view of the store.
 async fn newest<N: Log>(node: &Rc<N>) -> Result<View, Refusal> {
     linearizable(node).await.map_err(|_| Refusal::internal())?;
     Ok(node.published().view.clone())
 }
 
-/// Reads records, which may have to come from the disk.
+/// Runs `work` on the store after a linearizable read: on another thread, if it may wait for the disk.
 async fn read<N: Log, T: Send + 'static>(
     node: &Rc<N>,
     work: impl FnOnce(&View) -> T + Send + 'static,
@@ -107,7 +107,7 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 return Err(conflict("No root user available, please create one"));
             }
             if find_role(node, GUEST).await?.is_none() {
-                // etcd's guest role has all permissions, which would open a guarded API.
+                // If v3's users have protected the v2 API so far, guests get no permissions. etcd's default would give them all.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
                     true => Role::guest_without_permissions(),
                     false => Role::guest(),
@@ -135,7 +135,7 @@ async fn find_role<N: Log>(node: &Rc<N>, name: &str) -> Result<Option<(Role, u64
     read(node, move |view| records::role(view, &name)).await
 }
 
-/// Creates a record. False if one of this name exists.
+/// Stores a new user or role. False if one of this name exists.
 async fn create<N: Log>(
     node: &Rc<N>,
     directory: &str,
@@ -146,7 +146,7 @@ async fn create<N: Log>(
     is_done(records::change(node, Action::Create, path, record, 0).await?, &[ErrorCode::NodeExist])
 }
 
-/// Replaces the record with index `index`. False if it has changed.
+/// Replaces a stored user or role. False if its modified index is no longer `index`.
 async fn replace<N: Log>(
     node: &Rc<N>,
     directory: &str,
@@ -159,14 +159,14 @@ async fn replace<N: Log>(
     is_done(swapped, &[ErrorCode::TestFailed, ErrorCode::KeyNotFound])
 }
 
-/// Removes a record. False if it does not exist.
+/// Removes a stored user or role. False if it does not exist.
 async fn remove<N: Log>(node: &Rc<N>, directory: &str, name: &str) -> Result<bool, Refusal> {
     let Some(path) = records::path(directory, name) else { return Ok(false) };
     let deleted = records::change(node, Action::Delete, path, String::new(), 0).await?;
     is_done(deleted, &[ErrorCode::KeyNotFound])
 }
 
-/// Whether a record was changed. Errors without one of the `expected` codes are internal errors.
+/// Whether the write of a user or role has succeeded. An `expected` error code gives false, any other an internal error.
 fn is_done(outcome: Result<(), Error>, expected: &[ErrorCode]) -> Result<bool, Refusal> {
     match outcome {
         Err(error) if !expected.contains(&error.code) => Err(Refusal::internal()),

@@ -108,7 +108,7 @@ impl Role {
         Self { name: ROOT.to_owned(), access: Access::everything(), ..Self::default() }
     }
 
-    /// The role of guests until it is changed.
+    /// The default role of requests without credentials, which may read and write all keys.
     pub(super) fn guest() -> Self {
         Self { name: GUEST.to_owned(), access: Access::everything(), ..Self::default() }
     }

@@ -15,26 +15,26 @@ use crate::api::v2::refusal::{Refusal, refusal};
 pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";
 
-/// The path of a record. `None` if the name is invalid.
+/// The v2 path at which a user or role is stored. `None` if the name is invalid.
 pub(super) fn path(directory: &str, name: &str) -> Option<String> {
     let is_name = !["", ".", ".."].contains(&name) && !name.contains('/');
     is_name.then(|| format!("{directory}/{name}"))
 }
 
-/// A record's text, and its index.
+/// The JSON of a stored user or role, and its modified index.
 fn find(view: &View, directory: &str, name: &str) -> Option<(bytes::Bytes, u64)> {
     let path = Path::auth(&path(directory, name)?);
     let node = view.v2_get(&path, false, 0).ok()?.node;
     Some((node.value?, node.modified_index))
 }
 
-/// A user, and the index of its record.
+/// Reads a stored user, with the modified index of its v2 node.
 pub(super) fn user(view: &View, name: &str) -> Option<(User, u64)> {
     let (text, index) = find(view, USERS, name)?;
     Some((User::parse(&text).ok()?.with_own_role(), index))
 }
 
-/// A role, and the index of its record.
+/// Reads a stored role, with the modified index of its v2 node.
 pub(super) fn role(view: &View, name: &str) -> Option<(Role, u64)> {
     if name == ROOT {
         return Some((Role::root(), 0));
@@ -43,7 +43,7 @@ pub(super) fn role(view: &View, name: &str) -> Option<(Role, u64)> {
     Some((Role::parse(&text).ok()?, index))
 }
 
-/// The names in a directory, sorted.
+/// The sorted names of all users or of all roles, depending on `directory`.
 pub(super) fn names(view: &View, directory: &str) -> Vec<String> {
     let found = view.v2_get(&Path::auth(directory), false, 0);
     let nodes = found.map(|found| found.node.nodes).unwrap_or_default();

@@ -20,14 +20,14 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
 use crate::rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
-/// Whether this member must refuse guests although its authentication is not enabled.
+/// Whether a migration has not copied etcd's users yet, so that this member cannot know whether callers need credentials.
 #[inline]
 pub(in crate::api) fn is_closed<N: State>(node: &N) -> bool {
     let migration = &node.state().migration;
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
 
-/// Serves or refuses a call while [`is_closed`].
+/// Handles a call before etcd's users are copied: serves health checks, lets etcd authorize administration, and refuses the rest.
 pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
@@ -57,7 +57,7 @@ pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl S
         match check_root(&*working, call.credentials.token.clone()).await {
             Ok(Ok(())) => serve(&working, call),
             Ok(Err(refusal)) => call.reply.fail(refusal),
-            // The status needs no user, so that any caller can learn why all calls are refused.
+            // If etcd is unreachable, anybody gets the migration's status, which explains why other calls are refused.
             Err(problem) if call.method == Method::MigrationStatus => {
                 call.reply.unary(Encoded::new(&status::without_etcd(&*working, problem)));
             }
@@ -66,17 +66,17 @@ pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl S
     });
 }
 
-/// etcd's response or refusal, or why there is neither.
+/// The outcome of a request to etcd. The inner error is etcd's refusal, and the outer one says why etcd did not respond.
 type Verdict<T> = Result<Result<T, Status>, String>;
 
 async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict<()> {
-    // Without a token that can be sent, etcd would take the user from this member's certificate.
+    // Forward only a token that is a valid header value. With none, etcd would take the user from this member's certificate.
     let is_sendable = |token: &Bytes| {
         token.iter().any(u8::is_ascii_graphic)
             && token.iter().all(|byte| (b' '..=b'~').contains(byte))
     };
     if let Some(token) = token.map(|Secret(token)| token).filter(is_sendable) {
-        // Only root may list the users.
+        // Test the token by listing etcd's users, which only root may do.
         return Ok(ask(node, Method::AuthUserList, Some(token), Bytes::new()).await?.map(drop));
     }
     let nobody = AuthenticateRequest::default().encode_to_vec().into();

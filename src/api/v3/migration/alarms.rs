@@ -26,7 +26,7 @@ use crate::rpc::status::Status;
 const MARK: u64 = 0x7572_6400_0000_0000;
 const MARK_MASK: u64 = 0xffff_ffff_0000_0000;
 
-/// The member id for the alarms of a new attempt.
+/// A made-up member id that identifies the alarms of one attempt to switch from etcd to this cluster.
 pub(super) fn new_id<N: Tasks>(node: &N) -> u64 {
     MARK | milliseconds(node)
 }
@@ -34,7 +34,7 @@ pub(super) fn new_id<N: Tasks>(node: &N) -> u64 {
 /// The time since the alarms with this id were raised.
 pub(super) fn age<N: Tasks>(node: &N, id: u64) -> Duration {
     let age = milliseconds(node).wrapping_sub(id) & !MARK_MASK;
-    // The clock of the other member may be ahead.
+    // A negative age, which has wrapped around, counts as 0: the member that raised the alarm may have a clock that is ahead.
     Duration::from_millis(if age > !MARK_MASK / 2 { 0 } else { age })
 }
 
@@ -48,14 +48,14 @@ pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     Ok(call(client, ASK_TIMEOUT, AlarmRequest::default()).await?.alarms)
 }
 
-/// The alarms that a switch has raised.
+/// The alarms that `urdctl migrate finish` has raised at etcd to stop its writes.
 pub(super) async fn own(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     let mut alarms = all(client).await?;
     alarms.retain(|alarm| alarm.member_id & MARK_MASK == MARK);
     Ok(alarms)
 }
 
-/// The member ids of [`own`] alarms, each once.
+/// The distinct member ids of the alarms that `urdctl migrate finish` has raised at etcd.
 pub(super) async fn own_ids(client: &Client) -> Result<Vec<u64>, Status> {
     let mut ids: Vec<u64> = own(client).await?.iter().map(|alarm| alarm.member_id).collect();
     ids.sort_unstable();
@@ -71,7 +71,7 @@ pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Resul
     change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
 }
 
-/// Stops writes at an etcd that has one of the two alarms, and does not obey it.
+/// Raises `NOSPACE` and `CORRUPT` anew, at an etcd that accepts writes because one of the two was disarmed.
 pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> {
     change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
     change(client, AlarmAction::Deactivate, AlarmType::Corrupt, id).await?;

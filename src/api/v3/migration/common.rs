@@ -8,11 +8,11 @@ use urd_store::mirror::Phase;
 use crate::api::node::{State, Tasks};
 use crate::rpc::status::{Code, Status};
 
-/// Timeout of a request to etcd for which an operator waits. It covers one endpoint that does not respond. `urdctl migrate`
-/// adds this and the wait for a guest's admission to its own timeout.
+/// Timeout of a request to etcd for which an operator waits: long enough to skip one endpoint that does not respond. `urdctl
+/// migrate` extends its own timeout by this time, and by the wait for etcd's authentication status.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time after [`ASK_TIMEOUT`] in which the client reports why each endpoint has failed.
+/// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has failed.
 const REASONS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a migration keeps this member from serving any read.

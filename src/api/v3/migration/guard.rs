@@ -13,10 +13,10 @@ use crate::rpc::status::Status;
 
 /// Interval at which the leader reads the alarms of etcd.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// Time after which the leader undoes a switch. The member that runs the switch times out earlier.
+/// Time after which the leader undoes an unfinished switch from etcd. The member that runs the switch times out earlier.
 const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// Runs on each member until the migration and the hold on etcd's leases have ended. Only the leader acts.
+/// The leader's task that undoes abandoned switches from etcd, and keeps etcd read-only after a finished one.
 pub async fn guard<N: Log>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let mut has_warned = false;
@@ -40,7 +40,7 @@ pub async fn guard<N: Log>(node: Rc<N>) {
                 }
             }
             Some(Phase::Copying) => {}
-            // The alarms are disarmed. Later ones would belong to another cluster that migrates from this etcd.
+            // Stop once an aborted migration's alarms are disarmed: later alarms would belong to another migrating cluster.
             Some(Phase::Aborted) if alarms::own(&client).await.is_ok_and(|it| it.is_empty()) => {
                 return;
             }
@@ -53,22 +53,22 @@ async fn undo_abandoned<N: Log>(node: &Rc<N>, client: &Client, phase: Phase) {
     let Ok(mut raised) = alarms::own_ids(client).await else { return };
     let count = raised.len();
     raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);
-    // Without a recent alarm, no member is running the switch any more.
+    // A switch from etcd counts as abandoned if none of its alarms is recent.
     let is_stuck = phase == Phase::Switching && raised.len() == count;
     if is_stuck || !raised.is_empty() {
         tracing::warn!("undoing a switch that was not finished");
-        // The next round tries again.
+        // An error is ignored: the leader's next check of etcd's alarms tries again.
         go_back(node, client, &raised).await.ok();
     }
 }
 
-/// Stops etcd's writes again if only one of the two alarms was disarmed. False if both were: that is how an operator goes back
-/// to etcd.
+/// Stops etcd's writes again if only one of `NOSPACE` and `CORRUPT` was disarmed. False if both were, which is how an operator
+/// goes back to etcd.
 async fn keep_stopped(client: &Client) -> Result<bool, Status> {
     let raised = alarms::own(client).await?;
     if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
-        // `etcdctl alarm disarm` may have been between its two requests.
+        // Read the alarms again: `etcdctl alarm disarm` removes them one by one, and may have been halfway.
         && alarms::own(client).await? == raised
     {
         tracing::error!(

@@ -21,12 +21,12 @@ use crate::rpc::call::Call;
 use crate::rpc::method::Method;
 use crate::rpc::status::Status;
 
-/// How long a call that works without etcd waits for etcd's response.
+/// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication enabled.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Time between two checks whether the users have arrived.
+/// Time between two checks whether etcd's users have been copied to this cluster.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves a call while authentication is disabled here. If it is enabled at etcd, the call waits for the users.
+/// Serves a call while this cluster has authentication disabled. If etcd has enabled it, waits until etcd's users are copied.
 pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
@@ -54,7 +54,7 @@ pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: 
     });
 }
 
-/// Whether etcd checks this call against the state of one member, or not at all.
+/// Whether a call is served without asking if etcd has enabled authentication: a lagging member of etcd would serve it as well.
 fn may_lag(call: &Call) -> bool {
     match call.method {
         Method::Range => decode::<RangeRequest>(&call.message).is_ok_and(|it| it.serializable),
@@ -70,8 +70,8 @@ fn may_lag(call: &Call) -> bool {
     }
 }
 
-/// Waits while authentication is enabled at etcd and not yet here. If etcd does not respond, only a call that `needs_etcd`
-/// fails, so that operators can still manage this cluster.
+/// Waits while authentication is enabled at etcd and not yet in this cluster. If etcd does not respond, only a call that
+/// `needs_etcd` fails, so that operators can still manage this cluster.
 async fn wait_for_users<N: Node>(
     node: &N,
     client: &Client,

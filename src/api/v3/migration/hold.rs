@@ -24,12 +24,12 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::Status;
 
-/// How long a client's request about a held lease waits for etcd.
+/// How long a client's request about a migrated lease waits for etcd to report the lease's TTL.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Leases that [`examine`] compares at the same time.
+/// Leases whose TTLs are requested from etcd and from this cluster in one batch.
 const LEASES_AT_ONCE: usize = 256;
 
-/// Revokes a held lease, unless its holder renews it at etcd: that holder would never learn of the revocation.
+/// Revokes a migrated lease, unless its holder still renews it at etcd: that holder would never learn of the revocation.
 pub(in crate::api::v3) fn revoke<N: Leader>(
     node: &Rc<N>,
     id: LeaseId,
@@ -50,8 +50,8 @@ pub(in crate::api::v3) fn revoke<N: Leader>(
     });
 }
 
-/// The seconds that a lease has left, if it has `here` left by the leader's clock. A held lease also has the time that etcd gives
-/// it, and at least one second if etcd does not respond.
+/// The seconds that a lease has left. `here` is its TTL in this cluster. A lease that clients may still renew at etcd has at
+/// least its TTL at etcd, or one second if etcd does not respond.
 pub(in crate::api::v3) async fn remaining<N: Tasks>(
     node: &N,
     id: LeaseId,
@@ -75,7 +75,7 @@ fn remaining_here<N: Leader>(node: &N, id: LeaseId) -> impl Future<Output = Leas
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
 }
 
-/// The number of held leases: those that do not expire here after the switch, because clients may still renew them at etcd.
+/// The number of held leases: those that this cluster does not expire after a migration, since clients may renew them at etcd.
 pub(super) async fn count<N: Tasks>(node: &N) -> i64 {
     let view = node.published().view.clone();
     node.compute(move || view.held_leases().len() as i64).await
@@ -111,7 +111,7 @@ pub(super) async fn examine<N: Leader>(
     Ok(())
 }
 
-/// Ends the hold on etcd's leases, unless etcd still responds and can renew them. Returns the number of leases that were held.
+/// Lets migrated leases expire in this cluster, unless etcd still responds and can renew them. Returns their number.
 pub(super) async fn release<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     if node.published().view.hold().is_none() {
         return Err(refused(match node.state().migration.is_on() {

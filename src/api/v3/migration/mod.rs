@@ -59,7 +59,7 @@ pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
         | Method::Snapshot
         | Method::Hash
         | Method::HashKv => migration.is_incomplete(),
-        // The permission depends on the lease's keys.
+        // Renewals fail until etcd's keys were copied once: the permission to renew a lease depends on its keys.
         Method::LeaseKeepAlive => !migration.has_copied(),
         _ => false,
     }
@@ -83,7 +83,7 @@ pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'stat
 /// Serves all methods of the Migration service.
 pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
-    // Continues if the caller has gone, so that a switch is finished or undone.
+    // The task continues if the caller has gone, so that a switch from etcd is always finished or undone.
     node.spawn(async move {
         let response = match method {
             Method::MigrationStatus => status(&*working, &message).await,
@@ -123,7 +123,7 @@ async fn release<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Statu
 /// Aborts the migration. If a switch was in progress, etcd accepts writes again.
 async fn abort<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::AbortRequest {} = decode(message)?;
-    // Without a migration, the cluster may have members that are too old to apply the entry of an abort.
+    // Propose no abort without a migration: the cluster may have members that are too old to apply its entry.
     if node.published().view.mirror().is_none() {
         return Err(Rejected::NotMigrating.into());
     }

@@ -31,7 +31,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
 use crate::rpc::status::{Code, Status};
 
-/// Pause before a retry of a write that the alarms of a switch have stopped, and the number of retries.
+/// Pause before a retry of a forwarded write that etcd has rejected because of the alarms of `urdctl migrate finish`.
 const STOPPED_PAUSE: Duration = Duration::from_millis(20);
 const STOPPED_PAUSES_MAX: u32 = 100;
 
@@ -62,9 +62,9 @@ pub(in crate::api::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     }
 }
 
-/// Forwards a call, and sends etcd's response. If the switch ends meanwhile, the call goes to `serve`.
+/// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call goes to `serve`.
 pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
-    // Before the first complete copy, permissions cannot be checked here, and etcd sees only the user of this member.
+    // Forward nothing before the first complete copy: this member cannot check permissions yet, and etcd does not see the caller.
     if !node.state().migration.has_copied() {
         return call.reply.fail(Unavailable::Incomplete.into());
     }
@@ -116,7 +116,7 @@ fn permit(view: &View, call: &Call) -> Result<(), Status> {
             }
             return Ok(());
         }
-        // `pass_on` checks the list.
+        // These methods name no keys to check. For `LeaseLeases`, `pass_on` checks the keys of all leases.
         Method::LeaseLeases | Method::Alarm | Method::Compact | Method::LeaseGrant => return Ok(()),
         _ => return Ok(auth.check_root(caller)?),
     };
@@ -130,7 +130,7 @@ struct Headed {
     header: Option<ResponseHeader>,
 }
 
-/// Forwards a request. `None` if this cluster takes writes now. Then etcd has not applied the request.
+/// Forwards a request to etcd. `None` if the migration has ended and etcd has not applied the request.
 async fn carry_out<N: Tasks>(
     node: &N,
     path: &'static str,
@@ -161,14 +161,14 @@ async fn carry_out<N: Tasks>(
     }
 }
 
-/// Whether etcd has rejected a write because of the [`alarms`] of a switch.
+/// Whether etcd has rejected a write because of the [`alarms`] that `urdctl migrate finish` raises.
 async fn is_stopped(client: &Client, status: &Status) -> bool {
     *status == Rejected::Corrupt.into()
         || *status == Rejected::NoSpace.into()
             && alarms::own(client).await.is_ok_and(|raised| !raised.is_empty())
 }
 
-/// Waits until the revision of etcd's response is here, and replaces the header by this member's.
+/// Waits until this member has copied the revision of etcd's response, and gives the response this member's header.
 async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
     let revision = Headed::decode(answer.clone()).ok().and_then(|headed| headed.header);
     let revision = revision.map_or(0, |header| header.revision);
@@ -176,14 +176,14 @@ async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> 
     let migration = &node.state().migration;
     let progress =
         migration.wait_for(|it| !is_following(it.phase) || it.revision >= revision).await;
-    // etcd was declared lost meanwhile, so the write may be missing here.
+    // If etcd was declared lost meanwhile, this cluster may lack the write, so the client gets a timeout.
     if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
         return Err(Unavailable::TimedOut.into());
     }
     let header = node.header_at(&node.published(), urd_base::ids::Revision(revision));
     let mut encoded = Encoded::with_capacity(answer.len() + 64);
     encoded.buffer().extend_from_slice(&answer);
-    // Decoders merge both headers, and use the later values.
+    // Appending a second header overrides etcd's: protobuf decoders merge both, and use the later values.
     encoded.append(&Headed { header: Some(header) });
     Ok(encoded)
 }

@@ -26,7 +26,7 @@ pub fn renew<N: Leader>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseRes
                 renewed.unwrap_or(Err(Unavailable::Stopped))
             }
         };
-        // The caller may have gone.
+        // A send error is ignored: it means that the keep-alive stream has ended.
         sender.send(answer).ok();
     });
     receiver

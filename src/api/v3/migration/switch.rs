@@ -39,17 +39,17 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::response_to;
 use crate::rpc::status::{Code, Status};
 
-/// Timeout of a switch. The guard of the leader undoes it later.
+/// Timeout of the switch of writes from etcd to this cluster. If the member that runs it stops, the leader undoes it later.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the check that this cluster has etcd's newest revision.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest time until a compaction of etcd is applied here.
+/// How long the comparison of hashes waits for this cluster to copy a compaction of etcd.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of `HashKV` at etcd.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest time for which writes wait until the data are hashed.
+/// Longest hashing time for which writes stay stopped. If hashing takes longer, the data are compared after the switch.
 const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
-/// Pause before a retry.
+/// Pause before another attempt to undo a switch, or to compare hashes with etcd.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn finish<N: Log + Upkeep>(
@@ -97,7 +97,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     let reason = reason.trim_start_matches("urd: ");
     match go_back(node, &client, &[alarm]).await {
         Ok(true) => {
-            // The migration had ended before the error, so etcd's newest revision is the last one that was copied.
+            // The switch has succeeded despite its error, so etcd's newest revision is the last one that was copied.
             let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
             Ok(FinishResponse {
                 checks,
@@ -118,7 +118,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     }
 }
 
-/// Compares the data at etcd's last revision, while this cluster accepts writes.
+/// Compares this cluster's hash with etcd's at etcd's last revision, after this cluster has begun to accept writes.
 async fn compare_after<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> (u32, Check) {
     let (hash, passed, text) = match compare(node, client, revision).await {
         Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
@@ -157,7 +157,7 @@ async fn switch<N: Log + Upkeep>(
         return Err(refused("somebody else has ended it"));
     }
     let hash = compared?;
-    // Without the alarm, etcd may have accepted writes, which would be lost.
+    // Verify that the alarms still stop etcd: any write that etcd has accepted meanwhile would be lost.
     let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
     let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
     if raised != 1 + usize::from(holds_leases) {
@@ -227,7 +227,7 @@ pub(super) async fn newest(client: &Client, timeout: Duration) -> Result<i64, St
     Ok(answer.map_err(|status| Status::from(&status))?.header.map_or(0, |header| header.revision))
 }
 
-/// Compares the data of both sides at a revision that both have. Returns their hash.
+/// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if they agree.
 async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Result<u32, Status> {
     let begun = Instant::now();
     loop {
@@ -237,7 +237,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         {
             return Ok(own.hash);
         }
-        // Versions of etcd differ in the hash of the last compacted revision. All hash the newest one alike.
+        // Try again with revision 0, the newest: versions of etcd differ in how they hash a revision that was just compacted.
         let newest = hashes(node, client, 0).await?;
         let is_at =
             |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision);
@@ -245,7 +245,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         if is_equal(&own, &etcd) {
             return Ok(own.hash);
         }
-        // The hash depends on compactions, which are applied here about a second later.
+        // Different hashes are an error, unless a compaction of etcd is still to be copied, which takes about a second.
         if own.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
             return Err(refused(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",
@@ -279,7 +279,7 @@ pub(super) fn refused(reason: &str) -> Status {
     Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
 }
 
-/// The checks before the switch, and the time that it took to hash the data.
+/// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time that hashing the data took.
 async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
     let (mut checks, mut hash_time) = (Vec::new(), Duration::ZERO);
     let mut add = |name: &str, found: Result<String, String>| {
@@ -299,7 +299,7 @@ async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Durati
     let message = |status: Status| status.message.into_owned();
     match newest(client, CALL_TIMEOUT).await {
         Err(status) => add("lag", Err(message(status))),
-        // An empty cluster looks like one whose migration has not begun.
+        // Refuse an etcd that never had a key: its empty copy would look like a cluster whose migration has not begun.
         Ok(..=1) => add(
             "data",
             Err("etcd has never had a key: start Urd without --migrate-from instead".to_owned()),
@@ -335,12 +335,12 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
     if is_alone { Err(text) } else { Ok(text) }
 }
 
-/// Whether all members understand the hold on etcd's leases, and the `NOSPACE` alarm that a switch raises besides `CORRUPT`.
+/// Whether the cluster version can keep migrated leases from expiring, and disarm a `NOSPACE` alarm that it raised at etcd.
 fn can_hold<N: State>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }
 
-/// The error text of a check that fails unless [`can_hold`].
+/// The error text for a `finding` that is only safe with the cluster version of `Feature::MigrationHold`.
 fn needs_upgrade(finding: &str) -> String {
     let version = Feature::MigrationHold.needs();
     format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
@@ -366,7 +366,7 @@ async fn clients_of_etcd<N: State>(node: &N, client: &Client) -> Result<String, 
     if members.iter().all(|member| !member.problem.is_empty()) {
         return Ok("its watchers cannot be counted; they get no events after the switch".to_owned());
     }
-    // One watcher is this cluster's.
+    // Subtract the watcher with which this cluster follows etcd.
     Ok(match members.iter().map(|member| member.watchers).sum::<i64>() - 1 {
         ..=0 => "no watchers".to_owned(),
         watchers => format!("watchers that get no events after the switch: {watchers}"),

@@ -15,10 +15,9 @@ use super::range::{Options, Range};
 use super::sizes::{STEP_BYTES, Sizes};
 use super::stream::Progress;
 
-/// Work of one step of catching up a stream. A watcher that catches up in one read counts as 1. The shard does other work
-/// between two steps.
+/// Most lagging watchers of a stream that catch up in one step. The shard does other work between two steps.
 const STEP_WORK: usize = 256;
-/// Work that is counted for a watcher that is still behind after its read.
+/// A watcher that still lags after a read of the history counts as this many watchers against `STEP_WORK`.
 const LONG_READ_WORK: usize = 32;
 
 /// Reads the events of whole revisions for one watcher. Returns them and the next revision, which is the first of `revisions` if
@@ -54,7 +53,7 @@ fn read(
 }
 
 impl Hub {
-    /// Prefetches the events that the next [`Hub::catch_up`] of the stream reads. `None` if it reads none.
+    /// A job that prefetches the events for the stream's next [`Hub::catch_up`]. `None` if there is nothing to read.
     pub fn reader(&self, stream: usize) -> Option<impl FnOnce(&View) + Send + 'static> {
         let watching = &self.streams[stream];
         if watching.behind.is_empty() || self.is_full(stream) {
@@ -78,13 +77,12 @@ impl Hub {
         })
     }
 
-    /// Reads events for the watchers of a stream that are behind, as far as its outbox has space, and up to [`STEP_WORK`]. True
-    /// if there are more.
+    /// Reads events for a stream's lagging watchers, until its outbox is full or [`STEP_WORK`] is done. True if some still lag.
     pub fn catch_up(&mut self, stream: usize, view: &View) -> bool {
         self.end_forbidden(view);
         let mut work = 0;
         while work < STEP_WORK && !self.is_full(stream) {
-            // The watchers take turns.
+            // Pick the stream's next lagging watcher, round-robin by id.
             let watching = &mut self.streams[stream];
             let next = watching.behind.range(watching.read_next..).next();
             let Some(&id) = next.or_else(|| watching.behind.first()) else { return false };
@@ -95,7 +93,7 @@ impl Hub {
         !self.streams[stream].behind.is_empty()
     }
 
-    /// Reads some events for one watcher, up to those that the hub has read. True if none are left.
+    /// Reads some events from the history for one lagging watcher. True if it has caught up, or has ended.
     fn read_on(&mut self, member: Member, view: &View) -> bool {
         let (Member { stream, id }, sizes) = (member, self.sizes());
         let Some(watcher) = self.streams[stream].watchers.get(&id) else { return true };
@@ -115,7 +113,7 @@ impl Hub {
         let Some(group) = self.groups.get(watcher.group) else { return true };
         let (events, mut read) = read(view, next..self.next, (&group.range, group.options), sizes);
         if read == next && next < self.next.min(view.revision().next()) {
-            // A response in parts holds a view, so it must not wait for other responses.
+            // Queue a large revision only in an empty outbox: it pins a view of the store while it waits to be sent.
             if !self.streams[stream].outbox.is_empty() {
                 return false;
             }

@@ -20,37 +20,37 @@ use super::hub::Hub;
 use super::sizes::STEP_BYTES;
 use super::stream::Progress;
 
-/// Bytes that a group may encode even with the shared budget used up. Else each single-key watcher would read a large revision.
+/// Bytes of events that a watcher group may always encode, so that a large revision does not unsync all single-key watchers.
 const GROUP_BYTES_MIN: usize = 1024;
-/// Watchers for which one step queues events.
+/// Most watchers for which events are queued before the shard does other work.
 const STEP_WATCHERS: usize = 1024;
 
 /// The state of delivering new events to synced watchers.
 #[derive(Debug)]
 pub(super) struct Delivery {
-    /// The first revision that was read.
+    /// The first revision of the events that are being delivered.
     pub(super) begin: Revision,
     /// Set while the last revision is only partly read: the events so far, the position to continue at, and the view to read.
     unread: Option<(Reading, Position, View)>,
-    /// Groups with events, and the events unless they are too large.
+    /// The ids of the watcher groups that still have to get events, each with its events, or `None` if they are too large.
     groups: VecDeque<(u32, Option<EncodedEvents>)>,
     /// The last watcher in the first of `groups` for which the events are queued.
     last: Option<Member>,
 }
 
-/// Collects events in their groups.
+/// The state of a scan that encodes new events into the watcher groups that they match.
 #[derive(Debug, Default)]
 struct Reading {
-    /// Groups with events.
+    /// The ids of the watcher groups for which the scan has found events.
     changed: Vec<u32>,
-    /// Bytes that may still be encoded.
+    /// Bytes of events that may still be encoded, for all watcher groups together.
     space: usize,
-    /// Buffer for the groups of one change, reused between changes.
+    /// Buffer for the ids of the watcher groups that match one changed key, reused between keys.
     found: Vec<u32>,
 }
 
 impl Reading {
-    /// Adds the events of a change to their groups. Returns the work in bytes.
+    /// Encodes a change as an event for each watcher group that it matches. Returns the cost, in bytes against a step's limit.
     fn add(&mut self, groups: &mut Groups, view: &View, change: Change<'_>) -> usize {
         let mut work = CHANGE_COST_BYTES;
         groups.find_all(change.key, &mut self.found);
@@ -126,7 +126,7 @@ impl Hub {
         let mut delivery = Delivery { begin, unread: None, groups: VecDeque::new(), last: None };
         if let Some(position) = stop.filter(|stop| stop.revision() == last) {
             self.next = last.next();
-            // A compaction may remove the revision from later views.
+            // Keep this view to read the rest of the revision: a compaction may remove the revision from later views.
             delivery.unread = Some((reading, position, view.clone()));
         } else {
             self.next = stop.map_or(end, Position::revision);
@@ -161,7 +161,7 @@ impl Hub {
         reading.changed.into_iter().filter_map(events).collect()
     }
 
-    /// Starts the waiting watchers whose first revision the hub has reached.
+    /// Starts the watchers that asked for a future revision, once the shard's reading of events has reached that revision.
     fn end_waits(&mut self) {
         while let Some(&(next, member)) = self.waiting.first()
             && next <= self.next
@@ -172,7 +172,7 @@ impl Hub {
         }
     }
 
-    /// Queues the events for the next watchers. True if all have them.
+    /// Queues the events that were read for another batch of synced watchers. True once all watchers have them.
     fn deliver(&mut self) -> bool {
         let Some(mut delivery) = self.delivery.take() else { return true };
         self.read_rest(&mut delivery);
@@ -215,7 +215,7 @@ impl Hub {
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
             if watcher.next > begin {
-                // The watcher has become synced after these events.
+                // Skip a watcher that became synced during this delivery: it begins after the delivery's events.
                 continue;
             }
             if watcher.progress == Progress::Quiet && events.is_some() {

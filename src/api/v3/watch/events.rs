@@ -12,7 +12,7 @@ use super::range::Options;
 use crate::fair::{Memory, counted};
 use crate::rpc::encoded::Encoded;
 
-/// Responses share events of at least this size. Fewer bytes are copied into each response, which is faster.
+/// Encoded events of at least this size are shared between responses. Shorter ones are copied into each, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
 
 /// Encoded events, as fields of a `WatchResponse`.
@@ -20,7 +20,7 @@ pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
 pub(super) struct Events {
     pub(super) bytes: BytesMut,
     pub(super) ends: Vec<usize>,
-    /// The events were too large, and are dropped.
+    /// The encoded events exceeded their size limit, and were dropped. The watchers read them from the history instead.
     pub(super) has_overflowed: bool,
 }
 
@@ -47,7 +47,7 @@ impl Events {
     pub(super) fn truncate(&mut self, count: usize) {
         if count < self.ends.len() {
             self.ends.truncate(count);
-            // A copy frees the rest.
+            // Copy the kept events to a new buffer, so that the memory of the dropped ones is freed.
             self.bytes = self.bytes[..self.ends.last().copied().unwrap_or(0)].into();
         }
     }
@@ -58,11 +58,11 @@ impl Events {
     }
 }
 
-/// Events for several watchers.
+/// Encoded events that no longer change, so that the responses to several watchers can share them.
 #[derive(Debug)]
 pub(super) struct EncodedEvents {
     bytes: Bytes,
-    /// Where each event ends.
+    /// The offset in `bytes` at which each event ends.
     ends: Vec<usize>,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct EncodedEvents {
 pub(super) struct Part {
     pub(super) events: Bytes,
     pub(super) count: usize,
-    /// Another part of the same events follows.
+    /// The response is a fragment: more events follow in the next one.
     pub(super) is_fragment: bool,
 }
 

@@ -16,7 +16,7 @@ use super::events::Events;
 use super::few::Few;
 use super::range::{End, Options, Range};
 
-/// A watcher: its stream, and its id there.
+/// Identifies a watcher: the key of its stream, and its watch id in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Member {
     pub(super) stream: usize,
@@ -34,7 +34,7 @@ pub(super) struct Group {
     pub(super) events: Option<Box<Events>>,
 }
 
-/// A group of a single key. The hash is kept, so that the table can grow without reading the keys.
+/// A hash table entry for a watcher group on a single key. It stores the hash, so that the table grows without reading keys.
 #[derive(Clone, Copy, Debug)]
 struct OfKey {
     hash: u32,
@@ -70,7 +70,7 @@ impl Groups {
         self.slab.iter().map(|(_, group)| group)
     }
 
-    /// Counts one more watcher, and returns its group.
+    /// Adds a watcher to the count of the group with this range and these options, which is created if needed. Returns its id.
     pub(super) fn enter(&mut self, range: Range, options: Options) -> u32 {
         let group = self.find(&range, options).unwrap_or_else(|| self.add(range, options));
         self.slab[group as usize].watchers += 1;
@@ -155,14 +155,14 @@ impl Groups {
         }
     }
 
-    /// Appends the groups of this single key.
+    /// Appends the ids of the watcher groups that watch exactly `key`.
     fn find_key(&self, key: &[u8], found: &mut Vec<u32>) {
         let wanted = self.of_key(key, 0);
         let of_hash = self.keys.iter_hash(wanted.spread()).filter(|it| it.hash == wanted.hash);
         let is_of_key = |of_key: &&OfKey| *self.slab[of_key.group as usize].range.key == *key;
         let begin = found.len();
         found.extend(of_hash.filter(is_of_key).map(|of_key| of_key.group));
-        // Hashes differ from run to run, and events must not come in another order.
+        // Sort the groups, so that the order of responses does not depend on the hash table's random seed.
         found[begin..].sort_unstable();
     }
 

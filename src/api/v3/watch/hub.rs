@@ -37,14 +37,14 @@ pub use super::stream::Owner;
 /// Watchers that one step of `interval` checks for progress notifications. The shard does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;
 
-/// Metrics of a hub.
+/// The metrics of one shard's watch streams and watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
     pub streams: usize,
     pub watchers: usize,
     /// Watchers that have not been sent the newest revision.
     pub behind: usize,
-    /// Events in outboxes.
+    /// Events that are queued and not yet sent to clients.
     pub events_pending: usize,
     pub events_sent: u64,
 }
@@ -52,25 +52,24 @@ pub struct Watched {
 /// The v3 watchers of one shard, with their streams.
 #[derive(Debug)]
 pub struct Hub {
-    /// The next revision to read.
+    /// The next revision whose events are to be read for the synced watchers.
     pub(super) next: Revision,
     pub(super) streams: Slab<Stream>,
     pub(super) groups: Groups,
-    /// Number of watchers.
     pub(super) watchers: usize,
     /// The watchers that [wait](State::Waiting), by the revisions at which they begin.
     pub(super) waiting: BTreeSet<(Revision, Member)>,
     /// Events that were read and are not queued for all synced watchers yet.
     pub(super) delivery: Option<Delivery>,
-    /// All events of the last view are read and queued.
+    /// All events up to the store's revision at the last `step` are queued for the synced watchers.
     pub(super) is_current: bool,
-    /// Streams whose clients wait for their progress.
+    /// Streams with a progress request, which is answered once all current events are queued.
     pub(super) progress_wanted: Vec<usize>,
     /// Responses of this size are sent in fragments to watchers that accept them.
     pub(super) fragment_bytes: usize,
     /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests.
     outbox_bytes_max: usize,
-    /// The budget in which encoded events count.
+    /// The memory budget to which encoded events are charged.
     pub(super) memory: Arc<Memory>,
     /// The header of responses, without its revision.
     pub(super) header: ResponseHeader,
@@ -100,7 +99,7 @@ impl Hub {
         }
     }
 
-    /// Limits the bytes in each outbox.
+    /// Limits the bytes of responses that are queued for each stream.
     pub fn bound_outboxes(&mut self, bytes_max: usize) {
         self.outbox_bytes_max = bytes_max;
     }
@@ -288,8 +287,7 @@ impl Hub {
         }
     }
 
-    /// Sends the progress of a stream, if the stream has watchers and all of them [have
-    /// progress](Watcher::has_progress). If some events are not queued yet, it is sent after them.
+    /// Answers a progress request, if the stream has watchers and all are synced. The response waits for events not yet queued.
     pub fn progress(&mut self, stream: usize) {
         let watching = &mut self.streams[stream];
         if !self.is_current {
@@ -310,7 +308,7 @@ impl Hub {
     /// no events in the interval. Returns the stream at which to go on after other work.
     pub fn interval(&mut self, from: usize) -> Option<usize> {
         let (last, _) = self.streams.iter().next_back()?;
-        // Watchers without events in the current delivery may still get them.
+        // During a delivery, report progress only up to its beginning: some watchers have not got its events yet.
         let next = self.delivery.as_ref().map_or(self.next, |delivery| delivery.begin);
         let header = self.header;
         let mut work = 0;
@@ -344,7 +342,7 @@ impl Hub {
         None
     }
 
-    /// The next revision to read.
+    /// The next revision whose events are to be read for the synced watchers.
     pub fn next(&self) -> Revision {
         self.next
     }
@@ -406,18 +404,18 @@ impl Hub {
         }
     }
 
-    /// Sets a watcher's next revision, and moves the watcher to the set for that revision.
+    /// Sets a watcher's next revision, and accordingly files the watcher as lagging, synced or waiting.
     pub(super) fn go_on_at(&mut self, member: Member, next: Revision) {
         self.displace(member);
         if let Some(watcher) = self.streams[member.stream].watchers.get_mut(&member.id) {
             watcher.next = next;
-            // The revision at which the watcher begins exists now.
+            // The watcher's start revision is no longer in the future, so it may get progress notifications.
             watcher.is_early = false;
         }
         self.place(member);
     }
 
-    /// Removes a watcher from the set that it is in.
+    /// Removes a watcher from the set of lagging, synced or waiting watchers.
     fn displace(&mut self, member: Member) {
         let stream = &mut self.streams[member.stream];
         let Some(watcher) = stream.watchers.get(&member.id) else { return };

@@ -21,29 +21,29 @@ use super::range::{Options, Range};
 use super::sizes::STEP_BYTES;
 use crate::fair::{Level, Memory, counted};
 
-/// The least size of a part: under memory pressure, an event is encoded anew for each of its parts.
+/// Smallest part in which a large response is sent. Under memory pressure, each part encodes a split event anew.
 const PART_BYTES_MIN: usize = 64 * 1024;
 
-/// The events of one revision for one watcher.
+/// The events of one revision for one watcher, which are too large to be encoded at once, and are sent in parts.
 #[derive(Debug)]
 pub struct Large {
     view: View,
     revision: Revision,
     range: Range,
     options: Options,
-    /// The responses without their events.
+    /// The template of the responses: header and watch id, without events.
     head: WatchResponse,
     /// Limit of the bytes of events in a fragment, which only a single event may exceed. `None`: the watcher takes no fragments.
     fragment_bytes: Option<usize>,
-    /// The first change that is not measured. `None` after the last one.
+    /// The first change whose size is not yet added to a response's length. `None` after the revision's last change.
     unmeasured: Option<Position>,
-    /// Bytes of events that are measured and not sent.
+    /// Bytes of the current response's events that are still to be sent.
     left: usize,
-    /// Events that are measured.
+    /// Number of events in the current response, for the metrics.
     events: usize,
     /// The first change whose event is not completely encoded, and the number of that event's bytes that are encoded.
     next: (Position, usize),
-    /// Encoded bytes that the last part had no space for.
+    /// The rest of an encoded event that did not fit into the previous part of the response.
     kept: Bytes,
 }
 
@@ -79,7 +79,7 @@ impl Large {
         self.options.wants(change) && self.range.contains(change.key)
     }
 
-    /// Measures a slice of the next response. True once all of it is measured.
+    /// Adds up the sizes of some events of the next response. True once the response's length is known.
     fn measure(&mut self) -> bool {
         let Some(from) = self.unmeasured else { return true };
         let (view, mut work, mut is_full) = (self.view.clone(), 0, false);
@@ -97,7 +97,7 @@ impl Large {
             if is_full {
                 return ControlFlow::Break(());
             }
-            // The work of the lookups.
+            // A matching change costs more, since its value and its previous value are looked up.
             work += 2 * CHANGE_COST_BYTES;
             if self.left == 0 {
                 self.next = (change.position(), 0);
@@ -108,13 +108,13 @@ impl Large {
         is_full || self.unmeasured.is_none()
     }
 
-    /// The encoded beginning of the measured response: everything before its events.
+    /// Encodes the fields of the current response that come before its events.
     fn head(&self) -> Bytes {
         let fragment = self.unmeasured.is_some();
         WatchResponse { fragment, ..self.head.clone() }.encode_to_vec().into()
     }
 
-    /// The next bytes of the measured response: at most `bytes_max`, and none if a slice finds no event.
+    /// Encodes the next bytes of the current response: at most `bytes_max`, and none if this step finds no matching event.
     fn part(&mut self, bytes_max: usize, memory: &Arc<Memory>) -> Bytes {
         let bytes_max = bytes_max.min(self.left);
         let part = match self.kept.len() {
@@ -163,9 +163,9 @@ impl Large {
         counted(memory, part.freeze())
     }
 
-    /// All responses at once, for tests.
+    /// Encodes all responses of the revision at once, without flow control. Tests and the simulator use this.
     pub(super) fn into_messages(mut self) -> Vec<Bytes> {
-        // Without memory, so that events are encoded anew for each part.
+        // A memory budget of 0 exercises the path on which a split event is encoded anew for each part.
         let (mut messages, memory) = (Vec::new(), Arc::new(Memory::new(0)));
         loop {
             while !self.measure() {}

@@ -91,7 +91,7 @@ pub fn watch<N: Leader + Watching>(
     });
 }
 
-/// The requests of a stream.
+/// The state of a watch stream's receiving side.
 struct Requests {
     /// The stream's credentials, which apply to all its requests.
     credentials: Credentials,
@@ -130,7 +130,7 @@ struct Turn {
 }
 
 impl Turn {
-    /// Waits for the next turn after a step.
+    /// Queues the stream with the shard's large reads, for its next step of catching up.
     fn request<N: Tasks>(&mut self, node: &Rc<N>, context: &mut Context<'_>) {
         let (node, share) = (Rc::clone(node), self.share.clone());
         self.waits = Some(Box::pin(async move { node.state().turns.next(&share).await }));
@@ -140,7 +140,7 @@ impl Turn {
     }
 }
 
-/// Polls a wait, and removes it once it is over. Returns whether no wait is left.
+/// Polls the future in `wait`, if any, and removes it once it is ready. True if no future is left.
 fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bool {
     wait.take_if(|wait| wait.as_mut().poll(context).is_ready());
     wait.is_none()
@@ -177,7 +177,7 @@ fn pass<N: Tasks + Watching>(
         let published = node.published();
         let mut hub = node.state().watchers.borrow_mut();
         hub.register(key, context.waker());
-        // Events are read only if the client can take them.
+        // Lagging watchers read the history only while the client can take responses.
         (!hub.is_behind(key) || stream.poll_ready(context).is_ready())
             && poll_done(&mut turn.waits, context)
             && prefetch.is_done(node, &hub, key, &published.view, context)
@@ -212,7 +212,7 @@ fn take_requests<N: Tasks + Watching>(
 ) -> Result<bool, Status> {
     let mut taken = 0;
     while !requests.has_ended {
-        // A client that does not read responses has to wait.
+        // Take no more requests after a full batch, or while the client leaves too many responses unread.
         if taken >= REQUESTS_PER_PASS || node.state().watchers.borrow().is_full(key) {
             return Ok(true);
         }
@@ -253,10 +253,10 @@ fn take<N: Tasks + Watching>(
 ) -> Result<(), Status> {
     let request = decode::<WatchRequest>(message)?;
     if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
-        // From now on, no event is compacted before the hub has read it.
+        // Subscribe before the watcher is created, so that no event is compacted before this shard has read it.
         node.set_watching(true);
     }
-    // A new watcher begins after the newest revision even if this delivery leaves events for later steps.
+    // Deliver pending events before the request. Even if some are left, a new watcher begins after the newest revision.
     deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
@@ -269,7 +269,7 @@ fn take<N: Tasks + Watching>(
             hub.cancel(key, cancel.watch_id, published.view.revision());
         }
         Some(RequestUnion::ProgressRequest(_)) => hub.progress(key),
-        // As in etcd, unknown requests are ignored.
+        // As in etcd, a watch request of an unknown kind is ignored.
         None => {}
     }
     Ok(())
@@ -284,7 +284,7 @@ fn watcher<N: Tasks>(
 ) -> Result<Option<Owner>, Rejected> {
     let auth = view.auth();
     if !auth.is_enabled() {
-        // If authentication is enabled later, a certificate still proves the user.
+        // Record the certificate's user, so that the watch can continue if authentication is enabled later.
         let name = credentials.client.common_name.clone();
         return Ok(name.map(|user| Owner { user, password_hash: None }));
     }

@@ -19,9 +19,9 @@ use crate::rpc::encoded::{Encoded, Frames};
 pub(super) const NO_WATCH_ID: i64 = -1;
 /// Bytes of short responses that are sent together.
 const FRAMES_BYTES: usize = 32 * 1024;
-/// `WatchResponse.watch_id`.
+/// Protobuf's field number of `WatchResponse.watch_id`.
 const WATCH_ID_FIELD: u32 = 2;
-/// About the bytes of a response without its events.
+/// Estimated size of a watch response without its events, for reserving buffer space.
 const HEAD_BYTES: usize = 48;
 /// The cost of a queued large revision: so high that it fills any outbox.
 const LARGE_COST_BYTES: usize = 1 << 30;
@@ -61,14 +61,14 @@ enum Queued {
     Large(Box<Large>),
 }
 
-/// Events for several watchers.
+/// Events that are queued once for several watchers of a stream. Each watcher gets its own response.
 #[derive(Debug)]
 struct Batch {
     part: Part,
     /// The revision in the header of the responses.
     revision: Revision,
     watch_ids: Vec<i64>,
-    /// Watchers that have got the events.
+    /// Number of the watchers in `watch_ids` whose responses are already encoded.
     taken: usize,
 }
 
@@ -102,11 +102,11 @@ impl Batch {
         }
     }
 
-    /// Encodes responses until there are enough bytes. Returns the number of their events.
+    /// Encodes a response for each watcher until `frames` has `FRAMES_BYTES`. Returns the number of events in these responses.
     fn write(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
         let space = FRAMES_BYTES.saturating_sub(frames.bytes());
         frames.reserve(space.min(self.left() * (HEAD_BYTES + self.part.events.len())));
-        // All responses have the same header.
+        // The header is encoded only once, since it is the same for all watchers of the batch.
         let header = Some(ResponseHeader { revision: self.revision.0, ..header });
         let begin = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
         let end = WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };

@@ -3,7 +3,7 @@
 /// Limit of the bytes of responses queued for one watch stream. Beyond it, the stream's watchers fall behind.
 pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of events that a hub handles at once. A change counts a fixed amount besides its events.
+/// Limits of the bytes of watch events that a shard reads, encodes and queues at once. Each scanned change adds a fixed cost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     /// No further revision is read after this many bytes. This limits a response, unless a single revision is larger.
@@ -22,5 +22,5 @@ impl Sizes {
         Self { read: 32 << 10, shared: 64 << 10, own: 64 << 10, outbox: 64 << 10 };
 }
 
-/// Work of one step within a revision, in bytes of events. A change counts a fixed amount besides its events.
+/// Bytes of events after which the scan of a single revision pauses for other work. Each scanned change adds a fixed cost.
 pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;

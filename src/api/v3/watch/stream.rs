@@ -18,10 +18,8 @@ const RETIRED_MAX: usize = 4096;
 /// The user that a watch was created for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// The user's name.
     pub user: Arc<str>,
-    /// The user's password hash at that time, if a token proved the user. A new password ends the token, and so the
-    /// watch.
+    /// The user's password hash when the watch was created, if a token proved the user. A new password ends the watch.
     pub password_hash: Option<Bytes>,
 }
 
@@ -35,11 +33,11 @@ impl Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The watcher has been sent all events that the hub has read, or will be in the current delivery.
+    /// The watcher is up to date, and gets new events as the shard reads them.
     Synced,
     /// The watcher catches up from the history.
     Behind,
-    /// The watcher begins at a revision that the hub has not reached.
+    /// The watcher begins at a future revision, and gets no events until the shard has read up to it.
     Waiting,
 }
 
@@ -47,13 +45,13 @@ pub(super) enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Unwanted,
-    /// Something was sent in this interval.
+    /// The watcher got a response in the current progress interval, so it needs no progress notification.
     Busy,
-    /// Nothing was sent in this interval.
+    /// The watcher got no events in the current progress interval, so it gets a progress notification at the end.
     Quiet,
 }
 
-/// One watcher. A server may have a million, so what they have in common is in their group.
+/// One watcher. It is kept small, since a server may have a million: its key range and filters are stored in its group.
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// The next revision to send. For a synced watcher, the one at which it became synced.
@@ -87,11 +85,11 @@ pub(super) struct Stream {
     /// Ids of watchers that compaction has ended. As in etcd, they are taken until the client cancels them.
     pub(super) retired: BTreeSet<i64>,
     pub(super) id_next: i64,
-    /// The watchers that are [behind](State::Behind).
+    /// The ids of the lagging watchers, which catch up from the history.
     pub(super) behind: BTreeSet<i64>,
     /// The id from which the search for the next watcher in `behind` begins, so that they take turns.
     pub(super) read_next: i64,
-    /// The client waits for the progress of the stream.
+    /// The client has sent a progress request that is not answered yet.
     pub(super) wants_progress: bool,
     /// The owner of the most recently created watcher.
     owner: Option<Arc<Owner>>,

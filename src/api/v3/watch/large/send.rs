@@ -55,7 +55,7 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
             let memory = Arc::clone(state.turns.memory());
             (part, large) = node.aside(move || (large.part(bytes, &memory), large)).await;
             if part.is_empty() {
-                // The slice has found no event, and has used up its turn.
+                // A scan without matching events has still used CPU time, so the next part must queue with the other large reads.
                 credit = Credit::default();
             } else {
                 stream.send_part(part);
@@ -66,7 +66,7 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
     Ok(())
 }
 
-/// Waits until the client can take a part, and returns its best size. The view keeps old files meanwhile, so the wait is limited.
+/// Waits until the client can take a part, and returns its best size. Times out, since a stalled response pins obsolete files.
 async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));
