@@ -101,7 +101,6 @@ pub use range_scan::{Begun, RangeScan, RangeTail, Step};
 pub use record::Record;
 pub use store::Store;
 pub use tables::Table;
-pub use trees::FromTree;
 pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
 pub use value::Value;
 pub use versions::{Version, for_each_version};

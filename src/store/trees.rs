@@ -23,8 +23,8 @@ use super::mvcc::append;
 use super::record::{Live, Record};
 use super::value::{Form, Value};
 use super::view::View;
-use crate::tree::Tree;
-use crate::tree::build::{Build, Built, Part};
+use crate::tree::build::Build;
+use crate::tree::{BEGIN_BYTES, Tree};
 
 const REV: u8 = 0x02;
 const KV: u8 = 0xF0;
@@ -33,7 +33,6 @@ const DELETION: &[u8] = &[1];
 const ID_BYTES: usize = 12;
 /// Bytes that one step adds to the memory of the engine.
 const STEP_BYTES: u64 = if cfg!(test) { 2000 } else { 128 << 20 };
-const SORTED: &str = "invariant: the records are added in their order";
 
 fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
     id.main.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
@@ -63,7 +62,7 @@ fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])>
 }
 
 /// Copies a verified tree into an engine, in steps.
-pub struct FromTree {
+pub(crate) struct FromTree {
     tree: Tree,
     /// The last record that was read.
     last: Option<Vec<u8>>,
@@ -74,7 +73,7 @@ pub struct FromTree {
 }
 
 impl FromTree {
-    pub fn new(tree: Tree) -> Result<Self, Failure> {
+    pub(crate) fn new(tree: Tree) -> Result<Self, Failure> {
         let meta = tree.records(META_KEY).next().filter(|(key, _)| *key == META_KEY);
         let meta = meta.and_then(|(_, numbers)| Meta::decode(numbers));
         let meta = meta
@@ -86,12 +85,8 @@ impl FromTree {
         let is_migrating =
             tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
         let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;
-        Ok(Self {
-            tree,
-            last: None,
-            compacted: if has_gaps { meta.compacted } else { Revision(-1) },
-            read: 0,
-        })
+        let compacted = if has_gaps { meta.compacted } else { Revision(-1) };
+        Ok(Self { tree, last: None, compacted, read: 0 })
     }
 
     /// About the space that the engine's files take at most, with those that a merge replaces.
@@ -105,12 +100,12 @@ impl FromTree {
     }
 
     /// The fraction that is copied, 0 to 1.
-    pub fn progress(&self) -> f64 {
+    pub(crate) fn progress(&self) -> f64 {
         self.read as f64 / self.tree.meta.records.max(self.read).max(1) as f64
     }
 
     /// Copies some records. True at the end.
-    pub fn step(&mut self, engine: &mut Engine) -> Result<bool, Failure> {
+    pub(crate) fn step(&mut self, engine: &mut Engine) -> Result<bool, Failure> {
         let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
         let (mut last, mut head) = (None, Vec::new());
         let until = engine.statistics().unwritten_bytes + STEP_BYTES;
@@ -123,13 +118,8 @@ impl FromTree {
             if key.first() == Some(&REV) {
                 let (at, user_key) = read_rev(key, value).ok_or_else(invalid)?;
                 if let Some(record) = self.version(at, user_key).ok_or_else(invalid)? {
-                    append(
-                        engine,
-                        (engine.place(user_key).0, at),
-                        user_key,
-                        record.as_ref(),
-                        &mut head,
-                    );
+                    let (place, _) = engine.place(user_key);
+                    append(engine, (place, at), user_key, record.as_ref(), &mut head);
                 }
                 self.read += 1;
             } else if is_readable(key, value) {
@@ -164,15 +154,20 @@ impl FromTree {
 }
 
 impl View {
-    /// Builds a tree with the same data. `write` gets its pages in order, from [`Build::BEGIN`] on.
+    /// Builds a tree with the same data. `write` gets its pages in pieces, each with its offset, and the meta page last.
     pub(crate) fn build_tree<E>(
         &self,
-        mut write: impl FnMut(Vec<u8>) -> Result<(), E>,
-    ) -> Result<Built, E> {
-        let (mut build, mut part, reader) = (Build::default(), Part::default(), self.snapshot());
+        mut write: impl FnMut(u64, Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut build, mut end, reader) = (Build::default(), BEGIN_BYTES, self.snapshot());
+        let mut write_next = |pages: Vec<u8>| {
+            let offset = end;
+            end += pages.len() as u64;
+            write(offset, pages)
+        };
         let mut add = |key: &[u8], value: &[u8], is_counted| {
-            build.add(&mut part, key, value, is_counted).expect(SORTED);
-            if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
+            build.add(key, value, is_counted);
+            if build.ready_bytes() >= 1 << 20 { write_next(build.take_pages()) } else { Ok(()) }
         };
         let (mut tables, mut record) = (reader.cursor_at(&[]).peekable(), Vec::new());
         while let Some((key, value)) = tables.next_if(|(key, _)| *key < &[REV][..]) {
@@ -218,9 +213,8 @@ impl View {
             add(&key, &record, is_newest)?;
         }
         deleted.iter().rev().try_for_each(|key| add(key, DELETION, false))?;
-        build.place(part).expect(SORTED);
-        let built = build.finish(self.stamp(), self.tree_format());
-        write(build.take_pages())?;
-        Ok(built)
+        let meta = build.finish(self.stamp(), self.tree_format());
+        write_next(build.take_pages())?;
+        write(meta.offset(), meta.encode())
     }
 }

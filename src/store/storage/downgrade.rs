@@ -9,7 +9,6 @@ use urd_wal::disk::{Disk, File};
 use super::upgrade::open_written;
 use crate::View;
 use crate::tree;
-use crate::tree::build::Build;
 
 /// Replaces the files of the directory by a tree with the data of `view`. A kill leaves one of the two whole.
 pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
@@ -32,9 +31,9 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Fa
                 let mut pieces = Vec::new();
                 let keep = |offset, piece| {
                     pieces.push((offset, piece));
-                    Ok(())
+                    io::Result::Ok(())
                 };
-                for_each_piece(view, keep)?;
+                view.build_tree(keep)?;
                 file.write_pieces(pieces.into_iter(), usize::MAX)
                     .await
                     .map_err(|(_, error)| error)?;
@@ -52,24 +51,11 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Fa
 
 fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
     let file = std::fs::File::options().write(true).open(path)?;
-    for_each_piece(view, |offset, piece| {
+    view.build_tree(|offset, piece| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
         // Flush each piece: a write to the log would otherwise wait for all unflushed data.
         file.sync_data()
     })
-}
-
-/// Calls `write` with the pages of the tree and their offsets, the meta page last.
-fn for_each_piece(
-    view: &View,
-    mut write: impl FnMut(u64, Vec<u8>) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut end = Build::BEGIN;
-    let built = view.build_tree(|pages| {
-        end += pages.len() as u64;
-        write(end - pages.len() as u64, pages)
-    })?;
-    write(built.offset, built.meta)
 }
 
 /// The chunks of a snapshot for another member.

@@ -5,8 +5,8 @@ use std::io;
 use urd_engine::{CHECKPOINT_FILE, Damage, Engine, Failure, Incoming};
 use urd_wal::disk::Disk;
 
-use crate::FromTree;
 use crate::tree::{self, Tree};
+use crate::trees::FromTree;
 
 const MEGABYTE: u64 = 1_000_000;
 

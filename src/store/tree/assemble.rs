@@ -17,6 +17,7 @@
 
 use urd_base::ids::PageId;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
+use urd_engine::Failure;
 
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
@@ -34,15 +35,6 @@ pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
 /// Pages reserved for the set of free pages.
 const PAGES_RESERVED: u64 = 1 << 14;
 
-/// Damage in a stream.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("chunk {chunk}, byte {offset} of the stream: {what}")]
-pub struct StreamError {
-    pub chunk: u64,
-    pub offset: u64,
-    pub what: String,
-}
-
 /// Damage in a page, or in the stream's framing: header, chunk numbers and end.
 #[derive(Debug, thiserror::Error)]
 enum Wrong {
@@ -52,6 +44,7 @@ enum Wrong {
     Stream(#[from] Mismatch),
 }
 
+#[derive(Default)]
 pub(super) struct Assembly {
     intake: Intake,
     /// The expected number of the next chunk.
@@ -97,12 +90,8 @@ impl Intake {
 }
 
 impl Assembly {
-    pub(super) fn new() -> Assembly {
-        Assembly { intake: Intake::default(), chunk: 0, builder: None, is_ended: false }
-    }
-
     /// Accepts the next chunk.
-    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
+    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         let begin = self.intake.offset();
         self.number(chunk).map_err(|wrong| self.error(begin, &wrong.into()))?;
         self.intake.add(&chunk[CHUNK_HEAD_BYTES..]);
@@ -123,9 +112,8 @@ impl Assembly {
         self.builder.as_mut().map(|builder| std::mem::take(&mut builder.out)).unwrap_or_default()
     }
 
-    /// Ends the file with the set of free pages, which is empty, and the meta page. Returns the set's first page, its
-    /// bytes, and the meta page. Fails unless the stream has ended.
-    pub(super) fn finish(&self) -> Result<(PageId, Vec<u8>, Meta), StreamError> {
+    /// Returns the end of the file: the set of free pages, which is empty, and the meta page. Fails unless the stream has ended.
+    pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), Failure> {
         let tree = self.builder.as_ref().filter(|_| self.is_ended);
         let Some((builder, root)) = tree.and_then(|builder| Some((builder, builder.root?))) else {
             let begin = self.intake.offset();
@@ -145,11 +133,11 @@ impl Assembly {
             free,
             stamp: header.stamp,
         };
-        Ok((free, pages, meta))
+        Ok((pages, meta))
     }
 
-    fn error(&self, offset: u64, wrong: &Wrong) -> StreamError {
-        StreamError { chunk: self.chunk, offset, what: wrong.to_string() }
+    fn error(&self, offset: u64, wrong: &Wrong) -> Failure {
+        Failure::Refused(format!("chunk {}, byte {offset} of the stream: {wrong}", self.chunk))
     }
 
     /// Checks a chunk's number and length.
@@ -338,13 +326,8 @@ impl Builder {
         ensure!(fits, page, format!("{expected} at depth {depth}"), "the other");
         let needed = match node.kind() {
             Kind::Leaf => usize::from(depth > 1),
-            Kind::Branch => {
-                if depth > 1 {
-                    1
-                } else {
-                    2
-                }
-            }
+            Kind::Branch if depth > 1 => 1,
+            Kind::Branch => 2,
         };
         ensure!(node.count() >= needed, page, format!("{needed} cells or more"), node.count());
         self.stack.push(Frame { page, node, cell: 0, has_key: false });
@@ -352,7 +335,7 @@ impl Builder {
     }
 
     fn key_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
-        self.run(run, bytes)?;
+        let id = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
         let key = &bytes[RUN_HEADER_BYTES..RUN_HEADER_BYTES + run.len as usize];
         let (page, inline_max, prefix) =
@@ -360,23 +343,21 @@ impl Builder {
         ensure!(key.len() > inline_max, page, "a short key in its cell", "in a run");
         ensure!(key.starts_with(prefix), page, "the run's first bytes", show(prefix));
         self.order.check_next(frame, key)?;
-        let id = PageId(self.next.0 - run_pages(key.len()) as u64);
         frame.node.set_key_run(frame.cell, id);
         frame.has_key = true;
         Ok(())
     }
 
     fn value_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
-        self.run(run, bytes)?;
+        let id = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
-        let id = PageId(self.next.0 - run_pages(run.len as usize) as u64);
         frame.node.set_value_run(frame.cell, id);
         frame.next_cell();
         Ok(())
     }
 
-    /// Writes a run at once, under the next id.
-    fn run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
+    /// Verifies a run of pages, and appends it to the output. Returns its new page id.
+    fn run(&mut self, run: RunRef, bytes: &[u8]) -> Result<PageId, Damage> {
         let page = run.page;
         verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         ensure!(bytes[KIND_AT] == KIND_RUN, page, "a run", format!("kind {}", bytes[KIND_AT]));
@@ -386,7 +367,7 @@ impl Builder {
         let (id, begin) = (self.allocate(page, run_pages(len as usize))?, self.out.len());
         self.out.extend_from_slice(bytes);
         seal(id, &mut self.out[begin..]);
-        Ok(())
+        Ok(id)
     }
 
     fn check_version(&self, page: PageId, found: u64) -> Result<(), Damage> {
@@ -490,13 +471,12 @@ impl Order {
         };
         ensure!(follows, frame.page, format!("a key after {}", show(&self.last)), show(key));
         self.kind = Some(kind);
-        self.last.clear();
-        self.last.extend_from_slice(key);
+        key.clone_into(&mut self.last);
         Ok(())
     }
 }
 
-/// File offset of the first page that a stream fills.
-pub(super) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
+/// File offset of the first page after the meta pages.
+pub(crate) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
 
 const _: () = assert!(FIRST_PAGE.0 == META_PAGES);

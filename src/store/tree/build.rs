@@ -1,11 +1,6 @@
 //! Builds the pages of a tree from sorted records: each page once, full, and in the order of the file.
 //!
-//! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The records of a range of keys make
-//! a [`Part`]. Several parts may be built at a time, each in its own key order, and [`Build::place`] joins them in key
-//! order. So a table that is complete early need not wait for earlier tables. A part holds a leaf, the leaves of its last
-//! branch, and for each earlier branch a key and a page id.
-//!
-//! The caller writes the pages. A separator is the shortest key that separates.
+//! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The caller writes them.
 
 use urd_base::ids::PageId;
 
@@ -24,19 +19,21 @@ use super::run::write_run;
 /// The version of all pages.
 const VERSION: u64 = 1;
 
-/// The error for a record or part that is not after the one before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unsorted;
-
-pub struct Build {
+pub(crate) struct Build {
     next: PageId,
     /// Complete pages that the caller has not taken yet, up to the one before `next`.
     out: Vec<u8>,
     records: u64,
-    /// The current branch of each level, the lowest first.
-    levels: Vec<Branch>,
-    /// The last key placed.
+    /// The leaf that takes the next record.
+    leaf: Box<Node>,
+    /// The key that separates the current leaf from the previous one.
+    separator: Vec<u8>,
+    /// The key of the last record that was added.
     last: Vec<u8>,
+    /// The incomplete branch of each level, the lowest first.
+    levels: Vec<Branch>,
+    /// The complete branches of the lowest level. Their parents are written after the last leaf.
+    lowest: Vec<Child>,
 }
 
 /// A page with the key that separates it from the page before.
@@ -64,118 +61,43 @@ struct Branch {
     bytes: usize,
 }
 
-/// The records of a range of keys.
-pub struct Part {
-    /// The current leaf.
-    leaf: Box<Node>,
-    separator: Vec<u8>,
-    first: Vec<u8>,
-    last: Vec<u8>,
-    /// The current branch above the leaves.
-    branch: Branch,
-    /// The completed branches above this part's leaves.
-    full: Vec<Child>,
-}
-
-/// The end of a finished file.
-pub struct Built {
-    /// The meta page, which turns the pages before it into a checkpoint. Write it last.
-    pub meta: Vec<u8>,
-    /// The meta page's offset in the file.
-    pub offset: u64,
-}
-
-impl Default for Part {
-    fn default() -> Part {
-        Part {
-            leaf: Box::new(Node::new(Kind::Leaf, VERSION)),
-            separator: Vec::new(),
-            first: Vec::new(),
-            last: Vec::new(),
-            branch: Branch::default(),
-            full: Vec::new(),
-        }
-    }
-}
-
 impl Default for Build {
     fn default() -> Build {
-        let (out, levels, last) = (Vec::new(), Vec::new(), Vec::new());
-        Build { next: FIRST_PAGE, out, records: 0, levels, last }
+        Build {
+            next: FIRST_PAGE,
+            out: Vec::new(),
+            records: 0,
+            leaf: Box::new(Node::new(Kind::Leaf, VERSION)),
+            separator: Vec::new(),
+            last: Vec::new(),
+            levels: Vec::new(),
+            lowest: Vec::new(),
+        }
     }
 }
 
 impl Build {
-    /// File offset of the first page that [`Build::take_pages`] returns.
-    pub const BEGIN: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
-
-    /// Adds a record to a part. Its key must be after that of the record before.
-    pub fn add(
-        &mut self,
-        part: &mut Part,
-        key: &[u8],
-        value: &[u8],
-        counted: bool,
-    ) -> Result<(), Unsorted> {
-        // A leaf is ended only to make space for the next record.
-        let is_first = part.leaf.count() == 0;
-        if !is_first && part.last.as_slice() >= key {
-            return Err(Unsorted);
-        }
+    /// Adds a record. Its key must be after that of the record before.
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
+        let is_next = self.records == 0 || self.last.as_slice() < key;
+        assert!(is_next, "invariant: the records are added in their order");
         let key_run = (key.len() > LEAF_KEY_BYTES_MAX).then(|| self.add_run(key));
         let is_long = LEAF_HEAD_BYTES + key.len() + value.len() > CELL_BYTES_MAX;
         let value = match is_long {
             true => CellValue::Run(self.add_run(value)),
             false => CellValue::Inline(value),
         };
-        let key_part = CellKey::new(key, key_run);
-        let cell = LeafCell { counted, key: key_part, value };
-        if is_first {
-            part.first = key.to_vec();
-        } else if !part.leaf.fits(cell.len()) {
-            self.end_leaf(part);
-            part.separator = separator(&part.last, key);
+        let cell = LeafCell { counted, key: CellKey::new(key, key_run), value };
+        if !self.leaf.fits(cell.len()) {
+            self.end_leaf();
+            self.separator = separator(&self.last, key);
         }
-        part.leaf.insert_record(part.leaf.count(), &cell);
-        part.last.clear();
-        part.last.extend_from_slice(key);
+        self.leaf.push_record(&cell);
+        key.clone_into(&mut self.last);
         self.records += 1;
-        Ok(())
     }
 
-    /// Places a part after all earlier ones. Its first key must be after their last one.
-    pub fn place(&mut self, mut part: Part) -> Result<(), Unsorted> {
-        if part.leaf.count() == 0 {
-            return Ok(());
-        }
-        if !self.levels.is_empty() && self.last >= part.first {
-            return Err(Unsorted);
-        }
-        self.end_leaf(&mut part);
-        let Part { first, last, branch, full, .. } = part;
-        if !full.is_empty() {
-            // The current branch cannot continue after the part's complete branches.
-            if let Some(before) = self.levels.first_mut().map(std::mem::take)
-                && !before.children.is_empty()
-            {
-                let before = self.end_branch(before);
-                self.add_child(1, before);
-            }
-        }
-        // The part's first page has no separator yet.
-        let mut first = Some(separator(&self.last, &first));
-        let levels = [(1, full), (0, branch.children)];
-        for (level, children) in levels {
-            for mut child in children {
-                child.separator = first.take().unwrap_or(child.separator);
-                self.add_child(level, child);
-            }
-        }
-        self.last = last;
-        Ok(())
-    }
-
-    /// Returns the complete pages. They follow those of the last call in the file.
+    /// Returns the complete pages. In the file they follow those of the last call, or begin at `BEGIN_BYTES`.
     pub(crate) fn take_pages(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
@@ -185,14 +107,15 @@ impl Build {
         self.out.len()
     }
 
-    /// Completes the tree. Take the last pages afterwards.
-    pub fn finish(&mut self, stamp: Stamp, format: Format) -> Built {
+    /// Completes the tree, and returns its meta page. Write the remaining pages first, and the meta page last.
+    pub(crate) fn finish(&mut self, stamp: Stamp, format: Format) -> Meta {
+        self.end_leaf();
         let (root, depth) = self.end_branches();
         let free = self.next;
         let set = full_set(free, VERSION);
         self.next.0 += (set.len() / PAGE_BYTES) as u64;
         self.out.extend_from_slice(&set);
-        let meta = Meta {
+        Meta {
             format,
             number: 1,
             version: VERSION,
@@ -202,62 +125,50 @@ impl Build {
             end: self.next,
             free,
             stamp,
-        };
-        let mut page = vec![0; PAGE_BYTES];
-        meta.encode(&mut page);
-        Built { meta: page, offset: meta.place().0 * PAGE_BYTES as u64 }
+        }
     }
 
     /// Completes the branches. Returns the root and the depth.
     fn end_branches(&mut self) -> (PageId, u64) {
+        for child in std::mem::take(&mut self.lowest) {
+            self.add_child(1, child);
+        }
         let mut level = 0;
-        while let Some(branch) = self.levels.get_mut(level).map(std::mem::take) {
-            let is_highest = level + 1 == self.levels.len();
-            if let (true, [only]) = (is_highest, branch.children.as_slice()) {
-                return (only.page, level as u64 + 1);
+        loop {
+            let branch = std::mem::take(&mut self.levels[level]);
+            level += 1;
+            if level == self.levels.len()
+                && let [root] = &branch.children[..]
+            {
+                return (root.page, level as u64);
             }
             let child = self.end_branch(branch);
-            if is_highest {
-                return (child.page, level as u64 + 2);
-            }
-            self.add_child(level + 1, child);
-            level += 1;
+            self.add_child(level, child);
         }
-        // Without a record the root is an empty leaf.
-        (self.add_node(&Node::new(Kind::Leaf, VERSION)), 1)
     }
 
-    fn end_leaf(&mut self, part: &mut Part) {
-        let page = self.add_node(&part.leaf);
-        let separator = std::mem::take(&mut part.separator);
-        let child = Child { separator, page, counted: part.leaf.sum() };
-        part.full.extend(self.extend(&mut part.branch, child));
-        *part.leaf = Node::new(Kind::Leaf, VERSION);
+    fn end_leaf(&mut self) {
+        let leaf = std::mem::replace(&mut *self.leaf, Node::new(Kind::Leaf, VERSION));
+        let (page, separator) = (self.add_node(&leaf), std::mem::take(&mut self.separator));
+        self.add_child(0, Child { separator, page, counted: leaf.sum() });
     }
 
-    /// Adds a page to the branch of a level, after all others there.
+    /// Appends a page to the incomplete branch of a level. If that branch is full, completes it and begins the next one.
     fn add_child(&mut self, level: usize, child: Child) {
-        if self.levels.len() <= level {
-            self.levels.resize_with(level + 1, Branch::default);
+        if self.levels.len() == level {
+            self.levels.push(Branch::default());
         }
-        let mut branch = std::mem::take(&mut self.levels[level]);
-        let full = self.extend(&mut branch, child);
-        self.levels[level] = branch;
-        if let Some(full) = full {
-            self.add_child(level + 1, full);
-        }
-    }
-
-    /// Adds a page to a branch. If there is no space, begins the next branch and returns the full one.
-    fn extend(&mut self, branch: &mut Branch, child: Child) -> Option<Child> {
         let bytes = SLOT_BYTES + BRANCH_HEAD_BYTES;
-        let is_full = branch.bytes + bytes + child.key_bytes() > USABLE_BYTES;
-        let full = is_full.then(|| self.end_branch(std::mem::take(branch)));
-        // The first key of a branch is empty; its separator goes up.
+        if self.levels[level].bytes + bytes + child.key_bytes() > USABLE_BYTES {
+            let full = std::mem::take(&mut self.levels[level]);
+            let full = self.end_branch(full);
+            if level == 0 { self.lowest.push(full) } else { self.add_child(level + 1, full) }
+        }
+        let branch = &mut self.levels[level];
+        // The first child's separator takes no space: it is stored in the branch's parent.
         let key_bytes = if branch.children.is_empty() { 0 } else { child.key_bytes() };
         branch.bytes += bytes + key_bytes;
         branch.children.push(child);
-        full
     }
 
     fn end_branch(&mut self, branch: Branch) -> Child {
@@ -267,7 +178,7 @@ impl Build {
             let is_long = index > 0 && separator.len() > BRANCH_KEY_BYTES_MAX;
             let run = is_long.then(|| self.add_run(&separator));
             let key = if index == 0 { CellKey::EMPTY } else { CellKey::new(&separator, run) };
-            node.insert_branch(index, &BranchCell { key, child: page, counted });
+            node.push_child(&BranchCell { key, child: page, counted });
             if index == 0 {
                 first = separator;
             }

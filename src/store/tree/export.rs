@@ -13,7 +13,6 @@ use super::stream::{self, CHUNK_BYTES, CHUNK_HEAD_BYTES, Header, Reference, refe
 
 pub struct Export {
     tree: Tree,
-    header: Header,
     /// The pages still to be sent, the next one last.
     stack: Vec<Reference>,
     /// The next chunk, as far as it is made. After a long run it has more than one chunk.
@@ -34,7 +33,6 @@ impl Export {
         let stack = vec![Reference::node(header.root)];
         let mut export = Export {
             tree,
-            header,
             stack,
             chunk: vec![0; CHUNK_HEAD_BYTES],
             number: 0,
@@ -54,7 +52,7 @@ impl Export {
 
     /// The approximate fraction that is done, 0 to 1.
     pub fn progress(&self) -> f64 {
-        self.pages as f64 / self.header.pages.max(self.pages).max(1) as f64
+        self.pages as f64 / self.tree.meta.end.0.max(self.pages).max(1) as f64
     }
 
     /// The next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not call it on

@@ -106,8 +106,13 @@ impl Meta {
         PageId(self.number % META_PAGES)
     }
 
-    pub(super) fn encode(&self, page: &mut [u8]) {
-        page.fill(0);
+    /// The meta page's offset in the file.
+    pub(crate) fn offset(&self) -> u64 {
+        self.place().0 * PAGE_BYTES as u64
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut page = vec![0; PAGE_BYTES];
         page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
         page[META_FORMAT_AT..META_PAGE_BYTES_AT]
             .copy_from_slice(&(self.format as u32).to_le_bytes());
@@ -126,7 +131,8 @@ impl Meta {
         ] {
             page[at..at + 8].copy_from_slice(&number.to_le_bytes());
         }
-        seal(self.place(), page);
+        seal(self.place(), &mut page);
+        page
     }
 
     pub(super) fn decode(place: PageId, page: &[u8]) -> Result<Meta, Mismatch> {

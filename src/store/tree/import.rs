@@ -4,7 +4,6 @@ use urd_engine::Failure;
 use urd_wal::disk::{Disk, File};
 
 use super::assemble::{Assembly, BEGIN_BYTES};
-use super::layout::PAGE_BYTES;
 
 pub struct Import<D: Disk> {
     disk: D,
@@ -19,13 +18,13 @@ impl<D: Disk> Import<D> {
     /// Begins the file `name`, which must not exist.
     pub async fn begin(disk: D, name: &'static str) -> Result<Self, Failure> {
         let file = disk.open_cached(name).await.map_err(Failure::of(&disk, "create", name))?;
-        Ok(Self { disk, name, file, assembly: Assembly::new(), end: BEGIN_BYTES })
+        Ok(Self { disk, name, file, assembly: Assembly::default(), end: BEGIN_BYTES })
     }
 
     /// Verifies the next chunk, and writes the pages that it completes. After an error nothing more can be written.
     pub async fn write(&mut self, chunk: &[u8]) -> Result<(), Failure> {
-        self.assembly.take(chunk).map_err(|error| Failure::Refused(error.to_string()))?;
-        let pages = self.assembly.pages().to_vec();
+        self.assembly.take(chunk)?;
+        let pages = self.assembly.pages();
         let offset = self.end;
         self.end += pages.len() as u64;
         self.write_at(offset, pages).await
@@ -33,12 +32,9 @@ impl<D: Disk> Import<D> {
 
     /// Completes the file. Fails if the stream is not complete.
     pub async fn finish(self) -> Result<(), Failure> {
-        let (_, set, meta) =
-            self.assembly.finish().map_err(|error| Failure::Refused(error.to_string()))?;
+        let (set, meta) = self.assembly.finish()?;
         self.write_at(self.end, set).await?;
-        let mut page = vec![0; PAGE_BYTES];
-        meta.encode(&mut page);
-        self.write_at(meta.place().0 * PAGE_BYTES as u64, page).await?;
+        self.write_at(meta.offset(), meta.encode()).await?;
         self.file.close().await.map_err(Failure::of(&self.disk, "close", self.name))
     }
 

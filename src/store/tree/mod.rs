@@ -1,11 +1,11 @@
 //! The B+tree in which releases before the [engine](urd_engine) kept all data: checkpoint formats 1 to 3.
 //!
-//! This release only converts it. [`Tree`] reads a file, and [`build`] makes one from sorted records. [`export`] and [`import`]
+//! This release only converts it. [`Tree`] reads a file, and `build` makes one from sorted records. [`export`] and [`import`]
 //! make and receive the stream that such releases send as a snapshot, and that their archives have. `FORMAT.md` specifies the
 //! bytes, and the module `trees` the records.
 
 mod assemble;
-pub mod build;
+pub(crate) mod build;
 mod cell;
 mod damage;
 pub mod export;
@@ -24,6 +24,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use assemble::BEGIN_BYTES;
 pub use damage::Damage;
 pub use export::Export;
 pub use file::{Format, Meta, Stamp};

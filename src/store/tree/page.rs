@@ -41,7 +41,7 @@ pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
 
-/// A [`Trend`] has twelve bits for a cell's number.
+/// The split hint in a page's header has twelve bits for a cell's number.
 const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_HEAD_BYTES) < 1 << 12);
 const _: () = assert!(BODY_BYTES <= u16::MAX as usize);
 const _: () = assert!(LEAF_HEAD_BYTES + LEAF_KEY_BYTES_MAX + 64 <= CELL_BYTES_MAX);
@@ -69,7 +69,7 @@ pub(super) const KIND_RUN: u8 = 3;
 /// A leaf or a branch.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
-pub struct Node {
+pub(super) struct Node {
     bytes: [u8; BODY_BYTES],
 }
 
@@ -186,11 +186,6 @@ impl Node {
     }
 
     #[inline]
-    pub(super) fn is_counted(&self, index: usize) -> bool {
-        self.cell(index)[0] & FLAG_COUNTED != 0
-    }
-
-    #[inline]
     pub(super) fn child(&self, index: usize) -> PageId {
         debug_assert_eq!(self.kind(), Kind::Branch);
         PageId(u64_at(self.cell(index), CHILD_AT))
@@ -200,7 +195,7 @@ impl Node {
     #[inline]
     pub(super) fn weight(&self, index: usize) -> u64 {
         match self.kind() {
-            Kind::Leaf => u64::from(self.is_counted(index)),
+            Kind::Leaf => u64::from(self.cell(index)[0] & FLAG_COUNTED != 0),
             Kind::Branch => u64_at(self.cell(index), COUNTED_AT),
         }
     }
@@ -211,20 +206,20 @@ impl Node {
         self.head_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
     }
 
-    /// Inserts a record before cell `index`. There must be space.
-    pub(super) fn insert_record(&mut self, index: usize, cell: &LeafCell<'_>) {
+    /// Appends a record to a leaf. There must be space.
+    pub(super) fn push_record(&mut self, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Leaf);
-        cell.write(self.insert_cell(index, cell.len()));
-        self.index_key(index, cell.key.part());
+        cell.write(self.push_cell(cell.len()));
+        self.index_key(cell.key.part());
         self.put_u64(SUM_AT, self.sum() + u64::from(cell.counted));
     }
 
-    /// Inserts a child before cell `index`. There must be space.
-    pub(super) fn insert_branch(&mut self, index: usize, cell: &BranchCell<'_>) {
+    /// Appends a child to a branch. There must be space.
+    pub(super) fn push_child(&mut self, cell: &BranchCell<'_>) {
         debug_assert_eq!(self.kind(), Kind::Branch);
-        cell.write(self.insert_cell(index, cell.len()));
-        if index >= self.first_compared() {
-            self.index_key(index, cell.key.part());
+        cell.write(self.push_cell(cell.len()));
+        if self.count() > self.first_compared() {
+            self.index_key(cell.key.part());
         }
         self.put_u64(SUM_AT, self.sum() + cell.counted);
     }
@@ -248,15 +243,13 @@ impl Node {
         self.put_u64(end - RUN_REF_BYTES, run.0);
     }
 
-    /// Sets the head of the new cell `index`, whose key begins with `key`, and shortens the common prefix if the key does
-    /// not have it.
-    fn index_key(&mut self, index: usize, key: &[u8]) {
-        let first = self.first_compared();
-        if self.count() == first + 1 {
+    /// Writes the key bytes into the slot of the last cell, whose key begins with `key`. Shortens the common prefix if necessary.
+    fn index_key(&mut self, key: &[u8]) {
+        let (first, index) = (self.first_compared(), self.count() - 1);
+        if index == first {
             return self.set_common_len(key.len().min(COMMON_BYTES_MAX));
         }
-        let other = if index == first { first + 1 } else { first };
-        let common = common_len(key, self.key(other).part());
+        let common = common_len(key, self.key(first).part());
         if common < self.common_len() {
             return self.set_common_len(common);
         }
@@ -272,19 +265,19 @@ impl Node {
         }
     }
 
-    /// Makes space for a cell of `len` bytes before cell `index` and returns it.
-    fn insert_cell(&mut self, index: usize, len: usize) -> &mut [u8] {
+    /// Makes space for a cell of `len` bytes after the last cell, and returns it.
+    fn push_cell(&mut self, len: usize) -> &mut [u8] {
         assert!(
             self.gap().len() >= len + SLOT_BYTES,
             "invariant: the caller begins another page when this one is full"
         );
-        let count = self.count();
-        let at = u16_at(&self.bytes, HEAP_START_AT) - len;
-        self.bytes.copy_within(slot_at(index)..slot_at(count), slot_at(index + 1));
+        let (index, at) = (self.count(), self.heap_start() - len);
         self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
-        self.put_u16(CELLS_AT, count + 1);
+        self.put_u16(CELLS_AT, index + 1);
         self.put_u16(HEAP_START_AT, at);
-        self.put_u16(TREND_AT, Trend::read(u16_at(&self.bytes, TREND_AT)).after(index).pack());
+        // Earlier releases read this hint when they split a page. It has the value that ascending insertions give (`FORMAT.md`).
+        let (rising, falling) = (index.min(3), usize::from(index == 0));
+        self.put_u16(TREND_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[at..at + len]
     }
 
@@ -343,43 +336,6 @@ impl Head {
 
     fn write(self, bytes: &mut [u8; BODY_BYTES], at: usize) {
         bytes[at..at + HEAD_BYTES].copy_from_slice(&self.0.to_be_bytes());
-    }
-}
-
-/// The order in which cells are inserted, as a hint for the next split. Kept in two bytes of each page, because several
-/// tables grow at once, each in its own key order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Trend {
-    /// The cell inserted last.
-    index: usize,
-    /// Number of latest insertions, up to three, that each came right after the one before.
-    rising: usize,
-    /// Number of latest insertions that each came right before the previous one.
-    falling: usize,
-}
-
-impl Trend {
-    const RUN_MAX: usize = 3;
-
-    fn read(packed: usize) -> Trend {
-        let (index, rising, falling) = (packed & 0xfff, packed >> 12 & 3, packed >> 14 & 3);
-        Trend { index, rising, falling }
-    }
-
-    fn pack(self) -> usize {
-        self.index | self.rising << 12 | self.falling << 14
-    }
-
-    /// The trend after one more insertion, at `index`.
-    pub(super) fn after(self, index: usize) -> Trend {
-        let grown = |run: usize, continues: bool| {
-            if continues { (run + 1).min(Trend::RUN_MAX) } else { 0 }
-        };
-        Trend {
-            index,
-            rising: grown(self.rising, index == self.index + 1),
-            falling: grown(self.falling, index == self.index),
-        }
     }
 }
 

@@ -209,9 +209,9 @@ fn example_leaf() {
         ("kv/bcdef", false, CellValue::Inline(b"22")),
         ("kv/c", true, CellValue::Run(run)),
     ];
-    for (index, (key, counted, value)) in records.into_iter().enumerate() {
+    for (key, counted, value) in records {
         let key = CellKey::Inline(key.as_bytes());
-        leaf.insert_record(index, &LeafCell { counted, key, value });
+        leaf.push_record(&LeafCell { counted, key, value });
     }
     let start = leaf.heap_start();
     let parts = [(0, 8), (8, 26), (26, 32), (32, 38), (38, 44), (start, start + 21)];
@@ -226,8 +226,8 @@ fn example_branch() {
         BranchCell { key: CellKey::EMPTY, child: PageId(5), counted: 10 },
         BranchCell { key: CellKey::Inline(b"kv/m"), child: PageId(6), counted: 7 },
     ];
-    for (index, cell) in cells.iter().enumerate() {
-        branch.insert_branch(index, cell);
+    for cell in &cells {
+        branch.push_child(cell);
     }
     let start = branch.heap_start();
     let parts =
