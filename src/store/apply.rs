@@ -338,7 +338,7 @@ impl Store {
             "invariant: the history has each revision that a request makes"
         );
         self.state.meta.revision = writer.revision();
-        self.changes += u64::from(std::mem::take(changes));
+        *changes = 0;
         Poll::Ready(result)
     }
 }

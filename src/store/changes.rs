@@ -5,12 +5,11 @@
 //! this member has not removed them yet: the rest is what an etcd has after that compaction.
 
 use bytes::BytesMut;
-use prost::encoding::encoded_len_varint;
 use urd_base::ids::Revision;
 use urd_engine::Change;
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, encode_tombstone};
+use super::encoding::{KeyValueFields, Shape, encode_key, field_bytes};
 use super::record::Live;
 use super::view::View;
 use super::walk::is_newest;
@@ -32,10 +31,6 @@ impl ChangePlace {
     fn of(change: &Change<'_>) -> Self {
         let ChangeId { main, sub } = change.id.into();
         Self { main, sub, is_deletion: !change.is_live }
-    }
-
-    fn id(self) -> ChangeId {
-        ChangeId { main: self.main, sub: self.sub }
     }
 }
 
@@ -60,7 +55,7 @@ impl KeyValue<'_> {
     pub fn encode(&self, out: &mut BytesMut) {
         match self.live {
             Some(live) => KeyValueFields::of(live, Shape::Whole).encode(out),
-            None => encode_tombstone(self.user_key, out),
+            None => encode_key(self.user_key, out),
         }
     }
 }
@@ -93,7 +88,7 @@ impl Measure {
             }
             let bytes = match Live::of_change(&change) {
                 Some(live) => KeyValueFields::of(&live, Shape::Whole).encoded_len(),
-                None => 1 + encoded_len_varint(change.key.len() as u64) + change.key.len(),
+                None => field_bytes(change.key.len()),
             } as u64;
             match self.blocks.last_mut() {
                 Some(last)
@@ -126,7 +121,8 @@ impl View {
         changes: usize,
         mut show: impl FnMut(ChangePlace, KeyValue<'_>),
     ) {
-        let kept = self.snapshot().changes(first.id().into()).filter(|change| self.keeps(change));
+        let first = ChangeId { main: first.main, sub: first.sub };
+        let kept = self.snapshot().changes(first.into()).filter(|change| self.keeps(change));
         for change in kept.take(changes) {
             let live = Live::of_change(&change);
             show(ChangePlace::of(&change), KeyValue { user_key: change.key, live: live.as_ref() });

@@ -90,12 +90,6 @@ const CALLER: u8 = 18;
 /// The kind of record that is a [`FromEtcd`].
 const FROM_ETCD: u8 = 24;
 
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Self> {
-        Self::try_from(i32::from(byte)).ok()
-    }
-}
-
 /// A request that changes the store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
@@ -575,23 +569,20 @@ impl Batch {
 
     fn decode_record(at: usize, entry: &mut Bytes) -> Result<Record, DecodeError> {
         require(at, entry, REQUEST_HEAD_BYTES)?;
+        let invalid = |source| DecodeError::Message { at, source };
         let found = entry.get_u8();
         let length = entry.get_u32_le() as usize;
         if found == CALLER {
             require(at, entry, length)?;
             let record = CallerRecord::decode(entry.split_to(length));
-            let record = record.map_err(|source| DecodeError::Message { at, source })?;
-            let CallerRecord { user, revision } = record;
+            let CallerRecord { user, revision } = record.map_err(invalid)?;
             return Ok(Record::Caller(Caller { user: user.into(), revision }));
         }
         if found == FROM_ETCD {
             require(at, entry, length)?;
-            let origin = FromEtcd::decode(entry.split_to(length));
-            return origin
-                .map(Record::Origin)
-                .map_err(|source| DecodeError::Message { at, source });
+            return FromEtcd::decode(entry.split_to(length)).map(Record::Origin).map_err(invalid);
         }
-        let kind = Kind::from_byte(found).ok_or(DecodeError::Kind { at, found })?;
+        let kind = Kind::try_from(i32::from(found)).map_err(|_| DecodeError::Kind { at, found })?;
         require(at, entry, length)?;
         Self::decode_request(at, kind, entry.split_to(length)).map(Record::Command)
     }

@@ -4,12 +4,10 @@
 //! they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
 
 use bytes::Bytes;
-use urd_engine::Reader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::compression;
-use super::keys::COMPRESSED_KEY;
 use super::value::{Form, Value};
 
 /// At most this many bytes of a request's values are compressed, which takes up to 3 ms. Further values stay plain.
@@ -94,11 +92,6 @@ impl Values {
             }
         }
     }
-}
-
-/// Whether a store may have compressed values.
-pub(super) fn open(reader: &Reader) -> bool {
-    reader.get(COMPRESSED_KEY).is_some()
 }
 
 /// Parses a put's value that begins with a form byte. `None` if it is invalid, but damage within a compressed value is only found

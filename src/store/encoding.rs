@@ -71,7 +71,6 @@ pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
 /// A `KeyValue` message that is encoded directly from the engine's bytes.
 pub(super) struct KeyValueFields<'a> {
     live: &'a Live<'a>,
-    key_bytes: usize,
     value: Value<'a>,
     /// Length of the user's value.
     value_bytes: usize,
@@ -81,26 +80,22 @@ pub(super) struct KeyValueFields<'a> {
 impl<'a> KeyValueFields<'a> {
     pub(super) fn of(live: &'a Live<'a>, shape: Shape) -> Self {
         let (value, lease) = (shape.value(live.record), shape.lease(live.record));
-        Self { live, key_bytes: live.key.len(), value, value_bytes: value.len(), lease }
+        Self { live, value, value_bytes: value.len(), lease }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        let delimited = |len: usize| match len {
-            0 => 0,
-            len => 1 + encoded_len_varint(len as u64) + len,
-        };
+        let delimited = |len| if len == 0 { 0 } else { field_bytes(len) };
         let numbers = self.numbers();
         let numbers = numbers.iter().map(|&(_, number)| match number {
             0 => 0,
             number => 1 + encoded_len_varint(number as u64),
         });
-        delimited(self.key_bytes) + delimited(self.value_bytes) + numbers.sum::<usize>()
+        delimited(self.live.key.len()) + delimited(self.value_bytes) + numbers.sum::<usize>()
     }
 
     /// Size of the message as a field of a `RangeResponse`.
     pub(super) fn field_len(&self) -> usize {
-        let bytes = self.encoded_len();
-        1 + encoded_len_varint(bytes as u64) + bytes
+        field_bytes(self.encoded_len())
     }
 
     /// Writes tag and length of the message as a field of a `RangeResponse`. Reserves space for the message, unless its value is
@@ -108,7 +103,7 @@ impl<'a> KeyValueFields<'a> {
     pub(super) fn encode_length(&self, out: &mut BytesMut) {
         let bytes = self.encoded_len();
         if !self.is_long() {
-            out.reserve(1 + encoded_len_varint(bytes as u64) + bytes);
+            out.reserve(field_bytes(bytes));
         }
         out.put_u8(KVS_TAG);
         encode_varint(bytes as u64, out);
@@ -122,11 +117,7 @@ impl<'a> KeyValueFields<'a> {
 
     /// Writes the fields before the value.
     fn encode_head(&self, out: &mut impl BufMut) {
-        if self.key_bytes > 0 {
-            out.put_u8(KEY_TAG);
-            encode_varint(self.key_bytes as u64, out);
-            out.put_slice(self.live.key);
-        }
+        encode_key(self.live.key, out);
         let [numbers @ .., _] = self.numbers();
         for (tag, number) in numbers {
             encode_number(tag, number, out);
@@ -177,8 +168,15 @@ fn encode_number(tag: u8, number: i64, out: &mut impl BufMut) {
     }
 }
 
-/// Encodes a tombstone's `KeyValue` message, which has only the key.
-pub(super) fn encode_tombstone(user_key: &[u8], out: &mut impl BufMut) {
+/// The size of a length-delimited protobuf field with a tag of one byte and `content` bytes.
+#[inline]
+pub(super) fn field_bytes(content: usize) -> usize {
+    1 + encoded_len_varint(content as u64) + content
+}
+
+/// Encodes the field `KeyValue.key`. A tombstone's message has no other field.
+#[inline]
+pub(super) fn encode_key(user_key: &[u8], out: &mut impl BufMut) {
     if !user_key.is_empty() {
         out.put_u8(KEY_TAG);
         encode_varint(user_key.len() as u64, out);

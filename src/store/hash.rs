@@ -23,7 +23,7 @@ use urd_base::ids::Revision;
 use urd_engine::{Change, Replaced};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, encode_tombstone};
+use super::encoding::{KeyValueFields, Shape, encode_key};
 use super::record::Live;
 use super::view::View;
 use super::walk::{Bounds, Direction, Progress, Walk};
@@ -103,7 +103,7 @@ impl HashScan {
             revision,
             compacted,
             replaced: None,
-            search: Walk::new(Bounds::all(), revision, Direction::Ascending),
+            search: Walk::new(Bounds::all(), ChangeId::last_of(revision), Direction::Ascending),
             hash: crc32c(BUCKET),
             next: ChangeId::first_of(Revision(0)),
             buffer: BytesMut::new(),
@@ -183,7 +183,7 @@ fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
         Some(live) => KeyValueFields::of(&live, Shape::Whole).encode(out),
         None => {
             out.put_u8(b't');
-            encode_tombstone(change.key, out);
+            encode_key(change.key, out);
         }
     }
 }

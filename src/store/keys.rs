@@ -78,10 +78,8 @@ pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {
 
 /// The alarm type and the member id in an `alarm` key; `None` if the key is of another table.
 pub(super) fn alarm_key(key: &[u8]) -> Option<(i32, u64)> {
-    let (table, rest) = key.split_first()?;
-    let (kind, member) = rest.split_first_chunk::<4>()?;
-    let member = u64::from_be_bytes(member.try_into().ok()?);
-    (*table == ALARM).then_some((i32::from_be_bytes(*kind), member))
+    let (kind, member) = key.strip_prefix(&[ALARM])?.split_first_chunk::<4>()?;
+    Some((i32::from_be_bytes(*kind), u64::from_be_bytes(member.try_into().ok()?)))
 }
 
 pub(super) fn member(id: MemberId) -> [u8; 9] {

@@ -33,7 +33,7 @@ impl Leases<'_, '_> {
         if find(self.writer.engine(), id).is_some() {
             return Err(Rejected::LeaseExists);
         }
-        self.write(id, &Lease { ttl, remaining: 0, granted: self.index });
+        insert(self.writer.engine_mut(), id, &Lease { ttl, remaining: 0, granted: self.index });
         self.changes.push(LeaseChange::Granted { id, ttl });
         Ok(LeaseGrantResponse {
             header: header(self.writer.revision()),
@@ -66,7 +66,7 @@ impl Leases<'_, '_> {
         for checkpoint in &request.checkpoints {
             let (id, remaining) = (LeaseId(checkpoint.id), checkpoint.remaining_ttl);
             if let Some(lease) = self.find_as_of(id, Index(request.as_of)) {
-                self.write(id, &Lease { remaining, ..lease });
+                insert(self.writer.engine_mut(), id, &Lease { remaining, ..lease });
             }
         }
     }
@@ -74,10 +74,6 @@ impl Leases<'_, '_> {
     /// The lease with this id, if it is the one that existed as of entry `as_of`.
     fn find_as_of(&self, id: LeaseId, as_of: Index) -> Option<Lease> {
         find(self.writer.engine(), id).filter(|lease| lease.granted <= as_of)
-    }
-
-    fn write(&mut self, id: LeaseId, lease: &Lease) {
-        insert(self.writer.engine_mut(), id, lease);
     }
 
     /// Deletes a slice of a lease's keys. The lease itself is removed last, so that the next slice still finds it.

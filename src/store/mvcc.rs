@@ -115,7 +115,6 @@ impl<'a> Writer<'a> {
     pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&Record<'_>>) {
         let (place, previous) = self.place(key);
         self.write((place, previous.map_or(0, |previous| previous.lease)), at, key, record);
-        self.changes += 1;
     }
 
     /// The place of a key's next change, and its newest version if it is live.
@@ -223,19 +222,15 @@ pub(super) fn append(
 
 /// Checks a put against the state that it is applied to.
 pub(super) fn check_put(reader: &Reader, request: &PutRequest) -> Result<(), Rejected> {
-    check_lease(reader, request)?;
+    let id = LeaseId(request.lease);
+    if id != Lease::NONE && lease::find(reader, id).is_none() {
+        return Err(Rejected::LeaseNotFound);
+    }
     let needs_previous = request.ignore_value || request.ignore_lease;
     if needs_previous && newest(reader, &request.key).is_none() {
         return Err(Rejected::KeyNotFound);
     }
     Ok(())
-}
-
-/// Checks that the lease of a put exists.
-pub(super) fn check_lease(reader: &Reader, request: &PutRequest) -> Result<(), Rejected> {
-    let id = LeaseId(request.lease);
-    let is_there = id == Lease::NONE || lease::find(reader, id).is_some();
-    if is_there { Ok(()) } else { Err(Rejected::LeaseNotFound) }
 }
 
 /// The keys to delete, in one allocation. They are collected first, because a walk cannot continue in a changed engine.

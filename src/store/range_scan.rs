@@ -82,10 +82,6 @@ impl RangeScan {
     pub(super) fn into_parts(self) -> (View, Scan) {
         (self.view, self.scan)
     }
-
-    pub fn view(&self) -> &View {
-        &self.view
-    }
 }
 
 #[inline]

@@ -46,12 +46,8 @@ impl<'a> Live<'a> {
     pub(super) fn of_entry(reader: &'a Reader, entry: Entry<'a>) -> Option<Self> {
         let id = ChangeId::from(entry.id);
         let value = |form, mut rest: &[u8]| {
-            Value::in_history(
-                form,
-                decode_varint(&mut rest).expect(SOUND) as usize,
-                reader,
-                entry.id,
-            )
+            let len = decode_varint(&mut rest).expect(SOUND) as usize;
+            Value::in_history(form, len, reader, entry.id)
         };
         let record = entry.is_live.then(|| Record::read(id, entry.payload, value).expect(SOUND))?;
         Some(Self { key: entry.key, id, record })

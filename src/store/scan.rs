@@ -142,7 +142,7 @@ impl Scan {
         let cuts_before_sort = sorts && is_default_order(request) && !has_revision_filter(request);
         let direction =
             if descending_by_key { Direction::Descending } else { Direction::Ascending };
-        let mut walk = Walk::until(bounds, until, direction);
+        let mut walk = Walk::new(bounds, until, direction);
         walk.reads_values = if sorts { target == SortTarget::Value } else { !request.keys_only };
         Ok(Self {
             walk,

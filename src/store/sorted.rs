@@ -91,7 +91,6 @@ impl Sorted {
     }
 
     fn sort_key(&self, live: &Live<'_>) -> SortKey {
-        let descending = self.order == SortOrder::Descend;
         let number = match self.target {
             SortTarget::Version => live.record.version,
             SortTarget::Create => live.record.create_revision.0,
@@ -99,17 +98,15 @@ impl Sorted {
             SortTarget::Mod | SortTarget::Key => live.mod_revision().0,
             SortTarget::Value => {
                 let value = live.record.value.with(|value| Box::from(value));
-                return if descending {
-                    SortKey::ValueDescending(Reverse(value))
-                } else {
-                    SortKey::Value(value)
+                return match self.order {
+                    SortOrder::Descend => SortKey::ValueDescending(Reverse(value)),
+                    _ => SortKey::Value(value),
                 };
             }
         };
-        if descending {
-            SortKey::NumberDescending(Reverse(number))
-        } else {
-            SortKey::Number(number)
+        match self.order {
+            SortOrder::Descend => SortKey::NumberDescending(Reverse(number)),
+            _ => SortKey::Number(number),
         }
     }
 

@@ -11,7 +11,6 @@ use super::alarm::Raised;
 use super::application::Application;
 use super::auth;
 use super::check::check;
-use super::compressed;
 use super::encoding::header;
 use super::fault::Fault;
 use super::keys::{COMPRESSED_KEY, META_KEY, V2_NUMBERS_KEY};
@@ -37,8 +36,6 @@ pub struct Store {
     compaction: Option<Compaction>,
     pub(super) scratch: Scratch,
     pub(super) application: Application,
-    /// Number of changes to keys since the store was opened.
-    pub(super) changes: u64,
     /// The last entry's changes of leases.
     pub(super) lease_changes: Vec<LeaseChange>,
     /// The raised alarms, as the tables have them.
@@ -74,7 +71,7 @@ impl Store {
             v2: v2::Numbers::open(&engine)?,
             mirror: mirror::open(&engine)?.map(Arc::new),
             hold: mirror::Hold::open(&engine)?,
-            has_compressed: compressed::open(&engine),
+            has_compressed: engine.get(COMPRESSED_KEY).is_some(),
             recent_counts: Arc::default(),
         };
         // Another member, or an etcd, may have removed more than the engine has.
@@ -117,11 +114,6 @@ impl Store {
         self.compaction = Some(Compaction { from: self.state.meta.compacted, to: revision });
         self.state.meta.compacted = revision;
         Ok(CompactionResponse { header: header(self.state.meta.revision) })
-    }
-
-    /// Number of changes to keys since the store was opened.
-    pub fn changes(&self) -> u64 {
-        self.changes
     }
 
     /// Sets the position of a store in a log that begins after it.

@@ -66,12 +66,8 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    pub(super) fn new(bounds: Bounds, revision: Revision, direction: Direction) -> Self {
-        Self::until(bounds, ChangeId::last_of(revision), direction)
-    }
-
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
-    pub(super) fn until(bounds: Bounds, until: ChangeId, direction: Direction) -> Self {
+    pub(super) fn new(bounds: Bounds, until: ChangeId, direction: Direction) -> Self {
         Self { until, direction, rest: bounds, reads_values: false, done: false }
     }
 

@@ -12,7 +12,7 @@ use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, encode_tombstone, key_value};
+use super::encoding::{KeyValueFields, Shape, encode_key, field_bytes, key_value};
 use super::record::Live;
 use super::view::View;
 use super::walk::find;
@@ -145,7 +145,7 @@ impl EventField<'_> {
         } else {
             out.put_slice(&[TYPE_TAG, EventType::Delete as u8]);
             head(KV_TAG, self.tombstone_bytes(), out);
-            encode_tombstone(self.change.key, out);
+            encode_key(self.change.key, out);
             out.put_u8(MOD_REVISION_TAG);
             encode_varint(self.change.revision().0.cast_unsigned(), out);
         }
@@ -167,11 +167,6 @@ impl EventField<'_> {
         let key = if self.change.key.is_empty() { 0 } else { field_bytes(self.change.key.len()) };
         key + 1 + encoded_len_varint(self.change.revision().0.cast_unsigned())
     }
-}
-
-/// The size of a field with a tag of one byte and this much content.
-fn field_bytes(content: usize) -> usize {
-    1 + encoded_len_varint(content as u64) + content
 }
 
 /// The version of the key in the revision before a change, if that is wanted and not compacted.

@@ -96,8 +96,10 @@ impl ErrorCode {
     pub const CANCEL: ErrorCode = ErrorCode(8);
     pub const COMPRESSION_ERROR: ErrorCode = ErrorCode(9);
     pub const ENHANCE_YOUR_CALM: ErrorCode = ErrorCode(11);
+}
 
-    fn name(self) -> Option<&'static str> {
+impl fmt::Display for ErrorCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NAMES: [&str; 14] = [
             "NO_ERROR",
             "PROTOCOL_ERROR",
@@ -114,13 +116,7 @@ impl ErrorCode {
             "INADEQUATE_SECURITY",
             "HTTP_1_1_REQUIRED",
         ];
-        NAMES.get(self.0 as usize).copied()
-    }
-}
-
-impl fmt::Display for ErrorCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.name() {
+        match NAMES.get(self.0 as usize) {
             Some(name) => f.write_str(name),
             None => write!(f, "error {}", self.0),
         }

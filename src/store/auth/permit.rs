@@ -48,19 +48,11 @@ pub(crate) fn permit(
         | Command::MemberRemove(_)
         | Command::MemberPromote(_)
         | Command::MemberUpdate(_)
-        | Command::Downgrade(_)
-            if caller.is_some() =>
-        {
-            auth.check_root(caller)
-        }
+        | Command::Downgrade(_) => caller.map_or(Ok(()), |_| auth.check_root(caller)),
         Command::Alarm(request) if caller.is_some() && request.action() != AlarmAction::Get => {
             auth.check_root(caller)
         }
-        Command::MemberAdd(_)
-        | Command::MemberRemove(_)
-        | Command::MemberPromote(_)
-        | Command::MemberUpdate(_)
-        | Command::Alarm(_)
+        Command::Alarm(_)
         | Command::Compaction(_)
         | Command::LeaseGrant(_)
         | Command::LeaseCheckpoints(_)
@@ -69,8 +61,7 @@ pub(crate) fn permit(
         | Command::V2(_)
         | Command::V2Expiry(_)
         | Command::Mirror(_)
-        | Command::ClusterVersion(_)
-        | Command::Downgrade(_) => Ok(()),
+        | Command::ClusterVersion(_) => Ok(()),
     }
 }
 

@@ -95,7 +95,6 @@ impl fmt::Debug for Change {
 
 /// The message of a request in an entry.
 #[derive(Clone, PartialEq, prost::Message)]
-#[prost(skip_debug)]
 pub(crate) struct Envelope {
     #[prost(oneof = "AuthRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub(crate) request: Option<AuthRequest>,
@@ -133,11 +132,5 @@ impl fmt::Debug for Authenticate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { user, revision, .. } = self;
         f.debug_struct("Authenticate").field("user", user).field("revision", revision).finish()
-    }
-}
-
-impl fmt::Debug for Envelope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.request.fmt(f)
     }
 }

@@ -38,7 +38,7 @@ impl Store {
     }
 
     fn begin_hold(&mut self, index: Index, cluster_id: u64) {
-        let hold = Hold::new(cluster_id, index);
+        let hold = Hold { cluster_id, index: index.0 };
         self.engine.insert(HOLD_KEY, &hold.encode_to_vec());
         self.state.hold = Some(hold);
     }
@@ -288,7 +288,6 @@ impl Store {
             let record = Record { create_revision, version: *version, lease: *lease, value };
             writer.copy(at, &change.key, Some(&record));
         }
-        self.changes += u64::from(writer.changes());
         if has_compressed {
             self.mark_compressed();
         }

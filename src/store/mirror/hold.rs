@@ -20,7 +20,7 @@ pub struct Hold {
     pub cluster_id: u64,
     /// The entry that ended the migration.
     #[prost(uint64, tag = "2")]
-    index: u64,
+    pub(super) index: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -34,10 +34,6 @@ pub struct Release {
 }
 
 impl Hold {
-    pub(super) fn new(cluster_id: u64, ended: Index) -> Self {
-        Self { cluster_id, index: ended.0 }
-    }
-
     /// Whether the hold applies to a lease that was granted by the entry with index `granted`.
     pub fn covers(self, granted: Index) -> bool {
         granted.0 <= self.index

@@ -127,15 +127,6 @@ impl Counts {
     }
 }
 
-/// A node to write, and its event.
-struct Written<'a> {
-    action: EventAction,
-    path: &'a Path,
-    record: Record,
-    prev_node: Option<Node>,
-    refresh: bool,
-}
-
 /// Applies a request.
 struct Change<'a> {
     engine: &'a mut Engine,
@@ -194,8 +185,7 @@ impl Change<'_> {
             self.forget_expiration(path, found);
         }
         let prev_node = found.map(|found| found.node(path.as_str(), self.now));
-        let refresh = request.refresh;
-        Ok(self.write(Written { action: EventAction::Set, path, record, prev_node, refresh }))
+        Ok(self.write(EventAction::Set, path, &record, prev_node, request.refresh))
     }
 
     fn create(&mut self, path: &Path, request: &V2Request) -> Outcome {
@@ -204,8 +194,7 @@ impl Change<'_> {
         }
         self.make_directories(path)?;
         let record = self.new_record(request);
-        let (action, prev_node, refresh) = (EventAction::Create, None, false);
-        Ok(self.write(Written { action, path, record, prev_node, refresh }))
+        Ok(self.write(EventAction::Create, path, &record, None, false))
     }
 
     fn new_record(&self, request: &V2Request) -> Record {
@@ -251,7 +240,7 @@ impl Change<'_> {
             ..*found
         };
         let prev_node = Some(found.node(path.as_str(), self.now));
-        self.write(Written { action, path, record, prev_node, refresh: request.refresh })
+        self.write(action, path, &record, prev_node, request.refresh)
     }
 
     fn delete(&mut self, path: &Path, request: &V2Request) -> Outcome {
@@ -262,14 +251,12 @@ impl Change<'_> {
         if found.dir && !request.recursive && !self.is_empty(path) {
             return Err(self.error(ErrorCode::DirNotEmpty, path.as_str()));
         }
-        self.remove(path, &found);
-        Ok(self.removed(EventAction::Delete, path, &found))
+        Ok(self.remove(EventAction::Delete, path, &found))
     }
 
     fn compare_and_delete(&mut self, path: &Path, request: &V2Request) -> Outcome {
         let found = self.find_as_compared(path, request)?;
-        self.remove(path, &found);
-        Ok(self.removed(EventAction::CompareAndDelete, path, &found))
+        Ok(self.remove(EventAction::CompareAndDelete, path, &found))
     }
 
     /// Finds a file, and checks it against the request's previous value and index.
@@ -315,8 +302,14 @@ impl Change<'_> {
     }
 
     /// Writes a node, and adds its event.
-    fn write(&mut self, written: Written<'_>) -> Event {
-        let Written { action, path, record, prev_node, refresh } = written;
+    fn write(
+        &mut self,
+        action: EventAction,
+        path: &Path,
+        record: &Record,
+        prev_node: Option<Node>,
+        refresh: bool,
+    ) -> Event {
         record.insert(self.engine, path.as_str());
         let modified_index = self.next_index();
         let node = Node { modified_index, ..record.node(path.as_str(), self.now) };
@@ -336,7 +329,13 @@ impl Change<'_> {
         event
     }
 
-    fn removed(&mut self, action: EventAction, path: &Path, found: &Record) -> Event {
+    /// Removes a node, and adds its event. Leaves a directory's contents to [`Progress::remove_content`].
+    fn remove(&mut self, action: EventAction, path: &Path, found: &Record) -> Event {
+        let key = keys::node(path.as_str());
+        *self.content = found.dir.then(|| keys::content(&key));
+        self.forget_expiration(path, found);
+        let was_there = self.engine.remove(&key);
+        assert!(was_there, "invariant: {path} was found");
         let node = Node {
             key: path.as_str().to_owned(),
             dir: found.dir,
@@ -351,15 +350,6 @@ impl Change<'_> {
     fn is_empty(&self, path: &Path) -> bool {
         let begin = keys::content(&keys::node(path.as_str()));
         self.engine.cursor_in(&begin, keys::after_all(&begin)).next().is_none()
-    }
-
-    /// Removes a node, and leaves its contents to [`Progress::remove_content`].
-    fn remove(&mut self, path: &Path, found: &Record) {
-        let node = keys::node(path.as_str());
-        *self.content = found.dir.then(|| keys::content(&node));
-        self.forget_expiration(path, found);
-        let was_there = self.engine.remove(&node);
-        assert!(was_there, "invariant: {path} was found");
     }
 
     fn forget_expiration(&mut self, path: &Path, found: &Record) {
@@ -378,8 +368,7 @@ impl Change<'_> {
     fn expire(&mut self, path: &Path) {
         let found = self.find(path);
         let found = found.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        self.remove(path, &found);
-        self.removed(EventAction::Expire, path, &found);
+        self.remove(EventAction::Expire, path, &found);
         self.numbers.counts.expired += 1;
     }
 }

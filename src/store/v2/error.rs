@@ -20,8 +20,6 @@ pub enum ErrorCode {
     RefreshValue = 211,
     RefreshTtlRequired = 212,
     RaftInternal = 300,
-    LeaderElect = 301,
-    WatcherCleared = 400,
     EventIndexCleared = 401,
 }
 
@@ -48,8 +46,6 @@ impl ErrorCode {
             Self::RefreshValue => "Value provided on refresh",
             Self::RefreshTtlRequired => "A TTL must be provided on refresh",
             Self::RaftInternal => "Raft Internal Error",
-            Self::LeaderElect => "During Leader Election",
-            Self::WatcherCleared => "watcher is cleared due to etcd recovery",
             Self::EventIndexCleared => "The event in requested index is outdated and cleared",
         }
     }
@@ -61,7 +57,7 @@ impl ErrorCode {
             Self::NotFile | Self::DirNotEmpty => 403,
             Self::Unauthorized => 401,
             Self::TestFailed | Self::NodeExist => 412,
-            Self::RaftInternal | Self::LeaderElect => 500,
+            Self::RaftInternal => 500,
             _ => 400,
         }
     }

@@ -52,8 +52,7 @@ pub(super) fn is_within(key: &[u8], above: &[u8]) -> bool {
 
 /// The path of a node's key; `None` if the key is of another table.
 pub(super) fn path(key: &[u8]) -> Option<String> {
-    let (table, name) = key.split_first()?;
-    if *table == V2_NODE { name_path(name) } else { None }
+    name_path(key.strip_prefix(&[V2_NODE])?)
 }
 
 /// Decodes a path with its space. The root has no record.
@@ -66,21 +65,16 @@ fn name_path(name: &[u8]) -> Option<String> {
     if space == AUTH {
         path.extend_from_slice(path::AUTH.as_bytes());
     }
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        match byte {
-            SEPARATOR => path.push(b'/'),
-            ESCAPE => {
-                let (&escaped, tail) = rest.split_first()?;
-                rest = tail;
-                path.push(match escaped {
-                    ESCAPED_SEPARATOR => SEPARATOR,
-                    ESCAPED_ESCAPE => ESCAPE,
-                    _ => return None,
-                });
-            }
-            byte => path.push(byte),
-        }
+    while let Some(&byte) = rest.split_off_first() {
+        path.push(match byte {
+            SEPARATOR => b'/',
+            ESCAPE => match *rest.split_off_first()? {
+                ESCAPED_SEPARATOR => SEPARATOR,
+                ESCAPED_ESCAPE => ESCAPE,
+                _ => return None,
+            },
+            byte => byte,
+        });
     }
     String::from_utf8(path).ok()
 }
@@ -93,12 +87,10 @@ pub(super) fn expiring(expiration: i64, created: u64, node: &[u8]) -> Vec<u8> {
 
 /// Expiration, created index and path of an `expiring` key; `None` if the key is of another table.
 pub(super) fn expiring_key(key: &[u8]) -> Option<(i64, u64, String)> {
-    let (table, rest) = key.split_first()?;
-    let (expiration, rest) = rest.split_first_chunk::<8>()?;
+    let (expiration, rest) = key.strip_prefix(EXPIRING)?.split_first_chunk::<8>()?;
     let (created, name) = rest.split_first_chunk::<8>()?;
-    let path = name_path(name)?;
     let expiration = i64::from_be_bytes(*expiration) ^ i64::MIN;
-    (*table == V2_EXPIRING).then_some((expiration, u64::from_be_bytes(*created), path))
+    Some((expiration, u64::from_be_bytes(*created), name_path(name)?))
 }
 
 /// The common prefix of all `expiring` keys.

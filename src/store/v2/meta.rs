@@ -23,7 +23,7 @@ const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
 const FIRST_INDEX: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Numbers {
+pub(crate) struct Numbers {
     pub index: u64,
     /// Index of the oldest kept event. Invariant: at most one more than `index`.
     pub first: u64,

@@ -35,10 +35,11 @@ pub use error::{Error, ErrorCode};
 pub use event::{Action as EventAction, Event, Node, Outcome};
 pub use get::Listing;
 pub use history::{EventSearch, FoundEvent, Interest};
-pub use meta::{Counts, Ends, Numbers};
+pub use meta::{Counts, Ends};
 pub use path::Path;
 pub use request::{Action, Expiry, V2Request};
 
 pub(super) use apply::Progress;
 pub(super) use check::{check, is_sound};
+pub(super) use meta::Numbers;
 pub(super) use prefetch::{prefetch, prefetch_expiry};

@@ -8,7 +8,7 @@
 //! value       the rest; of a directory nothing
 //! ```
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use urd_engine::Engine;
 
@@ -41,16 +41,10 @@ impl Record {
 
     /// Decodes a node's record. `None` if it is invalid.
     pub(super) fn read(mut bytes: &[u8]) -> Option<Self> {
-        let (&flags, rest) = bytes.split_first()?;
-        bytes = rest;
+        let flags = *bytes.split_off_first()?;
         let modified = decode_varint(&mut bytes).ok()?;
         let created = modified.checked_sub(decode_varint(&mut bytes).ok()?)?;
-        let mut expiration = None;
-        if flags & EXPIRES != 0 {
-            let (nanoseconds, rest) = bytes.split_first_chunk::<8>()?;
-            expiration = Some(i64::from_be_bytes(*nanoseconds));
-            bytes = rest;
-        }
+        let expiration = if flags & EXPIRES == 0 { None } else { Some(bytes.try_get_i64().ok()?) };
         let dir = flags & DIR != 0;
         if flags & !(DIR | EXPIRES) != 0 || (dir && !bytes.is_empty()) {
             return None;
