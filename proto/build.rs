@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut descriptors = protox::compile(SOURCES, ["proto"])?;
     prost_build::Config::new().bytes(["."]).skip_debug(SECRET).compile_fds(descriptors.clone())?;
 
-    // Source positions and comments serve only the compiler's messages.
+    // Drop source positions and comments from the stored descriptors: only the compiler's messages need them.
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }

@@ -14,13 +14,13 @@ use crate::etcdserverpb::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 
 /// The most levels of transactions inside a transaction. Code for decoded transactions is recursive, so this bounds its stack.
 pub const DEPTH_MAX: usize = 512;
-/// The least depth for which [`decode`] accepts messages that [`Message::decode`] rejects.
+/// The nesting depth at which a transaction exceeds prost's recursion limit, so that only [`decode`] accepts it.
 pub const DEEP: usize = 50;
 
-/// `RequestOp.request_txn` and `ResponseOp.response_txn`.
+/// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
 const NESTED_FIELD: u32 = 4;
 
-/// A transaction or its response.
+/// A message that can contain messages of its own type: `TxnRequest` or `TxnResponse`.
 pub trait Nesting: Message + Default {
     type Op: Message + Default;
     /// The numbers of the fields that are lists of operations.
@@ -72,7 +72,7 @@ impl Nesting for TxnResponse {
     }
 }
 
-/// The fields of a message that have bytes or a message, with their numbers. The last item is `None` if it is malformed.
+/// Iterates over the length-delimited fields of a protobuf message, with their numbers. Ends with `None` if it is malformed.
 pub fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32, &[u8])>> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
@@ -89,7 +89,7 @@ pub fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32,
     })
 }
 
-/// Takes the first field: its number, and its content if that has a length.
+/// Consumes the first protobuf field of `message`. Returns its number, and its content if it is length-delimited.
 fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     let (field, wire_type) = decode_key(message).ok()?;
     if wire_type != WireType::LengthDelimited {
@@ -100,10 +100,10 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     Some((field, Some(message.split_off(..length)?)))
 }
 
-/// The size of an encoded transaction.
+/// The operation counts and nesting depth of a transaction, found without decoding it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Compares and operations on all levels.
+    /// Number of compares and operations, including those of nested transactions.
     pub items: usize,
     /// Levels of nested transactions. Those after level [`DEPTH_MAX`] + 1 are not read.
     pub depth: usize,
@@ -158,7 +158,7 @@ pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
     })
 }
 
-/// Merges as prost does, but counts the levels of messages anew in each operation.
+/// Decodes `message` into `txn` as prost does, but resets prost's recursion limit for each operation.
 fn merge<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;
@@ -187,7 +187,7 @@ fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
     Some(op)
 }
 
-/// Takes the content of a field whose key was read.
+/// Consumes the length and content of a protobuf field whose tag was read. `None` if it is not length-delimited, or truncated.
 fn split_content(wire_type: WireType, message: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(decode_varint(message).ok()?).ok()?;
     let is_whole = wire_type == WireType::LengthDelimited && length <= message.len();

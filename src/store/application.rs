@@ -9,13 +9,13 @@ use super::outcome::Outcome;
 use super::prefetch::LookUp;
 use super::{mirror, txn, v2};
 
-/// The state that applying keeps between two slices of an entry.
+/// The state of applying the current raft entry, which is kept while a long entry is paused.
 #[derive(Debug, Default)]
 pub(super) struct Application {
     pub(super) paused: Option<Box<Paused>>,
     /// Whether the current entry is [from etcd's log](super::command::FromEtcd).
     pub(super) is_from_etcd: bool,
-    /// Look-ups that other threads have made for the current entry, in the order of its commands.
+    /// Results of index look-ups that other threads have made for the current entry's puts, in the order of its commands.
     pub(super) look_ups: VecDeque<LookUp>,
     /// Number of the entry's commands, from the first on, whose keys have been looked up.
     pub(super) looked_up: usize,
@@ -30,7 +30,7 @@ pub(super) struct Paused {
     pub(super) progress: Progress,
 }
 
-/// Progress of one request.
+/// How far one request of an entry is applied, so that applying can pause and resume.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Whether the request has passed the checks of alarms and permissions.

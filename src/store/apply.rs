@@ -72,13 +72,13 @@ impl Store {
         Poll::Ready(outcomes)
     }
 
-    /// Takes look-ups for the next entry. They save time, and change no outcome.
+    /// Accepts index look-ups that other threads have made for the next entry's puts. They save time, and change no outcome.
     pub fn offer(&mut self, mut look_ups: Vec<LookUp>) {
         look_ups.sort_unstable_by_key(|it| it.commands.start);
         self.application.look_ups = look_ups.into();
     }
 
-    /// Gives the engine the look-ups for the commands from `first` on. Makes them if no other thread has.
+    /// Gives the engine the index look-ups for the puts from command `first` on. Does the look-ups if no other thread has.
     fn look_up(&mut self, batch: &Batch, first: usize) {
         let offered = self.application.look_ups.pop_front_if(|it| it.commands.start == first);
         let LookUp { commands, found } = offered.unwrap_or_else(|| {
@@ -108,7 +108,7 @@ impl Store {
                 if self.state.meta.revision >= until {
                     break;
                 }
-                // The request got its response when the entry was applied first.
+                // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
                 let progress = &mut Progress::default();
                 drop(at_once(|work| self.apply_command(index, (&part, caller), progress, work)));
             }
@@ -140,7 +140,7 @@ impl Store {
         self.state.meta.check();
     }
 
-    /// Checks what may forbid a request before it begins.
+    /// Rejects a request that an alarm, a running migration or missing permissions forbid.
     fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), Rejected> {
         if self.application.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
@@ -212,7 +212,7 @@ impl Store {
         Poll::Ready(Ok(response))
     }
 
-    /// Applies a request that never pauses.
+    /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
     fn apply_short(&mut self, index: Index, command: &Command, changes: &mut u32) -> Poll<Outcome> {
         Poll::Ready(match command {
             Command::Compaction(request) => self.compact(request).map(Response::Compaction),
@@ -281,7 +281,7 @@ impl Store {
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
     }
 
-    /// Applies a slice of a lease expiry. Each lease's keys are deleted in a separate revision.
+    /// Revokes expired leases until `work` is spent. Each lease's keys are deleted in a separate revision.
     fn expire(
         &mut self,
         index: Index,
@@ -315,8 +315,8 @@ impl Store {
         result
     }
 
-    /// Runs a slice of a request that may change keys, and updates the revision after the last one. `changes` counts the
-    /// changes of the slices until then.
+    /// Runs `request`, which may change keys and may pause, and advances the store's revision once it has finished. `changes`
+    /// carries the number of its key changes across pauses.
     fn write<T>(
         &mut self,
         values: Values,

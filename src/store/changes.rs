@@ -14,9 +14,9 @@ use super::record::Live;
 use super::view::View;
 use super::walk::is_newest;
 
-/// The most changes in a block.
+/// The most changes in one block of an export to etcd's format.
 const CHANGES_MAX: usize = 32 * 1024;
-/// Bytes of a record that cost as much as one more record, in a step's budget.
+/// Measuring a value of this many bytes counts as one more record against the budget of [`Measure::step`].
 const RECORD_BYTES: usize = 1024;
 
 /// One change of one key: number `sub` in revision `main`.
@@ -34,7 +34,7 @@ impl ChangePlace {
     }
 }
 
-/// Consecutive changes that are kept.
+/// Consecutive changes of the history that an export to etcd's format reads together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block {
     pub first: ChangePlace,
@@ -60,7 +60,7 @@ impl KeyValue<'_> {
     }
 }
 
-/// Computes the blocks of a view.
+/// Divides the history of a view into blocks and adds up their encoded sizes, for an export to etcd's format.
 #[derive(Debug)]
 pub struct Measure {
     view: View,
@@ -114,7 +114,7 @@ impl View {
         }
     }
 
-    /// Calls `show` for the changes of a block.
+    /// Calls `show` for `changes` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
     pub fn for_each_change(
         &self,
         first: ChangePlace,

@@ -25,7 +25,7 @@ use super::record::{self, Live};
 use super::view::View;
 use super::{mirror, v2};
 
-/// The check stops after this many faults.
+/// The most faults that a check reports.
 const FAULTS_MAX: usize = 20;
 
 /// The faults of a view; none if it is sound.
@@ -88,7 +88,7 @@ pub(super) fn unreadable(key: &[u8]) -> String {
 struct Check<'a> {
     view: &'a View,
     faults: Vec<Fault>,
-    /// Live keys with a lease.
+    /// Number of live keys with a lease that the check has seen so far.
     leased: u64,
 }
 
@@ -106,7 +106,7 @@ impl Check<'_> {
         }
     }
 
-    /// Compares the members' tables with the view.
+    /// Checks that the view's decoded members equal the stored records, and are consistent.
     fn members(&mut self) {
         let snapshot = self.view.snapshot();
         match Members::read(snapshot) {
@@ -122,7 +122,7 @@ impl Check<'_> {
         }
     }
 
-    /// Compares users and roles with the view.
+    /// Checks that the view's decoded users and roles equal the stored records, and are consistent.
     fn auth(&mut self) {
         match Auth::read(self.view.snapshot()) {
             Some(auth) if auth == **self.view.auth() => {
@@ -134,7 +134,7 @@ impl Check<'_> {
         }
     }
 
-    /// Compares the record of a migration with the view.
+    /// Checks that the view's decoded migration state equals the stored record.
     fn mirror(&mut self) {
         let stored = mirror::read(self.view.snapshot());
         if stored.as_ref().map(Option::as_ref) != Ok(self.view.mirror()) {
@@ -163,7 +163,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks a live key with a lease.
+    /// Checks that the lease of a live key exists, and that the key is attached to it.
     fn attached(&mut self, name: &str, id: LeaseId, user_key: &[u8]) {
         let snapshot = self.view.snapshot();
         let mut attached = Vec::new();
@@ -176,7 +176,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks the number of records in table `attached`. [`Check::attached`] has already found each expected record.
+    /// Checks that the table `attached` has as many records as there are live keys with a lease.
     fn attachments(&mut self) {
         let records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN);
         let attached = records.map_while(|(key, _)| keys::attached_key(key)).count() as u64;

@@ -57,7 +57,7 @@ const HEADER: [u8; 1] = [FORMAT_VERSION];
 /// Bytes before each message: kind and length.
 const REQUEST_HEAD_BYTES: usize = 1 + 4;
 
-/// The kind of a request.
+/// The type of a request, as the byte before its length in a raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum Kind {
@@ -85,9 +85,9 @@ pub enum Kind {
     CompressedTxn = 23,
 }
 
-/// The kind of record that names the caller of the next request.
+/// The type byte of an entry's record that names the user who sent the next request.
 const CALLER: u8 = 18;
-/// The kind of record that is a [`FromEtcd`].
+/// The type byte of the record that marks an entry as translated from etcd's log ([`FromEtcd`]).
 const FROM_ETCD: u8 = 24;
 
 /// A request that changes the store.
@@ -145,7 +145,7 @@ pub struct Downgrade {
     /// The version of etcd to downgrade to, such as `3.6.0`. Empty: cancels the downgrade.
     #[prost(string, tag = "1")]
     pub target: String,
-    /// The cluster version for the response, from the proposer: releases may differ about it.
+    /// The cluster version to report in the response. The proposer sets it, so that members of all releases report the same.
     #[prost(string, tag = "2")]
     pub version: String,
 }
@@ -163,7 +163,7 @@ pub fn raised_version(entry: &Bytes) -> Option<Version> {
 /// etcd's rules: alarms stop no request of v2, and compares have no limit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct FromEtcd {
-    /// How much etcd raises v2's index for the entry, because it keeps its members in v2's store. At most 2.
+    /// How much etcd raises its v2 index for this entry, at most 2. etcd keeps its members in the v2 store.
     #[prost(uint32, tag = "1")]
     pub v2_changes: u32,
 }
@@ -185,7 +185,7 @@ pub struct MemberAdd {
     pub peer_urls: Vec<String>,
     #[prost(bool, tag = "3")]
     pub is_learner: bool,
-    /// Limit on the number of learners. It is the proposer's flag, because members may have different flags.
+    /// The most learners allowed. The entry carries the proposer's setting, so that all members decide alike.
     #[prost(uint64, tag = "4")]
     pub learners_max: u64,
     /// The learner becomes a voter once it has caught up. Needs `Feature::AutoPromotion`.
@@ -196,7 +196,7 @@ pub struct MemberAdd {
 /// The remaining TTLs of leases, for the next leader. 0 means all of the TTL.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseCheckpoints {
-    /// The last entry that the leader had applied. A lease that was granted later under the same id is another one.
+    /// The leader's applied index when it read the TTLs. A lease that was granted later under the same id is left unchanged.
     #[prost(uint64, tag = "1")]
     pub as_of: u64,
     #[prost(message, repeated, tag = "2")]
@@ -214,7 +214,7 @@ pub struct LeaseExpiry {
 }
 
 impl Command {
-    /// Whether a cluster may apply the request while it follows another one.
+    /// Whether the request may be applied while a migration copies another cluster into this one.
     pub(super) fn is_allowed_in_migration(&self) -> bool {
         match self {
             Self::Put(_)
@@ -276,10 +276,10 @@ impl Command {
         }
     }
 
-    /// This request in parts that each make one revision at most.
+    /// Splits this request into requests that each make one revision at most.
     pub fn revisions(&self) -> Vec<Cow<'_, Self>> {
         match self {
-            // Each lease's keys are deleted in a revision of their own.
+            // Split an expiry by lease: each lease's keys are deleted in a revision of their own.
             Self::LeaseExpiry(LeaseExpiry { as_of, leases }) => leases
                 .iter()
                 .map(|&lease| LeaseExpiry { as_of: *as_of, leases: vec![lease] })
@@ -330,7 +330,7 @@ impl Command {
 /// An entry under construction.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
-    /// Header and requests.
+    /// The encoded entry so far: the format version, then the requests.
     bytes: BytesMut,
     len: usize,
 }
@@ -349,7 +349,7 @@ impl BatchBuilder {
         Self { bytes: buffer, len: 0 }
     }
 
-    /// The batch of an entry with `len` requests.
+    /// Copies an encoded entry with `len` requests into a builder.
     pub fn of_entry(entry: &Bytes, len: usize) -> Self {
         Self { bytes: BytesMut::from(&entry[..]), len }
     }
@@ -460,7 +460,7 @@ impl BatchBuilder {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     commands: Vec<Command>,
-    /// Callers, each with the index of its command, in order.
+    /// The users who sent the entry's requests, each with the index of its command, in order.
     callers: Vec<(usize, Caller)>,
     origin: Option<FromEtcd>,
 }
@@ -503,7 +503,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Whether a newer version can read the entry. Its checksum was right, so it is not damaged.
+    /// Whether the entry was written by a newer release, rather than damaged.
     pub fn is_newer(&self) -> bool {
         matches!(
             self,
@@ -552,7 +552,7 @@ impl Batch {
         if found != FORMAT_VERSION {
             return Err(DecodeError::Version { found });
         }
-        // The next request's caller, and its offset.
+        // A decoded caller record that waits for its request, with its offset in the entry for error messages.
         let mut caller: Option<(usize, Caller)> = None;
         let mut origin = None;
         while entry.has_remaining() {
@@ -606,7 +606,7 @@ impl Batch {
         }
     }
 
-    /// Set if the entry is from etcd's log.
+    /// The marker of an entry that was translated from etcd's log. `None` for all other entries.
     pub fn origin(&self) -> Option<FromEtcd> {
         self.origin
     }

@@ -25,7 +25,7 @@ pub(super) struct Compares {
     held: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
     rest: Option<Bounds>,
-    /// Work for keys and values so far. It depends on the live keys only, so it is equal on all members.
+    /// Work spent on compared keys and values, for the transaction's limit. Only live keys count, so all members agree on it.
     compared: u64,
 }
 
@@ -127,7 +127,7 @@ fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
     (actual.cmp(&given), 0)
 }
 
-/// An unknown relation always holds, as in etcd.
+/// Whether `order` satisfies the compare's operator. An unknown operator always holds, as in etcd.
 fn relation_holds(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),

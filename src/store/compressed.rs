@@ -12,7 +12,7 @@ use super::value::{Form, Value};
 
 /// At most this many bytes of a request's values are compressed, which takes up to 3 ms. Further values stay plain.
 const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
-/// Shorter values are not compressed. They would gain little for the time that each read takes.
+/// Values shorter than this are not compressed: they would save too little to justify decompression on each read.
 pub const VALUE_BYTES_MIN: usize = 1536;
 /// A value is stored compressed only if it shrinks to this fraction or less. Random letters and digits, such as passwords and
 /// base64 data, shrink to three quarters and take twice as long to read.
@@ -45,7 +45,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     saves.then_some(request)
 }
 
-/// Compresses a value, with its form byte in front. `None` if that saves too little, or if the value exceeds `budget`.
+/// Compresses a value, and prefixes the byte that marks it as zstd. `None` if that saves too little, or it exceeds `budget`.
 fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
     if value.len() > *budget {
         return None;
@@ -63,19 +63,19 @@ fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
         && out.len() - begin > value.len() / SHRINKAGE_MAX
 }
 
-/// The value for a record of a store that is built from another program's data: compressed in `buffer` if that saves enough.
+/// The form in which to store an imported value: compressed into `buffer` if that saves enough, or else unchanged.
 pub(super) fn for_record<'a>(value: Value<'a>, buffer: &'a mut Vec<u8>) -> Value<'a> {
     buffer.clear();
     let is_compressed = value.form() == Form::Plain && compress(value.stored_bytes(), buffer);
     if is_compressed { Value::stored(Form::Zstd, buffer) } else { value }
 }
 
-/// Puts the form byte before a plain value, for a request that also has compressed values. An empty value stays empty.
+/// Prefixes a value with the byte that marks it as uncompressed. An empty value stays empty.
 fn marked(value: &[u8]) -> Bytes {
     if value.is_empty() { Bytes::new() } else { [&[Form::Plain as u8], value].concat().into() }
 }
 
-/// Whether the values of a request's puts begin with a form byte (`Marked`) or not (`Plain`).
+/// Whether the values of a request's puts begin with a byte that names their compression (`Marked`) or not (`Plain`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Values {
     #[default]
@@ -94,8 +94,8 @@ impl Values {
     }
 }
 
-/// Parses a put's value that begins with a form byte. `None` if it is invalid, but damage within a compressed value is only found
-/// by [`Value::is_readable`].
+/// Parses a put's value whose first byte names its compression. `None` if it is invalid, but damage within a compressed value is
+/// only found by [`Value::is_readable`].
 pub(super) fn value(marked: &[u8]) -> Option<Value<'_>> {
     let Some((&form, stored)) = marked.split_first() else { return Some(Value::EMPTY) };
     Some(Value::stored(Form::from_number(form)?, stored)).filter(|value| value.is_sound())
@@ -108,12 +108,12 @@ pub(super) fn all_values(request: &TxnRequest, is_valid: impl Fn(&[u8]) -> bool)
     all
 }
 
-/// The put as its client sent it.
+/// Decompresses the value of a put, which gives the request as its client sent it.
 pub(super) fn plain_put(request: &PutRequest) -> PutRequest {
     PutRequest { value: plain(&request.value), ..request.clone() }
 }
 
-/// The transaction as its client sent it.
+/// Decompresses the values of a transaction, which gives the request as its client sent it.
 pub(super) fn plain_txn(request: &TxnRequest) -> TxnRequest {
     let mut request = request.clone();
     change_puts(&mut request, &mut |put| put.value = plain(&put.value));

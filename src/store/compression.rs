@@ -34,7 +34,7 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
     if value.len() > limits::REQUEST_BYTES_MAX {
         return false;
     }
-    // zstd writes to a slice. It stops at its end.
+    // Give zstd a slice of `bytes_max` bytes at the end of `out`, so that it fails if the result would be longer.
     let begin = out.len();
     out.resize(begin + bytes_max, 0);
     let written = COMPRESSOR.with_borrow_mut(|compressor| {

@@ -16,7 +16,7 @@ use super::walk::Bounds;
 const RECENT_MAX: usize = 512;
 /// The count of a range is not cached if its bounds have more bytes than this.
 const BOUNDS_BYTES_MAX: usize = 8 * 1024;
-/// Cost of one cell of the index in a slice's budget.
+/// Cost of reading one index cell while keys are counted, in bytes of a scan step's budget.
 const CELL_COST_BYTES: usize = 8;
 
 /// The number of keys that a range had after a change.
@@ -46,7 +46,7 @@ impl RecentCounts {
         self.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
     }
 
-    /// Adds a count in place of the one that it was derived from, so that a long list does not displace others.
+    /// Caches a count in place of the one that it was derived from, so that the pages of one list do not evict other lists.
     fn remember(&self, counted: RangeCount, replaced: Option<&Arc<RangeCount>>) {
         let mut recent = self.lock();
         recent.retain(|other| !replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, other)));
@@ -66,7 +66,7 @@ pub(super) struct Counter {
     old: Option<Box<OldCount>>,
 }
 
-/// A count at an older revision that is not finished.
+/// An unfinished count of the keys that a range had at an older revision.
 #[derive(Clone, Debug)]
 struct OldCount {
     recent: Arc<RecentCounts>,
@@ -104,7 +104,7 @@ impl Counter {
         self.keys += u64::from(self.is_walked);
     }
 
-    /// Completes the count after the walk of the scan, until `budget` is spent.
+    /// Returns the number of keys in the range, after the scan has stopped. `None` if `budget` ran out first: call it again.
     pub(super) fn finish(&mut self, reader: &Reader, budget: &mut usize) -> Option<u64> {
         let Some(old) = &mut self.old else { return Some(self.keys) };
         let OldCount { recent, bounds, until, larger, count } = &mut **old;

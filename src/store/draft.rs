@@ -24,23 +24,23 @@ use super::scan::Scan;
 use super::view::View;
 use super::work::{self, spend};
 
-/// About the memory of one operation while its response is made: request, response and scan.
+/// Estimated memory of one transaction operation while its response is built: request, response and scan.
 pub(super) const OPERATION_BYTES: usize = 1024;
 
 /// The response to a put, a deletion or a transaction, without key-values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
     pub(super) response: Operation,
-    /// The reads that are still to do, in the order of the operations.
+    /// The pending reads of key-values that the response lacks, in the order of the operations.
     pub(super) reads: Vec<DeferredRead>,
-    /// Number of ranges, puts and deletions.
+    /// Number of ranges, puts and deletions in the request, including those of nested transactions.
     pub(super) operations: usize,
 }
 
-/// The key-values that the response of one operation lacks.
+/// A read of the key-values for one operation's response, postponed until the entry is applied and published.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct DeferredRead {
-    /// Number of ranges, puts and deletions before the operation, at any depth.
+    /// The operation that the read belongs to, counting ranges, puts and deletions from 0, nested ones included.
     pub(super) operation: usize,
     request: RangeRequest,
     /// The last change that the read sees.
@@ -55,17 +55,18 @@ impl DeferredRead {
     }
 }
 
-/// Runs the operations of one request, and records their reads.
+/// Runs the operations of one request, and records which key-values must be read later for its response.
 #[derive(Debug, Default)]
 pub(super) struct Drafting {
     pub(super) reads: Vec<DeferredRead>,
     operations: usize,
-    /// The last change before the deletion that is under way, and the writer's number of changes then.
+    /// While a range deletion is paused: the last change before it began, and how many changes the request had made by then.
     before_deletion: Option<(ChangeId, u32)>,
 }
 
 impl Drafting {
-    /// Records the read of a range that was checked, and returns its response without key-values. `newest` is the last change.
+    /// Schedules a transaction's range to be read later, and returns its response without key-values. `newest` is the last
+    /// change.
     pub(super) fn range(
         &mut self,
         request: &RangeRequest,
@@ -96,7 +97,7 @@ impl Drafting {
         PutResponse { header: header(writer.revision()), prev_kv: None }
     }
 
-    /// Applies a slice of a deletion. The last slice records the read for `prev_kv`.
+    /// Deletes keys of a range until `work` is spent. At the end, schedules the read for `prev_kv`.
     pub(super) fn delete(
         &mut self,
         writer: &mut Writer<'_>,

@@ -20,7 +20,7 @@ const VERSION_TAG: u8 = 4 << 3;
 const VALUE_TAG: u8 = 5 << 3 | 2;
 const LEASE_TAG: u8 = 6 << 3;
 
-/// Longer values are not copied in one piece: see [`large`](super::large).
+/// A [large](super::large) response copies values longer than this in several parts.
 const LONG_VALUE_BYTES: usize = 16 * 1024;
 
 /// A response header with the store's revision. The api fills the other fields.
@@ -32,7 +32,7 @@ pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     Whole,
-    /// Without value and lease. etcd serves `keys_only` from its index, which has neither.
+    /// A key-value without value and lease. etcd serves `keys_only` from its index, which has neither.
     Index,
     /// With the lease, but without the value: `keys_only` sorted by value, for which etcd reads the records.
     WithoutValue,
@@ -56,7 +56,7 @@ impl Shape {
     }
 }
 
-/// Copies a key-value.
+/// Copies a stored version into a `KeyValue` message, with the fields that `shape` selects.
 pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
@@ -72,7 +72,7 @@ pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
 pub(super) struct KeyValueFields<'a> {
     live: &'a Live<'a>,
     value: Value<'a>,
-    /// Length of the user's value.
+    /// Uncompressed length of the value.
     value_bytes: usize,
     lease: i64,
 }
@@ -109,7 +109,7 @@ impl<'a> KeyValueFields<'a> {
         encode_varint(bytes as u64, out);
     }
 
-    /// Writes the field up to its value.
+    /// Writes the beginning of a `RangeResponse.kvs` element: all bytes before those of the value.
     pub(super) fn encode_until_value(&self, out: &mut BytesMut) {
         self.encode_length(out);
         self.encode_head(out);

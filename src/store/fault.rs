@@ -21,7 +21,7 @@ impl Fault {
         Self { text: format!("{text}: {NEWER}"), is_newer: true }
     }
 
-    /// Whether a newer version can read the data.
+    /// Whether the data were written by a newer release, rather than damaged.
     pub fn is_newer(&self) -> bool {
         self.is_newer
     }

@@ -28,9 +28,9 @@ use super::record::Live;
 use super::view::View;
 use super::walk::{Bounds, Direction, Progress, Walk};
 
-/// The name of etcd's table, with which the hash begins.
+/// The name of etcd's bucket of keys, which HashKV hashes first.
 const BUCKET: &[u8] = b"key";
-/// Cost of one change in a slice's budget, besides its bytes.
+/// Cost of hashing one change, besides its bytes, in the budget of a step.
 const CHANGE_COST_BYTES: usize = 64;
 /// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
 const PIECE_BYTES: usize = 32 << 10;
@@ -41,7 +41,7 @@ pub struct HashKv {
     pub hash: u32,
     /// The compacted revision when the hash began.
     pub compact_revision: i64,
-    /// The last revision that it covers.
+    /// The last revision that the hash covers.
     pub revision: i64,
 }
 
@@ -49,11 +49,11 @@ pub struct HashKv {
 #[derive(Debug)]
 pub struct HashScan {
     view: View,
-    /// The last revision to cover. Clients may request any number.
+    /// The last revision to hash. It may be negative, because clients may request any number.
     revision: Revision,
-    /// Up to this revision, only the changes selected by the rule in the module's documentation are hashed.
+    /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
     compacted: Revision,
-    /// The changes up to `compacted` that do not count. `None` until the search for a live key has ended.
+    /// The superseded changes up to the compacted revision, which the hash skips. `None` until `find_kept` has finished.
     replaced: Option<Replaced>,
     /// Searches for any key that is live at `revision`. Without one, etcd hashes all changes that the compaction keeps.
     search: Walk,
@@ -129,7 +129,7 @@ impl HashScan {
     fn find_kept(&mut self, view: &View, budget: &mut usize) -> Option<Revision> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
-            // No change is both that old and covered by the hash, so the rule does not matter.
+            // Skip the search for a live key: with either revision negative, the hash covers no compacted change.
             return Some(compacted);
         }
         let mut kept = compacted;
@@ -174,7 +174,7 @@ impl HashScan {
     }
 }
 
-/// Appends the bytes that the hash has for a change.
+/// Appends the bytes that etcd's HashKV hashes for a change: its revision and its `KeyValue`.
 fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
     out.put_i64(id.main.0);
     out.put_u8(b'_');
@@ -193,7 +193,7 @@ fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
 pub struct TreeHash {
     view: View,
     hash: u32,
-    /// The next record of the tables. `None` after the last one.
+    /// The key of the next table record to hash. `None` after the last one.
     next: Option<Vec<u8>>,
     next_change: urd_engine::ChangeId,
 }
@@ -206,7 +206,7 @@ impl TreeHash {
     /// Processes about `budget_bytes`. Returns the hash at the end.
     pub fn step(&mut self, mut budget_bytes: usize) -> Option<u32> {
         let Self { view, hash, next, next_change } = self;
-        // Returns false, and adds nothing, once the budget is spent.
+        // Adds `parts` to the hash. Returns false, and adds nothing, once the budget is spent.
         let mut add = |parts: &[&[u8]]| {
             let has_budget = budget_bytes > 0;
             for part in parts.iter().filter(|_| has_budget) {

@@ -50,7 +50,7 @@ pub(super) const V2_NODE: u8 = 0x11;
 pub(super) const V2_HISTORY: u8 = 0x12;
 const V2_NUMBERS: u8 = 0x13;
 
-/// Length of a `lease` key, and of the part before the user key in `attached`.
+/// Length of a table byte and a lease id: a whole key of the table `lease`, or the prefix of one in `attached`.
 const LEASE_KEY_BYTES: usize = 1 + 8;
 
 pub(super) const META_KEY: &[u8] = &[META];
@@ -145,8 +145,7 @@ pub(super) fn is_auth(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(AUTH | USER | ROLE)))
 }
 
-/// Whether the functions here can decode a record. Used to check data that may be damaged. `auth` and `v2` check their own
-/// records.
+/// Whether a record that may be damaged has a valid key for its table. `auth` and `v2` check their own records.
 pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     match key.first() {
         Some(&LEASE | &MEMBER | &REMOVED) => key.len() == LEASE_KEY_BYTES,
@@ -175,7 +174,7 @@ pub(super) fn lease_key(key: &[u8]) -> Option<LeaseId> {
     lease_and_rest(key, LEASE).map(|(id, _)| id)
 }
 
-/// Writes the `attached` key of a user key. An empty one gives the common prefix of the lease's keys.
+/// Writes the table key that attaches `user_key` to a lease. An empty `user_key` gives the prefix of all the lease's keys.
 pub(super) fn attached(buffer: &mut Vec<u8>, id: LeaseId, user_key: &[u8]) {
     buffer.clear();
     buffer.extend_from_slice(&table_and_lease(ATTACHED, id));

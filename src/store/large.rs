@@ -21,7 +21,7 @@ use super::scan::{Measure, Scan, ScanEnd, Sink};
 use super::view::View;
 use super::work::{self, spend};
 
-/// Budget of the walk for one part, which limits the records that it skips.
+/// Scan budget for one part of a large response. It bounds the time spent on records that are skipped.
 const PART_WORK_BYTES: usize = 512 * 1024;
 /// Field number of `TxnResponse.responses`.
 const RESPONSES_FIELD: u32 = 3;
@@ -29,7 +29,7 @@ const RESPONSES_FIELD: u32 = 3;
 const PREV_KV_TAG: u8 = 2 << 3 | 2;
 const PREV_KVS_TAG: u8 = 3 << 3 | 2;
 
-/// A response that is being measured.
+/// A large response whose length is being computed, because gRPC sends the length before the message.
 #[derive(Debug)]
 pub struct LargeRead {
     view: View,
@@ -39,12 +39,12 @@ pub struct LargeRead {
     begun: Bytes,
     /// Reads that have not begun, in order.
     waiting: std::vec::IntoIter<DeferredRead>,
-    /// The read that is being measured, with the number of its operation.
+    /// The read whose size is being computed: its operation's number, its scan, and the size so far.
     current: Option<(usize, Box<Scan>, Measure)>,
     measured: VecDeque<Measured>,
-    /// Size of the key-values in `measured`.
+    /// Encoded size of the key-values of all reads that are completely measured.
     bytes: u64,
-    /// Memory of everything but `current`.
+    /// Estimated memory of the response, without the scan that is being measured.
     held_bytes: usize,
 }
 
@@ -66,7 +66,7 @@ impl LargeRead {
         Self { held_bytes: begun.len(), begun, current, ..read }
     }
 
-    /// Reads the key-values that a draft lacks.
+    /// Prepares to read from `view` the key-values that the response in `draft` lacks.
     pub fn draft(view: View, draft: Draft) -> Self {
         Self {
             view,
@@ -80,7 +80,7 @@ impl LargeRead {
         }
     }
 
-    /// Measures until about `budget_bytes` have been read. True when all is measured.
+    /// Adds up the response's length until about `budget_bytes` have been read. True once the length is known.
     pub fn measure(&mut self, mut budget_bytes: usize) -> bool {
         let snapshot = self.view.snapshot();
         while let Some((operation, mut scan, mut measure)) = self.current.take().or_else(|| {
@@ -109,12 +109,12 @@ impl LargeRead {
         self.begun.len() as u64 + self.bytes + current
     }
 
-    /// About the memory that the response needs now. It grows while a range is sorted, and not after the last measurement.
+    /// Estimated memory that the response needs now. It grows while a range is sorted, but not once the length is known.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes + self.current.as_ref().map_or(0, |(_, scan, _)| scan.held_bytes())
     }
 
-    /// The response, with `head` as its header. Everything must have been measured.
+    /// Turns the response into a message to encode, with `head` as its header. [`LargeRead::measure`] must have returned true.
     pub fn into_message(mut self, head: ResponseHeader) -> Message {
         let is_measured = self.current.is_none() && self.waiting.len() == 0;
         assert!(is_measured, "invariant: the response's length is known");
@@ -133,11 +133,11 @@ impl LargeRead {
     }
 }
 
-/// Arranges the pieces of a message.
+/// Lays out a response as a sequence of encoded bytes and of range scans that are encoded later.
 struct Layout {
     message: Message,
     measured: VecDeque<Measured>,
-    /// Number of the next range, put or deletion.
+    /// Position of the next range, put or deletion in the response, counted from 0.
     operation: usize,
 }
 
@@ -185,7 +185,7 @@ impl Layout {
         let mut head = BytesMut::new();
         encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut head);
         if let Some(response) = response {
-            // The fields of a `ResponseOp`.
+            // The field number of the response in the oneof of `ResponseOp`.
             let field = match &response {
                 Operation::ResponseRange(_) => 1,
                 Operation::ResponsePut(_) => 2,
@@ -212,14 +212,14 @@ pub struct Message {
     pieces: VecDeque<Piece>,
     /// Bytes not encoded yet.
     left: u64,
-    /// A long value that is encoded in part.
+    /// The long value that the previous part ended in, which the next part continues.
     long: Option<LongValue>,
 }
 
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    /// Key-values, with the tag of their field and the bytes that they still take.
+    /// A scan that yields key-values, with their protobuf tag and the number of bytes that it has yet to encode.
     Range {
         scan: Box<Scan>,
         tag: u8,
@@ -230,9 +230,9 @@ enum Piece {
 #[derive(Debug)]
 struct LongValue {
     id: ChangeId,
-    /// Bytes of the value that are encoded.
+    /// Number of the value's bytes that were already written to the response.
     made: usize,
-    /// The value, if it is stored compressed and not very long.
+    /// The decompressed value, cached between parts. `None` if it is stored plain, or too long to keep in memory.
     decompressed: Option<Bytes>,
 }
 

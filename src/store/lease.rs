@@ -22,9 +22,9 @@ use super::view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Seconds granted.
+    /// The granted TTL, in seconds.
     pub ttl: i64,
-    /// Seconds left at the last checkpoint. 0: no checkpoint since it was granted or renewed.
+    /// Remaining TTL in seconds at the last lease checkpoint. 0: no checkpoint since the lease was granted or renewed.
     pub remaining: i64,
     /// Index of the entry that granted the lease.
     pub granted: Index,
@@ -44,7 +44,7 @@ impl Lease {
         (0..3).all(|_| decode_varint(&mut bytes).is_ok())
     }
 
-    /// Decodes a record of the store.
+    /// Decodes a record of the table `lease`. Panics if it is invalid.
     pub fn read(mut bytes: &[u8]) -> Self {
         let mut number =
             || decode_varint(&mut bytes).expect("invariant: a lease's numbers are whole");
@@ -72,13 +72,13 @@ pub enum LeaseChange {
         id: LeaseId,
         expired: bool,
     },
-    /// The cluster began or stopped following another one, which decides when leases end. All leases may have changed.
+    /// A migration began or ended, so any lease may have changed. During a migration, the source cluster expires the leases.
     Replaced,
-    /// A [held](super::mirror::Hold) lease has expired at etcd, so it may expire here.
+    /// A lease that was [kept alive after a migration](super::mirror::Hold) has expired at etcd, so this cluster may expire it.
     Released {
         id: LeaseId,
     },
-    /// The hold has ended. etcd may have renewed the held leases until now.
+    /// All leases that were kept alive after a migration may expire again. etcd may have renewed them until now.
     HoldEnded,
 }
 
@@ -90,7 +90,7 @@ pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) {
     engine.insert(&keys::lease(id), &lease.encode());
 }
 
-/// Removes a lease without keys. False: there is none.
+/// Removes the record of a lease, which must have no attached keys. False if the lease does not exist.
 pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> bool {
     engine.remove(&keys::lease(id))
 }
@@ -160,7 +160,7 @@ impl View {
             .is_some_and(|hold| self.lease(id).is_some_and(|lease| hold.covers(lease.granted)))
     }
 
-    /// The ids of the held leases, in ascending order. This reads all leases.
+    /// The ids of the leases that came from etcd in a migration and may not expire yet, ascending. This reads all leases.
     pub fn held_leases(&self) -> Vec<i64> {
         let mut held = Vec::new();
         if let Some(hold) = self.hold() {
@@ -172,5 +172,5 @@ impl View {
     }
 }
 
-/// Cost of one attached key in a slice's budget, besides its bytes.
+/// Bytes that each key counts against the limit of [`View::for_each_attached`], besides its length.
 const ATTACHED_COST_BYTES: usize = 16;

@@ -16,7 +16,7 @@ use super::work::{self, spend};
 
 pub(super) struct Leases<'a, 'engine> {
     pub(super) writer: &'a mut Writer<'engine>,
-    /// The current entry.
+    /// Raft index of the entry that is being applied.
     pub(super) index: Index,
     pub(super) changes: &'a mut Vec<LeaseChange>,
 }
@@ -76,7 +76,7 @@ impl Leases<'_, '_> {
         find(self.writer.engine(), id).filter(|lease| lease.granted <= as_of)
     }
 
-    /// Deletes a slice of a lease's keys. The lease itself is removed last, so that the next slice still finds it.
+    /// Deletes a lease's keys until `work` is spent. The lease itself is removed last, so that the next call still finds it.
     fn remove(&mut self, id: LeaseId, expired: bool, work: &mut usize) -> Poll<()> {
         ready!(self.writer.delete_attached(id, work));
         spend(work, work::OPERATION);

@@ -25,14 +25,14 @@ use super::{auth, keys, v2};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
-    /// The revision, and the number of the change in it.
+    /// The main revision and the sub-revision.
     pub revision: (i64, i64),
     pub key: &'a [u8],
     /// The version that the change wrote. `None`: the key was deleted.
     pub put: Option<Record<'a>>,
 }
 
-/// The position of the data in raft's log and in revisions.
+/// The raft index, term and revisions at which a store built from imported data begins.
 #[derive(Clone, Copy, Debug)]
 pub struct Position {
     /// The store's log continues after this entry.
@@ -43,22 +43,22 @@ pub struct Position {
     pub compacted: Option<Revision>,
 }
 
-/// Why data cannot become a store.
+/// Why a store cannot be built from imported data.
 #[derive(Debug)]
 pub enum Refused<E> {
     /// The source cannot be read, or the files cannot be written.
     Other(E),
-    /// An invalid change.
+    /// A change of a key is out of order, has an empty key, or has a number out of range.
     Change {
-        /// The revision, and the number of the change in it.
+        /// The main revision and the sub-revision of the invalid change.
         revision: (i64, i64),
         reason: &'static str,
     },
-    /// The store's own check fails, which is a bug.
+    /// The newly built store fails its checks when it is opened, which is a bug.
     Store(Fault),
 }
 
-/// The small tables of the new store.
+/// The leases, alarms, users, roles and v2 records of a store that is built from imported data.
 #[derive(Debug, Default)]
 pub struct Contents {
     records: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -188,7 +188,7 @@ impl Contents {
     }
 }
 
-/// Checks the numbers of a change.
+/// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
 fn change_id(change: &Change<'_>) -> Result<ChangeId, &'static str> {
     let (main, sub) = change.revision;
     let is_revision = |number: i64| u64::try_from(number).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);

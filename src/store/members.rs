@@ -24,7 +24,7 @@ use urd_engine::{Engine, Reader};
 use super::fault::Fault;
 use super::keys;
 
-/// The index at which the log of a new cluster begins, after the first members.
+/// The raft index of a new cluster's initial state, which has the first members. The log continues after it.
 pub const FIRST_INDEX: Index = Index(1);
 pub(crate) const FIRST_TERM: Term = Term(1);
 
@@ -126,7 +126,7 @@ impl Members {
             if is_removed(reader, id) {
                 faults.push(format!("member {id} was removed, and is there"));
             }
-            // One member may name a URL twice, as in etcd.
+            // Deduplicate a member's own URLs first: as in etcd, it may name one twice.
             let own: BTreeSet<&String> = member.peer_ur_ls.iter().collect();
             for url in own.into_iter().filter(|url| !urls.insert(*url)) {
                 faults.push(format!("member {id} has the peer URL {url} of another one"));

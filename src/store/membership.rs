@@ -187,8 +187,8 @@ impl Store {
         self.publish();
     }
 
-    /// Replaces all members, with the removed ones, by those of a new cluster that begins with this store. Readers see them at
-    /// once. All new members must understand what this release does.
+    /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
+    /// once. Sets the highest cluster version of this release, which all new members must understand.
     pub fn begin_cluster(&mut self, members: &[Member]) {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END);
         self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0]);
@@ -201,8 +201,8 @@ impl Store {
         self.publish();
     }
 
-    /// Makes a store with etcd's data continue that cluster, whose log it has up to `index` and `term`. The cluster version is
-    /// fixed, so that all members have the same one, whichever release takes over their data.
+    /// Makes a store with etcd's data continue etcd's cluster after the entry at `index` and `term`. Sets a fixed cluster
+    /// version, so that all members have the same one, whichever release converts their data.
     pub fn continue_cluster(
         &mut self,
         members: &[Member],
@@ -215,7 +215,7 @@ impl Store {
         self.set_members(members);
     }
 
-    /// Sets the members of a store that an old version without a members table has written. Readers see them at once.
+    /// Sets the members of a store that has none: a new one, or one from a release without that table. Publishes the store.
     pub fn set_members(&mut self, members: &[Member]) {
         assert!(self.state.members.is_empty(), "invariant: the store has no members");
         members.iter().for_each(|member| write(&mut self.engine, member));

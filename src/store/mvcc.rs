@@ -23,10 +23,10 @@ use super::value::Value;
 use super::walk::{Bounds, newest, walk_newest};
 use super::work::{self, spend};
 
-/// Work of the keys that a deletion collects before it deletes them.
+/// Work budget for one batch of a range deletion, which collects up to 1024 keys and then deletes them.
 const ROUND_WORK: usize = 1024 * work::DELETED_KEY;
 
-/// Buffers for keys and heads, reused by all requests.
+/// Buffers for encoding table keys and the metadata of versions, reused by all requests.
 #[derive(Debug, Default)]
 pub(super) struct Scratch {
     key: Vec<u8>,
@@ -41,7 +41,7 @@ pub(super) struct Writer<'a> {
     /// The newest revision before this request.
     begin: Revision,
     changes: u32,
-    /// Whether the values of the request's puts begin with a form byte.
+    /// Whether the values of the request's puts begin with a byte that names their compression.
     values: Values,
 }
 
@@ -50,22 +50,22 @@ impl<'a> Writer<'a> {
         Self { engine, scratch, begin, changes: 0, values: Values::Plain }
     }
 
-    /// Continues a request that has made `changes` in earlier slices.
+    /// Continues a paused request that has already changed `changes` keys.
     pub(super) fn resume(self, values: Values, changes: u32) -> Self {
         Self { values, changes, ..self }
     }
 
-    /// The state with the changes so far.
+    /// The engine, which includes the changes that the request has made so far.
     pub(super) fn engine(&self) -> &Engine {
         self.engine
     }
 
-    /// The engine, for writing tables that changes of keys do not use.
+    /// The engine, for writing lease records. Users' keys must be changed through the writer.
     pub(super) fn engine_mut(&mut self) -> &mut Engine {
         self.engine
     }
 
-    /// The newest revision, with the changes so far.
+    /// The store's revision, counting the request's own once it has changed a key.
     pub(super) fn revision(&self) -> Revision {
         if self.changes == 0 { self.begin } else { self.begin.next() }
     }
@@ -110,14 +110,14 @@ impl<'a> Writer<'a> {
         existed
     }
 
-    /// Writes a change with the numbers of another store, which may have compacted all other changes of the key. Change `at`
-    /// must be later than all changes. Without a record it is a deletion.
+    /// Writes a change with the revision and version that a migration's source gave it. Earlier versions of the key may be
+    /// missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
     pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&Record<'_>>) {
         let (place, previous) = self.place(key);
         self.write((place, previous.map_or(0, |previous| previous.lease)), at, key, record);
     }
 
-    /// The place of a key's next change, and its newest version if it is live.
+    /// Looks up a key. Returns where the index takes its next change, and its newest version if it is live.
     #[inline]
     fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Record<'_>>) {
         let (place, entry) = self.engine.place(key);
@@ -141,7 +141,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Deletes the keys of a range, in key order. The next slice needs no position: these keys are not live any more.
+    /// Deletes the keys of a range in key order, until `work` is spent. The next call continues at the first key still live.
     pub(super) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
@@ -188,7 +188,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Adds or removes a key's `attached` record. That needs no look-up: the key's head names its current lease.
+    /// Attaches a key to a lease, or detaches it. This needs no look-up, because the key's newest version names its lease.
     fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
@@ -206,7 +206,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Appends a version or a deletion, and leaves leases alone. `head` is a buffer.
+/// Appends a version or a deletion to the engine, without attaching the key to a lease or detaching it. `head` is a buffer.
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,

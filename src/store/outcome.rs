@@ -28,30 +28,30 @@ pub enum Response {
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),
     LeaseRevoke(LeaseRevokeResponse),
-    /// Only the proposing member waits for this response.
+    /// Remaining TTLs were recorded. Only the proposing member waits for this response.
     LeaseCheckpoints,
-    /// Only the proposing member waits for this response.
+    /// Expired leases were revoked. Only the proposing member waits for this response.
     LeaseExpiry,
     Alarm(AlarmResponse),
     MemberAdd(MemberAddResponse),
     MemberRemove(MemberRemoveResponse),
     MemberPromote(MemberPromoteResponse),
     MemberUpdate(MemberUpdateResponse),
-    /// Only the publishing member waits for this response.
+    /// A member's name and client URLs were stored. Only that member waits for this response.
     MemberPublish,
-    /// No request waits for this response.
+    /// A raise of the cluster version was applied. No request waits for this response.
     ClusterVersion,
     Auth(auth::Response),
     V2(Box<v2::Outcome>),
-    /// The number of events. Only the proposing member waits for this response.
+    /// The number of `expire` events of v2 nodes. Only the proposing member waits for this response.
     V2Expiry(u64),
-    /// Only the migration, which follows another cluster, waits for this response.
+    /// A migration step was applied. Only the migration waits for this response.
     Mirror,
     Downgrade(DowngradeResponse),
 }
 
 impl Drafting {
-    /// The response of a request that was applied: a draft only if it lacks key-values.
+    /// The response to an applied request: a [`Draft`] if key-values must still be read for it, or else the final response.
     pub(super) fn into_response(self, response: Operation) -> Response {
         match self.reads.is_empty() {
             true => whole(response),

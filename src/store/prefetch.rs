@@ -21,7 +21,7 @@ use super::v2;
 use super::view::View;
 use super::walk::{Bounds, newest, walk_newest};
 
-/// Cost of a lookup in the budget.
+/// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
 /// Commands whose keys are looked up in one batch, if the index is in memory. From the disk, the limit is `KEYS_TOGETHER`.
@@ -50,7 +50,7 @@ impl LookUp {
     }
 }
 
-/// Reads the pages that applying `command` would read after its [`LookUp`], for about `budget` bytes.
+/// Reads about `budget` bytes of the pages that applying `command` needs, except those that its [`LookUp`] has read.
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget }.command(command);
 }
@@ -88,7 +88,7 @@ impl View {
         all
     }
 
-    /// Requests the leaves of the keys that `commands` put from the kernel, all at once. So the disk reads them side by side.
+    /// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads them in parallel.
     pub fn request_leaves(&self, commands: &[Command]) {
         self.snapshot().request_keys(put_keys(commands));
     }
@@ -127,7 +127,7 @@ impl Prefetch<'_> {
                     self.revocation(LeaseId(id));
                 }
             }
-            // The tables of members, users and roles are small, and read often enough to stay in memory.
+            // Nothing to prefetch: the tables of members, users and roles are small, and read often enough to stay in memory.
             Command::Compaction(_)
             | Command::Alarm(_)
             | Command::MemberAdd(_)
@@ -138,7 +138,7 @@ impl Prefetch<'_> {
             | Command::ClusterVersion(_)
             | Command::Downgrade(_)
             | Command::Auth(_)
-            // The leader waits for the outcomes of a migration's steps, so slow applying throttles the migration.
+            // Migration steps are not prefetched: the leader waits for each outcome, so slow applying only throttles them.
             | Command::Mirror(_) => {}
             Command::V2(request) => v2::prefetch(self.view, request, self.budget),
             Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
@@ -150,7 +150,7 @@ impl Prefetch<'_> {
         self.lease(LeaseId(request.lease));
     }
 
-    /// Reads the newest version of a key.
+    /// Prefetches the newest version of a key, and with `whole` its value.
     fn newest(&mut self, user_key: &[u8], whole: bool) {
         if self.spend(LOOKUP_COST_BYTES) {
             let live = black_box(newest(self.view.snapshot(), user_key));
@@ -176,10 +176,10 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Reads the keys of a range.
+    /// Prefetches the keys of a range, and with `whole` their values.
     fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) {
         let (reader, mut budget) = (self.view.snapshot(), self.budget);
-        // Keys beyond the budget are read when the request is applied.
+        // An unfinished walk is not resumed: keys beyond the budget are read when the request is applied.
         _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };
             if self.spend(LOOKUP_COST_BYTES + value.len()) {

@@ -12,7 +12,7 @@ use super::record::Live;
 use super::scan::{Length, Scan, ScanEnd, Sink};
 use super::view::View;
 
-/// Cost of measuring a key-value, however long it is.
+/// The most that computing the size of one key-value costs in a scan's budget, since its value is not read.
 const MEASURED_BYTES_MAX: usize = 512;
 
 /// Reads a range of one view in steps.
@@ -24,16 +24,16 @@ pub struct RangeScan {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// There is more to read.
+    /// The step's budget is spent, and the scan needs another step.
     More,
     /// All key-values have been written.
     Done(RangeTail),
 }
 
-/// A range after its first step.
+/// The result of the first step of a range scan: finished, or a scan to continue.
 #[derive(Debug)]
 pub enum Begun {
-    /// There is more to read.
+    /// The first step's budget is spent. The scan continues with the rest of the range.
     More(Box<RangeScan>),
     /// All key-values have been written.
     Done(RangeTail),
@@ -42,7 +42,7 @@ pub enum Begun {
 /// The fields of a `RangeResponse` besides its key-values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeTail {
-    /// The revision for the header: the newest of the view, whichever was read.
+    /// The revision for the response header: the view's newest, even if an older one was read.
     pub revision: Revision,
     pub more: bool,
     pub count: i64,
@@ -74,7 +74,7 @@ impl RangeScan {
         step(&self.view, &mut self.scan, budget_bytes, out)
     }
 
-    /// About the memory of the keys and values that a sort keeps.
+    /// Estimated memory of the keys and values that a sorted range keeps.
     pub fn held_bytes(&self) -> usize {
         self.scan.held_bytes()
     }
@@ -132,7 +132,7 @@ impl Sink for Length {
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.0 += bytes as u64;
-        // The value itself is not read.
+        // Cap the cost in the scan's budget: computing the size does not read the value.
         bytes.min(MEASURED_BYTES_MAX)
     }
 }

@@ -21,7 +21,7 @@ const HAS_LEASE: u8 = 1 << 1;
 const FORM_SHIFT: u32 = 2;
 const SOUND: &str = "invariant: a head was checked before it was stored";
 
-/// A version of a key that has a value.
+/// One version of a key, as a put wrote it: create revision, version, lease and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub create_revision: Revision,
@@ -32,7 +32,7 @@ pub struct Record<'a> {
     pub value: Value<'a>,
 }
 
-/// A version with its key.
+/// A version that is not a deletion, with its key and the id of the change that wrote it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Live<'a> {
     pub(super) key: &'a [u8],
@@ -61,7 +61,7 @@ impl<'a> Live<'a> {
         Some(Self { key: change.key, id, record })
     }
 
-    /// A version that `reader` is known to have.
+    /// The version that change `id` wrote. Panics if `reader` lacks it, or if it is a deletion.
     pub(super) fn known(reader: &'a Reader, id: ChangeId) -> Self {
         let live = reader.change(id.into()).and_then(|change| Self::of_change(&change));
         live.expect("invariant: a snapshot keeps its versions")
@@ -86,7 +86,7 @@ pub(super) fn is_sound(change: &Change<'_>) -> bool {
 }
 
 impl<'a> Record<'a> {
-    /// Reads the numbers of change `at` up to the lease. `value` gets the bytes after them. `None` if they are invalid.
+    /// Decodes the flags, create revision, version and lease of change `at`. `value` gets the remaining bytes. `None` if invalid.
     #[inline]
     pub(super) fn read(
         at: ChangeId,
@@ -102,7 +102,7 @@ impl<'a> Record<'a> {
         Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
     }
 
-    /// Writes the numbers up to the lease.
+    /// Replaces the contents of `buffer` by the encoded flags, create revision, version and lease.
     #[inline]
     pub(super) fn write_numbers(&self, at: ChangeId, buffer: &mut Vec<u8>) {
         debug_assert!(

@@ -37,7 +37,7 @@ pub(super) trait Sink {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Length(pub(super) u64);
 
-/// Progress of [`Scan::measure`].
+/// Progress of [`Scan::measure`], which computes the encoded size of a range's key-values.
 #[derive(Debug, Default)]
 pub(super) struct Measure {
     pub(super) bytes: Length,
@@ -51,7 +51,7 @@ enum Order {
     Sorted(Box<Sorted>),
 }
 
-/// Bounds of create and mod revisions; 0 means none.
+/// A range request's limits on create and mod revisions. 0 means no limit.
 #[derive(Clone, Copy, Debug)]
 struct Filter {
     mod_min: i64,
@@ -94,12 +94,12 @@ pub(super) struct ScanEnd {
     pub(super) count: i64,
 }
 
-/// Whether the response may need fewer keys than the range has, so that a walk would not count them on its way.
+/// Whether the scan may stop before the end of the range (`limit`, `count_only`), so that `count` must be computed separately.
 fn stops_early(request: &RangeRequest) -> bool {
     !request.range_end.is_empty() && (request.count_only || request.limit > 0)
 }
 
-/// Whether a range's response has the natural order.
+/// Whether a range request has no sort order, or sorts by key in ascending order.
 pub(super) fn is_default_order(request: &RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_target == SortTarget::Key as i32
@@ -206,7 +206,7 @@ impl Scan {
         is_settled.then(|| ScanEnd { more: sorted.has_dropped(), count })
     }
 
-    /// About the memory of the keys and values that a sort keeps.
+    /// Estimated memory of the keys and values that a sorted range keeps.
     pub(super) fn held_bytes(&self) -> usize {
         match &self.order {
             Order::ByKey => 0,

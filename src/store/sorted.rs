@@ -19,7 +19,7 @@ use super::work::spend;
 const SORTING_BYTES: usize = 168;
 /// Memory of a key once it is sorted, besides its own bytes.
 const SORTED_BYTES: usize = 64;
-/// Work of moving a key into the order or out of it, or of finding its record again.
+/// Budget cost of inserting a key into the sort's map, of removing it, or of looking up its record again.
 const KEY_WORK: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,12 +51,12 @@ struct SortedKey {
 pub(super) struct Sorted {
     target: SortTarget,
     order: SortOrder,
-    /// The keys so far, ordered by sort key and then by position in the natural order.
+    /// The keys collected so far, ordered by the sort target, and by key among equals.
     sorting: BTreeMap<(SortKey, u64), SortedKey>,
     inserted: u64,
-    /// Keys that have left `sorting`, in order.
+    /// The keys in their final order, without the values by which they were sorted.
     sorted: VecDeque<SortedKey>,
-    /// Size of the key-values of all keys that are kept.
+    /// Encoded size in the response of the key-values that the sort holds.
     bytes: u64,
     held_bytes: usize,
     has_dropped: bool,
@@ -94,7 +94,7 @@ impl Sorted {
         let number = match self.target {
             SortTarget::Version => live.record.version,
             SortTarget::Create => live.record.create_revision.0,
-            // `Key` does not occur: it is the natural order.
+            // `SortTarget::Key` does not occur: ranges in key order need no sort.
             SortTarget::Mod | SortTarget::Key => live.mod_revision().0,
             SortTarget::Value => {
                 let value = live.record.value.with(|value| Box::from(value));
@@ -147,12 +147,12 @@ impl Sorted {
         self.bytes
     }
 
-    /// Whether the limit has dropped a key.
+    /// Whether the request's `limit` has cut off a key, which sets `more` in the response.
     pub(super) fn has_dropped(&self) -> bool {
         self.has_dropped
     }
 
-    /// About the memory of the keys and values that are kept.
+    /// Estimated memory of the keys and values that the sort holds.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }

@@ -28,7 +28,7 @@ pub struct Store {
     pub(super) engine: Engine,
     /// The state as of the last applied entry.
     pub(super) state: State,
-    /// The state as of the last publication.
+    /// The state that readers see: a copy made by the last [`Store::publish`].
     published: State,
     /// Superseded changes before this revision may be missing, because their removal has begun.
     pub(super) started_compaction: Revision,
@@ -38,9 +38,9 @@ pub struct Store {
     pub(super) application: Application,
     /// The last entry's changes of leases.
     pub(super) lease_changes: Vec<LeaseChange>,
-    /// The raised alarms, as the tables have them.
+    /// The kinds of alarm that are raised, cached from the table `alarm`.
     pub(super) alarms: Raised,
-    /// The last entry's logins and changes that end tokens.
+    /// The logins and token invalidations of the last applied entry.
     pub(super) auth_changes: Vec<auth::Change>,
 }
 
@@ -74,7 +74,7 @@ impl Store {
             has_compressed: engine.get(COMPRESSED_KEY).is_some(),
             recent_counts: Arc::default(),
         };
-        // Another member, or an etcd, may have removed more than the engine has.
+        // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
         let started_compaction = meta.compacted;
         let mut store = Self { engine, state, started_compaction, alarms, ..Self::default() };
         store.publish_engine();
@@ -116,7 +116,7 @@ impl Store {
         Ok(CompactionResponse { header: header(self.state.meta.revision) })
     }
 
-    /// Sets the position of a store in a log that begins after it.
+    /// Sets the applied index and term, for a store whose raft log will begin after that entry.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
         assert!(!self.is_applying(), "invariant: the position changes between entries");
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
@@ -143,7 +143,7 @@ impl Store {
         self.engine.next_job(wanted)
     }
 
-    /// Begins a checkpoint, whatever else is to do. All applied entries must be published.
+    /// Begins a checkpoint, even if other background jobs are due. All applied entries must be published.
     pub fn begin_checkpoint(&mut self) -> Job {
         self.assert_published();
         self.engine.begin_checkpoint()
@@ -193,7 +193,7 @@ impl Store {
         self.finish_job(job.run(disk).await).map(drop)
     }
 
-    /// The engine, for the state of its jobs.
+    /// The engine, so that callers can inspect its background jobs.
     pub fn engine(&self) -> &Engine {
         &self.engine
     }
@@ -212,7 +212,7 @@ impl Store {
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.is_copying() {
-            // Copying a snapshot adds changes at older revisions, which invalidates the cached counts.
+            // Drop the cached range counts: a migration that copies a snapshot adds changes at older revisions.
             self.state.recent_counts = Arc::default();
         }
         self.engine.insert(META_KEY, &self.state.meta.encode());
@@ -252,7 +252,7 @@ impl Store {
         check(&self.view())
     }
 
-    /// Inserts a record that no request would write.
+    /// Inserts an arbitrary table record, so that tests can make a damaged store.
     pub fn insert_raw(&mut self, key: &[u8], value: &[u8]) {
         self.engine.insert(key, value);
     }

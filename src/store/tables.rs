@@ -8,11 +8,11 @@ use super::view::View;
 /// A table of the store, as a bucket of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
-    /// Keys: ids as unsigned numbers, big-endian. Records: see [`lease`](super::lease).
+    /// etcd's bucket `lease`. Its keys are ids as unsigned big-endian numbers; [`lease`](super::lease) describes the records.
     Leases,
-    /// Keys: names. Records: `authpb.User`.
+    /// etcd's bucket `authUsers`, which maps names to `authpb.User`.
     Users,
-    /// Keys: names. Records: `authpb.Role`.
+    /// etcd's bucket `authRoles`, which maps names to `authpb.Role`.
     Roles,
     /// All records of v2's tables, as in the engine.
     V2,
@@ -62,7 +62,7 @@ impl View {
         loop {
             let found = cursor.next().filter(|(stored, _)| table.key(stored, &mut key).is_some());
             let Some((_, value)) = found else {
-                // The engine has negative ids before all others, etcd after them.
+                // After the last lease, continue with the negative ids: the engine sorts them first, but etcd sorts them last.
                 if !std::mem::take(&mut is_first_half) {
                     return;
                 }

@@ -31,7 +31,7 @@ const KV: u8 = 0xF0;
 const DELETION: &[u8] = &[1];
 /// Length of a change's id in a key.
 const ID_BYTES: usize = 12;
-/// Bytes that one step adds to the memory of the engine.
+/// Bytes that one step of converting a B+tree adds to the engine's memory, before they can be written to disk.
 const STEP_BYTES: u64 = if cfg!(test) { 2000 } else { 128 << 20 };
 
 fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
@@ -49,7 +49,7 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     encoded
 }
 
-/// The change and the user key in a record of `rev`.
+/// Decodes a record of the B+tree's table `rev` into the change's id and the user key.
 fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let (main, sub) = (i64::from_be_bytes(*main), u32::from_be_bytes(sub.try_into().ok()?));
@@ -64,11 +64,11 @@ fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])>
 /// Copies a verified tree into an engine, in steps.
 pub(crate) struct FromTree {
     tree: Tree,
-    /// The last record that was read.
+    /// The key of the last record that was copied. The next step continues after it.
     last: Option<Vec<u8>>,
-    /// Superseded changes up to this revision are left out. A removal that was under way may have left gaps between them.
+    /// Superseded changes up to this revision are not copied, because an interrupted compaction has removed only some of them.
     compacted: Revision,
-    /// Records that have been read. A change counts twice.
+    /// Number of tree records read, for progress reports. A change has two records, in `rev` and in `kv`.
     read: u64,
 }
 
@@ -81,7 +81,7 @@ impl FromTree {
         let meta = meta.ok_or_else(|| {
             tree.invalid("the store's numbers do not match the meta page".to_owned())
         })?;
-        // A migration copies changes that a later one supersedes, and expects to find them.
+        // During a migration, superseded changes are kept: the migration has copied them, and expects to find them.
         let is_migrating =
             tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
         let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;
@@ -89,7 +89,7 @@ impl FromTree {
         Ok(Self { tree, last: None, compacted, read: 0 })
     }
 
-    /// About the space that the engine's files take at most, with those that a merge replaces.
+    /// Estimates the most disk space that the converted files take, including the inputs of a running merge.
     pub(crate) fn bytes_needed(&self) -> u64 {
         let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
             Some(&REV) => 3 * value.len() + 80,
@@ -104,7 +104,7 @@ impl FromTree {
         self.read as f64 / self.tree.meta.records.max(self.read).max(1) as f64
     }
 
-    /// Copies some records. True at the end.
+    /// Copies about `STEP_BYTES` of the tree's records into `engine`. True once all are copied.
     pub(crate) fn step(&mut self, engine: &mut Engine) -> Result<bool, Failure> {
         let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
         let (mut last, mut head) = (None, Vec::new());
@@ -173,7 +173,7 @@ impl View {
         while let Some((key, value)) = tables.next_if(|(key, _)| *key < &[REV][..]) {
             add(key, value, false)?;
         }
-        // The index need not have the deletions at the compacted revision.
+        // Collect the deletions at the compacted revision from the history, because the index may have dropped them.
         let mut deleted = Vec::new();
         for change in reader.changes(Default::default()) {
             let id = ChangeId::from(change.id);
@@ -206,7 +206,7 @@ impl View {
                 add(&key, DELETION, false)?;
                 continue;
             };
-            // The history's copy of the numbers has just been verified.
+            // Take the record from the history, not from the index: the loop over all changes has verified that copy.
             let version = Live::known(reader, live.id).record;
             version.write_numbers(live.id, &mut record);
             record.extend_from_slice(version.value.stored_bytes());

@@ -40,7 +40,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     operations(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether a transaction has a put or a deletion, in any branch and at any depth. Only these are proposed.
+/// Whether a transaction has a put or a deletion, in any branch and at any depth. Only then does it go through raft.
 pub fn has_writes(request: &TxnRequest) -> bool {
     operations(request).any(|op| match &op.request {
         Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
@@ -72,7 +72,7 @@ fn chosen(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
-/// Progress of a transaction between two slices.
+/// How far a transaction has run, so that it can pause and resume.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     compares: Compares,
@@ -90,7 +90,7 @@ pub(super) struct Progress {
     running: Vec<TxnResponse>,
 }
 
-/// The state before a transaction.
+/// The store's state before a transaction, against which its compares and checks run.
 struct Before<'a> {
     reader: &'a Reader,
     meta: &'a Meta,
@@ -99,7 +99,7 @@ struct Before<'a> {
 }
 
 impl Progress {
-    /// Runs a slice of a transaction at the writer's revision.
+    /// Runs a transaction until it ends or `work` is spent. The next call continues it.
     pub(super) fn apply(
         &mut self,
         (writer, drafting): (&mut Writer<'_>, &mut Drafting),
@@ -217,7 +217,7 @@ impl Progress {
     }
 }
 
-/// Unlike a range outside of a transaction, only 0 means the newest revision here, and a negative revision is rejected as
+/// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision: a negative one is rejected as
 /// compacted once there was a compaction.
 fn check_range(meta: &Meta, request: &RangeRequest) -> Result<(), Rejected> {
     validate::range(request)?;
@@ -244,7 +244,7 @@ impl TxnRead {
         Self { view, request, progress: Progress::default(), drafting: Drafting::default() }
     }
 
-    /// Does about `work` units. Must not be called again after it has returned the response.
+    /// Runs the transaction for about `work` units. Must not be called again after it has returned the response.
     pub fn step(&mut self, mut work: usize) -> Poll<Result<Draft, Rejected>> {
         let Self { view, request, progress, drafting } = self;
         let (reader, newest) = (view.snapshot(), view.revision());
@@ -269,7 +269,7 @@ impl TxnRead {
         self.request
     }
 
-    /// About the memory that the transaction takes until it has its draft.
+    /// Estimated memory that the transaction takes while its compares and operations run.
     pub fn held_bytes(&self) -> usize {
         count_parts(&self.request) * OPERATION_BYTES
     }

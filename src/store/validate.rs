@@ -88,7 +88,7 @@ fn txn_op(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
         Some(Request::RequestPut(request)) => put(request),
         Some(Request::RequestDeleteRange(request)) => delete_range(request),
         Some(Request::RequestTxn(request)) => txn_ops(request, ops_max),
-        // An operation without a request gets this error from etcd, too.
+        // As in etcd, an operation without a request fails with "key not found".
         None => Err(Rejected::KeyNotFound),
     }
 }
@@ -168,7 +168,7 @@ impl<'a> Intervals<'a> {
         if from >= to {
             return;
         }
-        // The ranges that overlap or adjoin [from, to) are consecutive, and the last one begins at `to` at the latest.
+        // Merge all ranges that overlap or adjoin [from, to), going backwards from the last one that begins at or before `to`.
         while let Some((&first, &end)) = self.ranges.range(..=to).next_back()
             && end >= from
         {

@@ -11,7 +11,7 @@ use urd_engine::{ChangeId, Reader};
 
 use super::compression;
 
-/// Buffers up to this size are kept for the next value.
+/// The largest buffer of a decompressed value that is kept for reuse.
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 thread_local! {
@@ -51,7 +51,7 @@ enum Source<'a> {
     },
 }
 
-/// Two values are equal if they are stored alike.
+/// Two values are equal if they have the same compression and the same stored bytes.
 impl PartialEq for Value<'_> {
     fn eq(&self, other: &Self) -> bool {
         (self.form, self.stored_bytes()) == (other.form, other.stored_bytes())
@@ -65,7 +65,7 @@ const SOUND: &str = "invariant: a compressed value was checked before it was sto
 impl<'a> Value<'a> {
     pub(super) const EMPTY: Self = Self::plain(&[]);
 
-    /// A value as its user gave it.
+    /// Wraps an uncompressed value.
     pub const fn plain(bytes: &'a [u8]) -> Self {
         Self::stored(Form::Plain, bytes)
     }
@@ -75,12 +75,12 @@ impl<'a> Value<'a> {
         Self { form, source: Source::Stored(bytes) }
     }
 
-    /// The value of a change that `reader` has.
+    /// The value of change `id`, which is read from `reader` on demand. `len` is its uncompressed length.
     pub(super) fn in_history(form: Form, len: usize, reader: &'a Reader, id: ChangeId) -> Self {
         Self { form, source: Source::History { len, reader, id } }
     }
 
-    /// Length of the user's value.
+    /// Uncompressed length of the value.
     pub fn len(self) -> usize {
         match (self.source, self.form) {
             (Source::History { len, .. }, _) => len,
@@ -93,7 +93,7 @@ impl<'a> Value<'a> {
         self.len() == 0
     }
 
-    /// Calls `show` with the user's value.
+    /// Calls `show` with the uncompressed value.
     pub fn with<T>(self, show: impl FnOnce(&[u8]) -> T) -> T {
         if self.form == Form::Plain {
             return show(self.stored_bytes());
@@ -108,7 +108,7 @@ impl<'a> Value<'a> {
         result
     }
 
-    /// Appends the user's value.
+    /// Appends the uncompressed value to `out`.
     pub(super) fn write(self, out: &mut BytesMut) {
         if self.form == Form::Plain {
             return out.extend_from_slice(self.stored_bytes());
@@ -119,13 +119,13 @@ impl<'a> Value<'a> {
         compression::decompress(self.stored_bytes(), space).expect(SOUND);
     }
 
-    /// Whether a reader that needs the value in several parts should keep it decompressed. Others are decompressed anew for each
-    /// part, so that many slow readers do not need much memory.
+    /// Whether the value is compressed, and short enough to cache while it is sent in parts. A longer one is decompressed anew
+    /// for each part, so that many slow readers do not need much memory.
     pub(super) fn is_kept_decompressed(self) -> bool {
         self.form != Form::Plain && self.len() <= BUFFER_BYTES_MAX
     }
 
-    /// A copy of the user's value.
+    /// An uncompressed copy of the value.
     pub fn to_bytes(self) -> Bytes {
         if self.form == Form::Plain {
             return Bytes::copy_from_slice(self.stored_bytes());

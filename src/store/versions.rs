@@ -13,7 +13,7 @@ use super::view::View;
 pub struct Version<'a> {
     pub key: Vec<u8>,
     pub mod_revision: Revision,
-    /// The number of the change in its revision.
+    /// The sub-revision: the position among the revision's changes, from 0.
     pub sub: u32,
     /// The version that the change wrote. `None`: the key was deleted.
     pub value: Option<Record<'a>>,

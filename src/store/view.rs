@@ -13,7 +13,7 @@ use super::mirror::{Hold, Mirror};
 use super::v2::meta::Numbers;
 use crate::tree::{Format, Stamp};
 
-/// A published state. Clones share it, and keep its memory and its files.
+/// An immutable state of the store that any thread can read. Clones share it, and keep its memory and its files alive.
 #[derive(Clone, Debug)]
 pub struct View(Arc<Parts>);
 
@@ -25,7 +25,7 @@ pub(super) struct Parts {
     pub(super) compaction: Option<Compaction>,
 }
 
-/// The small tables, decoded.
+/// The store's state that is kept decoded in memory: log position, revisions, members, users and migration.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) meta: Meta,
@@ -42,7 +42,7 @@ pub(super) struct State {
 /// The last compaction since the store was opened.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Compaction {
-    /// The revision that was compacted before.
+    /// The compacted revision before this compaction.
     pub(super) from: Revision,
     pub(super) to: Revision,
 }
@@ -81,7 +81,7 @@ impl View {
         self.0.state.mirror.as_deref()
     }
 
-    /// The hold on the leases of a finished migration, until an operator ends it.
+    /// The record that keeps etcd's leases from expiring after a migration, until an operator removes it.
     pub fn hold(&self) -> Option<Hold> {
         self.0.state.hold
     }
@@ -91,7 +91,7 @@ impl View {
         Export::new(&self.0.snapshot)
     }
 
-    /// The lowest format of a tree that can have these data. An older release must not ignore users and roles, or a migration,
+    /// The lowest B+tree format that can hold this view's data. An older release must not ignore users and roles, or a migration,
     /// and must not read compressed values as uncompressed ones.
     pub fn tree_format(&self) -> Format {
         let State { has_compressed, auth, mirror, hold, .. } = &self.0.state;

@@ -14,7 +14,7 @@ use super::change_id::ChangeId;
 use super::record::Live;
 use super::work::spend;
 
-/// Cost of reading one key in a slice's budget, besides the bytes that it yields.
+/// Cost of reading one key in the budget of a scan step, besides the bytes that it yields.
 const KEY_COST_BYTES: usize = 32;
 /// The most keys whose values are prefetched together. Values are scattered over the history, so each is a cache miss.
 const BATCH_MAX: usize = 32;
@@ -40,7 +40,7 @@ impl Bounds {
         Self::new(&[], &[0])
     }
 
-    /// The bounds of a range that is not one key.
+    /// The first key and the exclusive end. Must not be called for a single key.
     pub(super) fn range(&self) -> (&[u8], Option<&[u8]>) {
         debug_assert!(!self.is_one_key);
         (&self.from, self.to.as_deref())
@@ -58,7 +58,7 @@ pub(super) struct Walk {
     /// The last change that the walk sees.
     until: ChangeId,
     direction: Direction,
-    /// The rest of the range; each slice moves one of the bounds.
+    /// The part of the range that the walk has yet to visit.
     rest: Bounds,
     /// Whether the visitor reads the values. It only decides what is prefetched.
     pub(super) reads_values: bool,
@@ -138,7 +138,7 @@ impl Walk {
 }
 
 /// Visits the newest version of each live key in `rest`, until the visitor breaks or the work that it returns has spent `work`.
-/// If it pauses, `rest` has the keys that are left. Deleted keys and old versions cost no work: counts skip them.
+/// After a pause, `rest` has the keys that are left. Deleted keys and old versions cost no work.
 pub(super) fn walk_newest<'a>(
     reader: &'a Reader,
     rest: &mut Bounds,

@@ -17,7 +17,7 @@ use super::record::Live;
 use super::view::View;
 use super::walk::find;
 
-/// Cost of one change in the budget, besides the bytes that it yields.
+/// Cost of one change in the byte budget of reading events, besides the bytes that it yields.
 pub const CHANGE_COST_BYTES: usize = 256;
 
 /// Tags of `WatchResponse.events`, of the fields of `Event`, and of `KeyValue.mod_revision`.
@@ -33,7 +33,7 @@ pub struct Position(ChangeId);
 
 impl Position {
     pub fn first_of(revision: Revision) -> Self {
-        // A client may request a revision before the first.
+        // Clamp to 0, because a client may request a negative revision.
         Self(ChangeId::first_of(revision.max(Revision(0))))
     }
 
@@ -111,7 +111,7 @@ pub struct EventField<'a> {
 }
 
 impl EventField<'_> {
-    /// Calls `show` with the same event that [`event`] returns.
+    /// Calls `show` with the watch event of `change`, without copying its values as [`event`] does.
     pub fn with<T>(
         view: &View,
         change: Change<'_>,

@@ -6,20 +6,20 @@
 
 use std::task::Poll;
 
-/// Work of a request, a compare or an operation of a transaction, without the keys that it walks.
+/// Fixed cost of a request, a compare or a transaction's operation, in units of about one copied byte. Keys cost extra.
 pub(super) const OPERATION: usize = 512;
-/// Work of checking an operation of a transaction.
+/// Cost of checking a transaction's operation before it runs, in units of about one copied byte.
 pub(super) const CHECK: usize = 256;
-/// Work of comparing one key of a range, without its value.
+/// Cost of comparing one key of a range, without its value, in units of about one copied byte.
 pub(super) const COMPARED_KEY: usize = 64;
-/// Work of deleting a key or a v2 node, without the bytes of its name.
+/// Cost of deleting a key or a v2 node, without the bytes of its name, in units of about one copied byte.
 pub(super) const DELETED_KEY: usize = 2048;
 
 pub(super) fn spend(work: &mut usize, units: usize) {
     *work = work.saturating_sub(units);
 }
 
-/// Runs sliced work in one piece.
+/// Calls a function that can pause with an unlimited work budget, so that it finishes in one call.
 pub(super) fn at_once<T>(run: impl FnOnce(&mut usize) -> Poll<T>) -> T {
     let mut work = usize::MAX;
     let Poll::Ready(result) = run(&mut work) else { unreachable!("invariant: work is left") };

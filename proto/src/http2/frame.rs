@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The connection preface: the first bytes that a client sends.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Size of a frame's head.
+/// Size of an HTTP/2 frame header.
 pub const HEAD_BYTES: usize = 9;
 /// Largest payload by default. Neither the server nor the load generator advertises more.
 pub const PAYLOAD_BYTES_MAX: usize = 16_384;
@@ -47,7 +47,7 @@ pub mod setting {
     pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 }
 
-/// The nine bytes before every payload.
+/// An HTTP/2 frame header: the nine bytes before every payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
     pub length: usize,
@@ -58,7 +58,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// Reads a head. `None` if it is incomplete.
+    /// Parses a frame header. `None` if it is incomplete.
     pub fn parse(bytes: &[u8]) -> Option<Head> {
         let &[l0, l1, l2, kind, flags, s0, s1, s2, s3] = bytes.first_chunk::<HEAD_BYTES>()?;
         Some(Head {
@@ -69,7 +69,6 @@ impl Head {
         })
     }
 
-    /// Appends the head to `out`.
     pub fn put(self, out: &mut Vec<u8>) {
         let [_, l0, l1, l2] = (self.length as u32).to_be_bytes();
         let [s0, s1, s2, s3] = self.stream.to_be_bytes();

@@ -101,9 +101,9 @@ pub enum HeaderError {
 /// The fields of one decoded block, in order. It can be reused for the next block.
 #[derive(Clone, Debug)]
 pub struct Fields {
-    /// All names and values.
+    /// The names and values of all header fields, concatenated.
     bytes: Vec<u8>,
-    /// The end of each name, and of its value.
+    /// For each header field, the offsets in `bytes` at which its name and its value end.
     ends: Vec<(usize, usize)>,
     list_bytes: usize,
     list_bytes_max: usize,
@@ -116,13 +116,13 @@ impl Fields {
         Self { bytes: Vec::new(), ends: Vec::new(), list_bytes: 0, list_bytes_max }
     }
 
-    /// Bytes of the last block's list, as HTTP/2 counts them.
+    /// Size of the decoded header list, as `SETTINGS_MAX_HEADER_LIST_SIZE` counts it.
     #[must_use]
     pub fn list_bytes(&self) -> usize {
         self.list_bytes
     }
 
-    /// Whether the block exceeded the limit. The fields above the limit are missing.
+    /// Whether the header list exceeded its size limit. The fields beyond the limit were dropped.
     #[must_use]
     pub fn overflowed(&self) -> bool {
         self.list_bytes > self.list_bytes_max
@@ -303,7 +303,7 @@ fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> 
 
 /// Reads an integer that begins with the last `prefix_bits` bits of a byte (RFC 7541, section 5.1).
 fn take_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, HeaderError> {
-    /// Five bytes have 35 bits, more than any length in a frame.
+    /// The most continuation bytes of an HPACK integer. Five carry 35 bits, more than any length in a frame needs.
     const CONTINUATION_BYTES_MAX: u32 = 5;
 
     let (&first, mut rest) = block.split_first().ok_or(HeaderError::Truncated)?;
@@ -349,7 +349,7 @@ pub fn put_string(out: &mut Vec<u8>, string: &[u8]) {
     out.extend_from_slice(string);
 }
 
-/// Appends an integer. The first byte has `bits`, and `prefix_bits` bits for the integer.
+/// Appends an HPACK integer. Its first byte has `bits` in the high bits, and the integer's prefix in the low `prefix_bits`.
 pub fn put_integer(out: &mut Vec<u8>, bits: u8, prefix_bits: u32, value: usize) {
     let mask = (1usize << prefix_bits) - 1;
     if value < mask {

@@ -3,7 +3,7 @@
 //! The code is canonical: code words of the same length ascend with the symbol. So the tables are computed from the lengths, at
 //! compile time.
 
-/// Code lengths of the 256 byte values, in bits, from appendix B.
+/// Code lengths of the 256 byte values, in bits (RFC 7541, appendix B).
 #[rustfmt::skip]
 const LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
@@ -26,7 +26,7 @@ const LENGTHS: [u8; 256] = [
 
 /// Length of the longest code words. The last of them is the end-of-string symbol, which no valid string contains.
 const LENGTH_MAX: usize = 30;
-/// A string is padded to whole bytes with ones.
+/// The most one-bits with which a Huffman-coded string may be padded to whole bytes.
 const PADDING_BITS_MAX: u32 = 7;
 
 /// For each length: the first code word, the number of code words, and the position of their first symbol.
@@ -63,7 +63,7 @@ const fn tables() -> Tables {
         tables.count[length] = (filled - tables.offset[length]) as u32;
         length += 1;
     }
-    // One code word is left, all ones: the end-of-string symbol.
+    // The code must be complete: the only unassigned code word is the end-of-string symbol, which is all ones.
     assert!(filled == 256 && code == (1 << LENGTH_MAX) - 1);
     tables
 }

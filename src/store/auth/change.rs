@@ -31,7 +31,7 @@ impl Store {
         &self.state.auth
     }
 
-    /// Logins of the last entry, and its changes that end tokens, in order.
+    /// The logins and token invalidations of the last applied entry, in order.
     pub fn auth_changes(&self) -> &[Change] {
         &self.auth_changes
     }
@@ -98,7 +98,7 @@ impl Store {
     }
 }
 
-/// Changes the records, and the users and roles in memory.
+/// Applies auth requests both to the engine's records and to the users and roles in memory.
 struct Editor<'a> {
     engine: &'a mut Engine,
     auth: &'a mut Arc<Auth>,
@@ -106,7 +106,7 @@ struct Editor<'a> {
 }
 
 impl Editor<'_> {
-    /// The users and roles to be changed. The first call after a publication copies them; a login does not need that.
+    /// Mutable access to the users and roles. Copies them first if a published view shares them, so logins do not call it.
     fn auth_mut(&mut self) -> &mut Auth {
         Arc::make_mut(self.auth)
     }
@@ -213,7 +213,7 @@ impl Editor<'_> {
 
     fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<(), Rejected> {
         let user = self.user(&request.user)?;
-        // The role `root` need not exist.
+        // The role `root` can be granted even if it was never created.
         if request.role != ROOT && self.auth.role(&request.role).is_none() {
             return Err(Rejected::RoleNotFound);
         }
@@ -278,7 +278,7 @@ impl Editor<'_> {
         }
         let mut record = self.role(&request.name)?.to_record();
         let permissions = &mut record.key_permission;
-        // As in etcd, only the first permission of a key is replaced. Others are kept.
+        // As in etcd, only the first permission with the granted key can be replaced. If its range end differs, one is added.
         let first = permissions.iter_mut().find(|it| it.key >= granted.key);
         match first.filter(|it| is_for(it, &granted.key, &granted.range_end)) {
             Some(permission) => permission.perm_type = granted.perm_type,
@@ -318,7 +318,7 @@ impl Editor<'_> {
     fn write_user(&mut self, record: &authpb::User) {
         let bytes = Bytes::from(record.encode_to_vec());
         self.engine.insert(&keys::user(&record.name), &bytes);
-        // Decoded from the new record, so that it does not keep the entry's memory alive.
+        // Decode the user from the new bytes: the fields of `record` may keep the whole raft entry in memory.
         let user = User::decode(&record.name, bytes);
         self.auth_mut().set_user(user.expect("invariant: a request's names are UTF-8"));
     }

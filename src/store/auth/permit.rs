@@ -43,7 +43,8 @@ pub(crate) fn permit(
         Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), Operation::Write),
         Command::Auth(AuthRequest::Authenticate(_)) => Ok(()),
         Command::Auth(_) => auth.check_root(caller),
-        // Without a caller, these requests come from a member, or from the v2 API, which has its own users.
+        // Membership changes and downgrades need `root`, unless they have no caller: those come from a member, or from the v2
+        // API, which has its own users.
         Command::MemberAdd(_)
         | Command::MemberRemove(_)
         | Command::MemberPromote(_)
@@ -87,7 +88,7 @@ impl<'a> Permit<'a> {
 
     fn put(&self, request: &PutRequest) -> Result<(), Rejected> {
         self.write(&request.key, &[])?;
-        // Otherwise the caller could attach a key to a lease that it may not revoke.
+        // A put needs write access to all keys of its lease, so that a caller cannot use a lease that it may not revoke.
         self.lease(LeaseId(request.lease), Operation::Write)?;
         if request.prev_kv { self.read(&request.key, &[]) } else { Ok(()) }
     }
@@ -113,7 +114,7 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Checks all keys that are attached to a lease.
+    /// Checks that the caller may do `operation` on every key that is attached to the lease.
     fn lease(&self, id: LeaseId, operation: Operation) -> Result<(), Rejected> {
         // A caller with the role `root` passes, even with an outdated auth revision.
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
@@ -152,8 +153,8 @@ impl View {
         self.auth().check_revision(caller)
     }
 
-    /// Checks that the caller may read all keys attached to a lease, as a request for them needs. `Ok` while authentication
-    /// is disabled.
+    /// Checks that the caller may read all keys attached to a lease, before they are listed. `Ok` while authentication is
+    /// disabled.
     pub fn permit_lease_keys(&self, caller: Option<&Caller>, id: LeaseId) -> Result<(), Rejected> {
         self.permit_lease(caller, id, Operation::Read)
     }

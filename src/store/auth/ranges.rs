@@ -13,14 +13,14 @@ use urd_proto::authpb::permission::Type;
 /// The range end that means "all keys from this one on".
 pub(super) const OPEN_END: &[u8] = &[0];
 
-/// The end of a range, which is not part of it. Empty: after all keys.
+/// The exclusive end of a key range. Empty: the range has no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct End(Bytes);
 
 impl End {
     const LAST: Self = Self(Bytes::new());
 
-    /// The end of a range given as in requests.
+    /// Converts etcd's `range_end` to an exclusive end: empty means only `key`, and `\0` means no upper bound.
     fn of(key: &[u8], range_end: &Bytes) -> Self {
         match &range_end[..] {
             [] => Self([key, &[0]].concat().into()),
@@ -80,7 +80,7 @@ impl Ranges {
         end.is_after(key).then_some(end)
     }
 
-    /// Whether the set has all keys of a request's range. For an empty range, the key itself counts.
+    /// Whether the set covers all keys of a request's range. With an empty `range_end`, only `key` is checked.
     pub(super) fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.end_at(key).is_some_and(|end| match range_end {
             [] => true,
@@ -90,7 +90,7 @@ impl Ranges {
     }
 }
 
-/// How a request uses keys.
+/// The access that a request needs to a key: read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     Read,

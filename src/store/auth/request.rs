@@ -47,7 +47,7 @@ pub enum AuthRequest {
 pub struct Authenticate {
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The new token, for all members: see [`Change::Login`]. Empty if members need not know it, as with signed tokens.
+    /// The new token, which every member learns through [`Change::Login`]. Empty for signed tokens, which members do not store.
     #[prost(string, tag = "2")]
     pub token: String,
     /// The auth revision at which the password was verified. If it has changed, the login is rejected with
@@ -72,12 +72,12 @@ pub enum Change {
         user: Arc<str>,
         token: String,
     },
-    /// The user's tokens end: its password was changed, or it was deleted.
+    /// The user's tokens become invalid: its password was changed, or it was deleted.
     Logout {
         user: Arc<str>,
     },
     Enabled,
-    /// Authentication was disabled: all tokens end.
+    /// Authentication was disabled: all tokens become invalid.
     Disabled,
 }
 
@@ -93,7 +93,7 @@ impl fmt::Debug for Change {
     }
 }
 
-/// The message of a request in an entry.
+/// Wraps the oneof [`AuthRequest`] in a protobuf message, so that it can be decoded from an entry.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Envelope {
     #[prost(oneof = "AuthRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]

@@ -41,13 +41,13 @@ pub struct Auth {
     combinations: Vec<Combination>,
 }
 
-/// A set of roles that users have.
+/// A distinct set of roles. All users with exactly these roles share its merged key ranges.
 #[derive(Clone)]
 struct Combination {
     roles: Arc<[String]>,
-    /// Number of users with exactly these roles. 0: this slot can be reused.
+    /// Number of users that have exactly this set of roles. At 0, the slot can be reused for another set.
     users: usize,
-    /// The roles' merged ranges, made at the first check. Shared with earlier states in which the roles were the same.
+    /// The merged key ranges of a set of roles, computed at the first permission check. Shared by views until a role changes.
     grants: Arc<OnceLock<Arc<Grants>>>,
 }
 
@@ -201,7 +201,7 @@ pub(super) enum Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    /// The ranges for an operation. `None`: all keys.
+    /// The key ranges on which the caller may do `operation`. `None`: all keys.
     pub(super) fn ranges(self, operation: Operation) -> Option<&'a Ranges> {
         match self {
             Self::Root => None,
@@ -222,7 +222,6 @@ impl<'a> Access<'a> {
 }
 
 impl Auth {
-    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
@@ -263,7 +262,7 @@ impl Auth {
         }
     }
 
-    /// Removes a user from its set of roles.
+    /// Decrements the user count of the role set at index `place`, and frees its merged ranges after the last user.
     fn leave_combination(&mut self, place: usize) {
         let combination = &mut self.combinations[place];
         combination.users -= 1;
@@ -362,7 +361,7 @@ impl Auth {
         if user.is_root { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 
-    /// Rejects reads at another revision than the caller's, even an older one, because this member may lag.
+    /// Rejects a read unless the caller's auth revision equals this state's. A newer one means that this member lags.
     pub(super) fn check_revision(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         match caller {
             Some(caller) if caller.revision != self.revision => Err(Rejected::AuthOldRevision),

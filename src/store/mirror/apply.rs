@@ -28,11 +28,11 @@ use crate::store::Store;
 use crate::value::Form;
 use crate::work::{self, spend};
 
-/// TTL of a lease that only a key has named so far. It must not expire before etcd has reported the real one.
+/// Placeholder TTL of a lease that a copied key refers to. The lease must not expire before etcd has reported its real TTL.
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
 
 impl Store {
-    /// The hold on the leases of a finished migration, as of the last applied entry.
+    /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry.
     pub fn hold(&self) -> Option<Hold> {
         self.state.hold
     }
@@ -66,7 +66,7 @@ impl Store {
         self.state.mirror.as_deref()
     }
 
-    /// Applies a slice of a step. `unwritten` keeps the changes of keys that are left for the next slice.
+    /// Applies a migration step until `work` is spent. `unwritten` keeps the key changes that are left for the next call.
     pub(crate) fn change_mirror(
         &mut self,
         index: Index,
@@ -173,7 +173,7 @@ impl Store {
         {
             return Err(Rejected::NotEmpty);
         }
-        // The empty store may have been compacted.
+        // Reset the engine's history: even an empty store may have a compacted revision, and the copy begins before it.
         self.remove_changes();
         self.lease_changes.push(LeaseChange::Replaced);
         let Begin { cluster_id } = request;
@@ -191,7 +191,7 @@ impl Store {
         mirror.snapshot_compacted = compacted;
         mirror.source_revision = mirror.source_revision.max(revision);
         if self.state.meta.revision > Revision(mirror.revision.max(1)) {
-            // An earlier copy was removed. Its watchers must learn that changes which they lack were compacted.
+            // An earlier copy was removed. Raise the revision and compact, so that its watchers learn that they missed changes.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_source(compacted)?;
         }
@@ -294,13 +294,13 @@ impl Store {
         if changes.len() == 0 { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Ends the copying of the snapshot.
+    /// Moves the migration from copying the source's snapshot to following its changes.
     fn end_copying(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
         let is_copying = mirror.phase() == Phase::Copying && mirror.revision >= 0;
         if !is_copying || mirror.revision > mirror.snapshot_revision {
             return Err(Rejected::MirrorMismatch);
         }
-        // The changes that made the last revisions may have been compacted.
+        // Advance to the snapshot's revision. The last copied change may be older, if later ones were compacted.
         mirror.revision = mirror.snapshot_revision;
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);

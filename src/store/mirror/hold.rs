@@ -12,34 +12,34 @@ use urd_engine::Reader;
 use crate::fault::Fault;
 use crate::keys::HOLD_KEY;
 
-/// The record of a hold.
+/// The record that keeps the leases copied from etcd from expiring after a migration, while etcd may still renew them.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Hold {
     /// The id of etcd's cluster.
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
-    /// The entry that ended the migration.
+    /// Raft index of the entry that ended the migration.
     #[prost(uint64, tag = "2")]
     pub(super) index: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Release {
-    /// Leases that have expired at etcd. Those that are not held are ignored.
+    /// Ids of leases that have expired at etcd, and so may expire in this cluster. Unknown or released ones are ignored.
     #[prost(int64, repeated, tag = "1")]
     pub leases: Vec<i64>,
-    /// Ends the hold, which releases all leases.
+    /// Lets all leases that came from etcd expire again.
     #[prost(bool, tag = "2")]
     pub ends_hold: bool,
 }
 
 impl Hold {
-    /// Whether the hold applies to a lease that was granted by the entry with index `granted`.
+    /// Whether a lease that entry `granted` has granted came from etcd, and so must not expire yet.
     pub fn covers(self, granted: Index) -> bool {
         granted.0 <= self.index
     }
 
-    /// Reads the record from tables that may be damaged.
+    /// Reads the hold's record, if there is one. Fails if it is damaged.
     pub(crate) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
         reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
             Fault::new(&format!("the record of held leases is not readable: {error}"))

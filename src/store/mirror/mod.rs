@@ -47,22 +47,22 @@ pub struct Mirror {
     pub revision: i64,
     #[prost(int64, tag = "4")]
     pub source_revision: i64,
-    /// The revision of the latest snapshot.
+    /// The revision of the source's snapshot that was copied last, or is being copied.
     #[prost(int64, tag = "5")]
     pub snapshot_revision: i64,
-    /// The compacted revision of the latest snapshot, negative if there was no compaction.
+    /// The compacted revision of the source's latest snapshot, negative if there was no compaction.
     #[prost(int64, tag = "6")]
     pub snapshot_compacted: i64,
     /// In [`Phase::Switching`]: whether compactions, leases and users match etcd's.
     #[prost(bool, tag = "8")]
     pub is_settled: bool,
-    /// Counts how often the phase became [`Phase::Switching`].
+    /// Counts the attempts to switch over from etcd: how often the phase became [`Phase::Switching`].
     #[prost(uint32, tag = "9")]
     pub switches: u32,
     /// etcd's users are copied, so it is known whether authentication is enabled. See [`Users::is_marked`].
     #[prost(bool, tag = "10")]
     pub has_users: bool,
-    /// Number of entries that are kept until their revision is complete.
+    /// Number of stored parts of a revision that spans several entries. They are applied when the last part arrives.
     #[prost(uint32, tag = "7")]
     staged: u32,
 }
@@ -72,7 +72,7 @@ pub struct Mirror {
 pub enum Phase {
     /// The cluster copies a snapshot. Its data are incomplete.
     Copying = 0,
-    /// The cluster has a complete state, and applies each change.
+    /// The cluster has a complete copy of the source, and applies each new change of the source.
     Following = 1,
     /// etcd takes no writes any more. Leases, users and compactions are compared once more.
     Switching = 2,
@@ -98,7 +98,7 @@ pub enum Step {
     Snapshot(Snapshot),
     #[prost(message, tag = "3")]
     Changes(Changes),
-    /// Ends the copying: all changes of the snapshot are here.
+    /// Ends the copying phase: all changes of the source's snapshot have been applied.
     #[prost(message, tag = "4")]
     Copied(Copied),
     #[prost(message, tag = "5")]
@@ -106,7 +106,7 @@ pub enum Step {
     /// Replaces all users and roles.
     #[prost(message, tag = "6")]
     Users(Users),
-    /// Compacts as etcd did.
+    /// Compacts the copy to the revision to which the source has compacted.
     #[prost(message, tag = "7")]
     Compaction(Compaction),
     /// Removes copied data, to begin again.
@@ -114,16 +114,16 @@ pub enum Step {
     Clear(Clear),
     #[prost(message, tag = "9")]
     SetPhase(SetPhase),
-    /// Ends the migration: the cluster takes writes from here on.
+    /// Ends the migration: the cluster accepts clients' writes after this entry.
     #[prost(message, tag = "10")]
     Finish(Finish),
-    /// Records that only changes of keys can be missing; see [`Mirror::is_settled`].
+    /// Records that compactions, leases and users match the source's, after its writes were stopped.
     #[prost(message, tag = "11")]
     Settled(Settled),
-    /// Lets held leases expire, after the migration. Needs `Feature::MigrationHold`.
+    /// Lets leases that were kept alive after the migration expire. Needs `Feature::MigrationHold`.
     #[prost(message, tag = "12")]
     Release(Release),
-    /// Ends the migration without the source. Needs `Feature::Failover`.
+    /// Ends the migration although the source cluster is lost. Needs `Feature::Failover`.
     #[prost(message, tag = "13")]
     Failover(Failover),
 }
@@ -135,7 +135,7 @@ impl MirrorRequest {
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
     }
 
-    /// This step in parts that each make one revision at most.
+    /// Splits this migration step into steps that each make one revision at most.
     pub(super) fn revisions(&self) -> Vec<Self> {
         let Some(Step::Changes(request)) = &self.step else { return vec![self.clone()] };
         if request.has_more || request.changes.is_empty() {
@@ -194,7 +194,7 @@ pub struct Changes {
     /// The newest revision that etcd has reported.
     #[prost(int64, tag = "3")]
     pub source_revision: i64,
-    /// Counts the entries of one revision that is too large for one entry, from 0.
+    /// Position of this entry, from 0, among those that carry one revision that is too large for a single entry.
     #[prost(uint32, tag = "4")]
     pub part: u32,
     /// The revision continues in the next entry. Readers see it once it is complete.
@@ -210,7 +210,7 @@ pub struct Changes {
 pub struct Change {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The number among the revision's changes, from 0.
+    /// The sub-revision: the position among the revision's changes, from 0.
     #[prost(uint32, tag = "2")]
     pub sub: u32,
     #[prost(bytes = "bytes", tag = "3")]
@@ -225,7 +225,7 @@ pub struct Change {
     /// The id of the key's lease, or 0 without a lease.
     #[prost(int64, tag = "7")]
     pub lease: i64,
-    /// How the value is stored. Other forms than the plain one need `Feature::CompressedValues`.
+    /// The value's compression: 0 for none, 1 for zstd. Compression needs `Feature::CompressedValues`.
     #[prost(uint32, tag = "8")]
     pub form: u32,
 }
@@ -258,7 +258,7 @@ pub struct Leases {
     /// New and changed leases.
     #[prost(message, repeated, tag = "1")]
     pub set: Vec<Lease>,
-    /// Leases that are gone. One that still has keys stays until their deletion is here, and has to be named again.
+    /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays, and must be listed again.
     #[prost(int64, repeated, tag = "2")]
     pub gone: Vec<i64>,
 }
@@ -267,10 +267,10 @@ pub struct Leases {
 pub struct Lease {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// Seconds granted.
+    /// The granted TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// Seconds left; 0: all of them.
+    /// The remaining TTL, in seconds. 0: the whole granted TTL.
     #[prost(int64, tag = "3")]
     pub remaining: i64,
 }
@@ -287,7 +287,7 @@ pub struct Users {
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<authpb::Role>,
-    /// Sets [`Mirror::has_users`]. Needs `Feature::MigrationHold`.
+    /// Whether to record in [`Mirror::has_users`] that the source's users are copied. Needs `Feature::MigrationHold`.
     #[prost(bool, tag = "5")]
     pub is_marked: bool,
 }
@@ -313,10 +313,10 @@ pub struct Compaction {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Clear {
-    /// Removes changes up to this revision, so that an entry does not take long.
+    /// Earlier releases remove copied changes only up to this revision, to keep an entry short. This release removes all at once.
     #[prost(int64, tag = "1")]
     pub up_to: i64,
-    /// Removes everything that is left. The copying then begins at revision 0.
+    /// Marks the last step of clearing a copy, which also removes the leases. Copying restarts at revision 0.
     #[prost(bool, tag = "2")]
     pub is_last: bool,
 }
@@ -333,10 +333,10 @@ pub struct Settled {}
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Finish {
-    /// Must be [`Mirror::revision`]: the last revision of etcd.
+    /// etcd's final revision. The migration ends only if the copy has exactly this revision.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// Begins a [`Hold`]. Needs `Feature::MigrationHold`.
+    /// Keeps the copied leases from expiring after the migration ([`Hold`]). Needs `Feature::MigrationHold`.
     #[prost(bool, tag = "2")]
     pub holds_leases: bool,
 }
@@ -346,12 +346,12 @@ pub struct Failover {
     /// The last revision that was copied. Must equal [`Mirror::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The new revision. All revisions before it are compacted.
+    /// The revision to which a failover raises the store. All revisions before it are compacted.
     #[prost(int64, tag = "2")]
     pub raised: i64,
 }
 
-/// Reads the record from tables that may be damaged.
+/// Reads the migration's record, if there is one. Fails if it is damaged.
 pub(super) fn open(reader: &Reader) -> Result<Option<Mirror>, Fault> {
     read(reader).map_err(|error| {
         Fault::new(&format!("the record of the migration is not readable: {error}"))

@@ -10,14 +10,14 @@ use super::upgrade::open_written;
 use crate::View;
 use crate::tree;
 
-/// Replaces the files of the directory by a tree with the data of `view`. A kill leaves one of the two whole.
+/// Replaces the engine's files by an earlier release's B+tree with the data of `view`. A crash leaves one of the two intact.
 pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
     const DRAFT: &str = "checkpoint.tree";
     write_tree(disk, view, DRAFT).await?;
     urd_engine::replace(disk, DRAFT).await
 }
 
-/// Writes a tree durably. After an error the file is removed.
+/// Writes `view` to the file `name` as an earlier release's B+tree, and syncs it. After an error the file is removed.
 async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Failure> {
     urd_engine::remove(disk, name).await?;
     let write = async {
@@ -69,8 +69,8 @@ impl Stream {
         Self::Files(Box::new(view.export()))
     }
 
-    /// A stream for an earlier release. Its tree is built in a file of `disk` first, which has no name afterwards. Streams that
-    /// begin at the same time need different numbers.
+    /// A snapshot for a member of an earlier release. Builds a B+tree in a temporary file, and unlinks it. `number` is part of
+    /// the file's name, so concurrent calls need different numbers.
     pub async fn of_tree<D: Disk>(disk: &D, view: &View, number: u64) -> Result<Self, Failure> {
         let name = format!("checkpoint.outgoing-{number:x}");
         write_tree(disk, view, &name).await?;
@@ -88,7 +88,7 @@ impl Stream {
         }
     }
 
-    /// The fraction that is sent, 0 to 1.
+    /// The fraction of the snapshot that has been sent, 0 to 1.
     pub fn progress(&self) -> f64 {
         match self {
             Self::Files(export) => export.progress(),

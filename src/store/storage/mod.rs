@@ -15,12 +15,12 @@ pub use self::downgrade::{Stream, downgrade};
 pub use self::receive::Import;
 use crate::tree;
 
-/// Opens the directory for writing. A tree is converted first, if `free_bytes` are enough for that.
+/// Opens the store's directory for writing. An earlier release's B+tree is converted first, if `free_bytes` are enough.
 pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure> {
     if !urd_engine::is_tree(disk).await? {
         return urd_engine::open(disk).await;
     }
-    // An interrupted conversion may have left runs and segments.
+    // Remove the engine files that an interrupted conversion may have left.
     urd_engine::remove_files(disk).await?;
     let mut warnings = Vec::new();
     let tree = tree::open(disk, CHECKPOINT_FILE, &mut warnings).await?;
@@ -33,7 +33,7 @@ pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure>
     converted.install().await
 }
 
-/// Reads the directory and changes nothing. A tree is converted in memory, and `warnings` gets what opening it has found.
+/// Opens the store's directory read-only. An earlier release's B+tree is converted in memory, and may add to `warnings`.
 pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<Engine, Failure> {
     if !urd_engine::is_tree(disk).await? {
         return urd_engine::read(disk).await;
@@ -41,7 +41,7 @@ pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<E
     tree::open(disk, CHECKPOINT_FILE, warnings).await?.map_or_else(|| Ok(Engine::new()), in_memory)
 }
 
-/// Converts a tree without writing a file.
+/// Converts an earlier release's B+tree into an engine, without writing a file.
 pub fn in_memory(tree: tree::Tree) -> Result<Engine, Failure> {
     let (mut source, mut engine) = (upgrade::verified(tree)?, Engine::new());
     while !source.step(&mut engine)? {}

@@ -6,7 +6,7 @@ use urd_wal::disk::Disk;
 use super::upgrade::{self, open_written};
 use crate::tree;
 
-/// A received tree until it is converted. Opening the directory removes it.
+/// The file that holds a snapshot from an earlier release until it is converted. Opening the directory removes it.
 const TREE_FILE: &str = "checkpoint.incoming";
 
 /// Writes a received snapshot to the store's directory. Only one import may use a directory at a time. After an error its files
@@ -73,11 +73,11 @@ impl<D: Disk> Import<D> {
         })
     }
 
-    /// Removes the files.
+    /// Removes the files of a snapshot that was received in part.
     pub async fn discard(self) {
         match self.stream {
             Some(Stream::Files(import)) => import.discard().await,
-            // The next start removes what is left.
+            // An error is ignored: the next start removes the file.
             Some(Stream::Tree(_)) => drop(urd_engine::remove(&self.disk, TREE_FILE).await),
             None => {}
         }

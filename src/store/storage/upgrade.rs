@@ -22,7 +22,7 @@ pub(super) fn verified(tree: Tree) -> Result<FromTree, Failure> {
     FromTree::new(tree)
 }
 
-/// Writes the new files beside those of the directory. After an error they are removed.
+/// Converts an earlier release's B+tree into engine files, beside the existing files. After an error the new ones are removed.
 pub(super) async fn convert<D: Disk>(
     disk: &D,
     tree: Tree,

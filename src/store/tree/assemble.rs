@@ -32,7 +32,7 @@ use super::untrusted;
 
 /// Length limit of a key or value, well above that of the largest request.
 pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
-/// Pages reserved for the set of free pages.
+/// Page ids that a received tree must leave unused, for the bitmap of free pages at the end of the file.
 const PAGES_RESERVED: u64 = 1 << 14;
 
 /// Damage in a page, or in the stream's framing: header, chunk numbers and end.
@@ -53,19 +53,19 @@ pub(super) struct Assembly {
     is_ended: bool,
 }
 
-/// Received bytes that are not used yet.
+/// Buffers the received bytes of a snapshot until a whole page has arrived, and computes their checksum.
 #[derive(Default)]
 struct Intake {
     bytes: Vec<u8>,
-    /// How many of `bytes` were used.
+    /// Number of buffered bytes that were already consumed.
     taken: usize,
-    /// How many bytes of the stream came before `bytes`.
+    /// Offset in the stream of the first buffered byte.
     before: u64,
     checksum: crc32fast::Hasher,
 }
 
 impl Intake {
-    /// The next `len` bytes, if they are here.
+    /// Consumes the next `len` bytes. `None` if they have not all arrived.
     fn take(&mut self, len: usize) -> Option<&[u8]> {
         let taken = self.bytes.get(self.taken..)?.get(..len)?;
         self.checksum.update(taken);
@@ -90,7 +90,7 @@ impl Intake {
 }
 
 impl Assembly {
-    /// Accepts the next chunk.
+    /// Verifies the next chunk of a snapshot, and assembles the pages that it completes.
     pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         let begin = self.intake.offset();
         self.number(chunk).map_err(|wrong| self.error(begin, &wrong.into()))?;
@@ -156,7 +156,7 @@ impl Assembly {
         Ok(())
     }
 
-    /// Uses the next part of the stream. False: it is not here yet.
+    /// Consumes the next part of the stream: its header, a page or its end. False if that part has not arrived yet.
     fn step(&mut self) -> Result<bool, Wrong> {
         let Some(builder) = &mut self.builder else {
             let Some(header) = self.intake.take(HEADER_BYTES) else { return Ok(false) };
@@ -204,10 +204,10 @@ fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Resul
     Ok(())
 }
 
-/// The set of free pages of a file without any. It is after the last page, at `free`.
+/// Encodes the bitmap of free pages for a file that has none. The bitmap follows the tree's last page, at page `free`.
 pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
     let bytes = |end: u64| 8 * end.div_ceil(u64::from(u64::BITS));
-    // The set also covers its own pages.
+    // The bitmap needs bits for its own pages too, so its length is computed twice.
     let len = |end| usize::try_from(bytes(end)).expect("invariant: below PAGES_MAX");
     let len = len(free.0 + run_pages(len(free.0)) as u64 + 1);
     let mut pages = Vec::new();
@@ -215,7 +215,7 @@ pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
     pages
 }
 
-/// The next part of the stream.
+/// The page that the stream must have next: a tree node, or the overflow pages of a long key or value.
 #[derive(Clone, Copy)]
 enum Wanted {
     Node(PageId),
@@ -232,14 +232,14 @@ impl Wanted {
     }
 }
 
-/// A page whose children are not complete.
+/// A received page whose children or overflow pages have not all arrived.
 struct Frame {
     /// The page's id at the sender.
     page: PageId,
     node: Box<Node>,
-    /// The current cell.
+    /// Index of the page's cell that is being verified.
     cell: usize,
-    /// Whether the current cell's key is complete.
+    /// Whether the key of the current cell has been received and checked.
     has_key: bool,
 }
 
@@ -249,7 +249,7 @@ impl Frame {
         self.has_key = false;
     }
 
-    /// Length limit of a key that a cell holds whole.
+    /// The longest key that a cell of this page stores inline.
     fn inline_max(&self) -> usize {
         match self.node.kind() {
             Kind::Leaf => LEAF_KEY_BYTES_MAX,
@@ -260,7 +260,7 @@ impl Frame {
 
 struct Builder {
     header: Header,
-    /// The page or run that the stream must have next. `None` once the root is complete.
+    /// The node or overflow pages that the stream must have next. `None` once the root is complete.
     wanted: Option<Wanted>,
     /// The nodes that are not complete yet, from the root down.
     stack: Vec<Frame>,
@@ -268,7 +268,7 @@ struct Builder {
     records: u64,
     /// The next page id to give out.
     next: PageId,
-    /// Pages for the file, up to the one before `next`.
+    /// Complete pages that the caller has not taken for writing yet.
     out: Vec<u8>,
     root: Option<PageId>,
 }
@@ -302,7 +302,7 @@ impl Builder {
         self.next.0 - FIRST_PAGE.0 + self.stack.len() as u64
     }
 
-    /// Accepts the part that was wanted, and determines the next one.
+    /// Verifies `bytes` as the page that `wanted` describes, and determines which page must follow.
     fn put(&mut self, wanted: Wanted, bytes: &[u8]) -> Result<(), Damage> {
         match wanted {
             Wanted::Node(page) => self.node(page, bytes)?,
@@ -356,7 +356,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Verifies a run of pages, and appends it to the output. Returns its new page id.
+    /// Verifies the overflow pages of a long key or value, and appends them to the output. Returns their new page id.
     fn run(&mut self, run: RunRef, bytes: &[u8]) -> Result<PageId, Damage> {
         let page = run.page;
         verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
@@ -385,7 +385,7 @@ impl Builder {
         Ok(id)
     }
 
-    /// Determines the next page or run that the stream must have, and completes the pages whose cells are all done.
+    /// Determines the next page that the stream must have, and completes the pages whose cells are all verified.
     fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
         while let Some(frame) = self.stack.last_mut() {
             if frame.cell == frame.node.count() {
@@ -420,13 +420,13 @@ impl Builder {
         Ok(None)
     }
 
-    /// Completes the newest page: gives it an id, and sets the reference in the page above.
+    /// Completes the page on top of the stack: gives it an id, and stores that id in its parent.
     fn complete(&mut self) -> Result<(), Damage> {
         let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         if node.kind() == Kind::Leaf {
             self.records += node.count() as u64;
         }
-        // Each child's sum was compared with its weight when the child was complete.
+        // Check the page's count of live keys against its cells. Each cell was already checked against its child.
         let sum = (0..node.count()).try_fold(0_u64, |sum, at| sum.checked_add(node.weight(at)));
         ensure!(sum == Some(node.sum()), page, format!("a sum of {sum:?}"), node.sum());
         let id = self.allocate(page, 1)?;
@@ -444,7 +444,7 @@ impl Builder {
     }
 }
 
-/// Bounds the length of a run before memory is allocated for it.
+/// Rejects a reference to an overlong key or value, before memory is allocated for it.
 fn bounded(page: PageId, wanted: Wanted) -> Result<Option<Wanted>, Damage> {
     if let Wanted::Key(run) | Wanted::Value(run) = wanted {
         let is_bounded = run.len as usize <= RUN_BYTES_MAX;
@@ -453,7 +453,7 @@ fn bounded(page: PageId, wanted: Wanted) -> Result<Option<Wanted>, Damage> {
     Ok(Some(wanted))
 }
 
-/// The previous key or separator.
+/// Remembers the previous key or separator of the stream, to check that keys ascend.
 #[derive(Default)]
 struct Order {
     last: Vec<u8>,

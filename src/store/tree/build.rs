@@ -16,12 +16,12 @@ use super::page::{
 };
 use super::run::write_run;
 
-/// The version of all pages.
+/// The tree version that is written into every page of a newly built file.
 const VERSION: u64 = 1;
 
 pub(crate) struct Build {
     next: PageId,
-    /// Complete pages that the caller has not taken yet, up to the one before `next`.
+    /// Complete pages that the caller has not taken for writing yet.
     out: Vec<u8>,
     records: u64,
     /// The leaf that takes the next record.
@@ -53,7 +53,7 @@ impl Child {
     }
 }
 
-/// An incomplete branch.
+/// A branch page that still accepts children.
 #[derive(Default)]
 struct Branch {
     children: Vec<Child>,

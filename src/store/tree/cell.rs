@@ -7,12 +7,12 @@ use urd_base::ids::PageId;
 
 use super::layout::{u16_at, u32_at, u64_at};
 
-/// Bytes of a long key that are also in its cell. The whole key is in a run.
+/// Bytes of a long key that are also in its cell. The whole key is in overflow pages.
 pub(super) const KEY_PREFIX_BYTES: usize = 128;
 
 /// Size of a leaf cell's head: flags (1), key part length (2), value part length (2).
 pub(super) const LEAF_HEAD_BYTES: usize = 5;
-/// Size of a branch cell's head: flags (1), key part length (2), child page (8), counted records beneath (8).
+/// Size of a branch cell's header: flags (1), key part length (2), child page (8), live keys beneath the child (8).
 pub(super) const BRANCH_HEAD_BYTES: usize = 19;
 /// Size of a reference to a run of pages: first page (8), length (4).
 pub(super) const RUN_REF_BYTES: usize = 12;
@@ -27,12 +27,12 @@ pub(super) const VALUE_LEN_AT: usize = 3;
 pub(super) const CHILD_AT: usize = 3;
 pub(super) const COUNTED_AT: usize = 11;
 
-/// A key or value in a run of pages.
+/// A reference to a run: consecutive overflow pages that hold one long key or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RunRef {
-    /// The first page of the run.
+    /// The first of the overflow pages.
     pub(super) page: PageId,
-    /// Bytes of data in it.
+    /// Length of the key or value in the overflow pages, in bytes.
     pub(super) len: u32,
 }
 
@@ -47,19 +47,19 @@ impl RunRef {
     }
 }
 
-/// The key part of a cell.
+/// A key as a cell stores it: inline, or as a prefix with a reference to overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CellKey<'a> {
-    /// The whole key.
+    /// A key that is short enough to be stored whole in its cell.
     Inline(&'a [u8]),
-    /// The key's first [`KEY_PREFIX_BYTES`], and the run that holds all of it.
+    /// The key's first [`KEY_PREFIX_BYTES`], and the overflow pages that hold all of it.
     Run { prefix: &'a [u8], run: RunRef },
 }
 
 impl<'a> CellKey<'a> {
     pub(super) const EMPTY: CellKey<'static> = CellKey::Inline(&[]);
 
-    /// The key part for `key`, whose run (when it has one) is `run`.
+    /// The form in which a cell stores `key`. `run` refers to its overflow pages, if it is too long to be inline.
     pub(super) fn new(key: &'a [u8], run: Option<RunRef>) -> CellKey<'a> {
         match run {
             None => CellKey::Inline(key),
@@ -115,7 +115,7 @@ impl<'a> CellKey<'a> {
     }
 }
 
-/// The value part of a leaf cell.
+/// A value as a leaf cell stores it: inline, or as a reference to overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CellValue<'a> {
     Inline(&'a [u8]),
@@ -138,7 +138,7 @@ impl CellValue<'_> {
     }
 }
 
-/// One record.
+/// One record in a leaf page: a key and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeafCell<'a> {
     pub(super) counted: bool,
@@ -190,7 +190,7 @@ impl<'a> LeafCell<'a> {
 pub(super) struct BranchCell<'a> {
     pub(super) key: CellKey<'a>,
     pub(super) child: PageId,
-    /// Counted records beneath the child.
+    /// Number of live user keys in the child's subtree.
     pub(super) counted: u64,
 }
 
@@ -208,7 +208,7 @@ impl BranchCell<'_> {
     }
 }
 
-/// The key part of the cell that starts `bytes`, whose head is `head` bytes long.
+/// Reads the key of the cell at the start of `bytes`. `head` is the length of the cell's header.
 #[inline]
 pub(super) fn key_part(bytes: &[u8], head: usize) -> CellKey<'_> {
     let key_len = u16_at(bytes, KEY_LEN_AT);

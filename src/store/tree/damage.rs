@@ -17,7 +17,7 @@ impl Damage {
     }
 }
 
-/// The error in a page's bytes.
+/// A difference between expected and found bytes that is not yet attributed to a page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, found {found}")]
 pub(super) struct Mismatch {
@@ -36,7 +36,7 @@ impl Mismatch {
     }
 }
 
-/// Fails unless `$holds`; the rest is the page, what was expected there and what was found.
+/// Returns [`Damage`] with `$page`, `$expected` and `$found` from the enclosing function, unless `$holds`.
 macro_rules! ensure {
     ($holds:expr, $page:expr, $expected:expr, $found:expr) => {
         if !$holds {

@@ -15,14 +15,14 @@ pub struct Export {
     tree: Tree,
     /// The pages still to be sent, the next one last.
     stack: Vec<Reference>,
-    /// The next chunk, as far as it is made. After a long run it has more than one chunk.
+    /// The bytes of the next chunk so far. After a long value they may exceed one chunk.
     chunk: Vec<u8>,
     /// The number of the next chunk.
     number: u64,
     pages: u64,
     checksum: crc32fast::Hasher,
     is_ended: bool,
-    /// [`CHUNK_BYTES`], but less in tests.
+    /// Size limit of a chunk: [`CHUNK_BYTES`], but less in tests.
     chunk_bytes: usize,
 }
 
@@ -77,7 +77,7 @@ impl Export {
         Ok(Some(Bytes::from(chunk)))
     }
 
-    /// Sends a page, and puts the pages it refers to next.
+    /// Appends a page to the chunk, and schedules the pages that it refers to as the next ones.
     fn page(&mut self, next: Reference) -> Result<(), Damage> {
         let begin = self.chunk.len();
         self.tree.map.copy(next.shape, next.page, &mut self.chunk)?;

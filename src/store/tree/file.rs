@@ -33,12 +33,12 @@ pub(super) const META_TERM_AT: usize = 80;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 pub enum Format {
-    /// Read by the first release.
+    /// The original format, which every release reads.
     #[default]
     V1 = 1,
-    /// Has records that must not be ignored and that the first release does not know: users and roles, or a migration.
+    /// Adds records that the first release does not know and must not ignore: users and roles, or a migration.
     V2 = 2,
-    /// Has compressed values.
+    /// Adds compressed values.
     V3 = 3,
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for Format {
     }
 }
 
-/// The raft log position that a checkpoint contains: everything up to it.
+/// Index and term of the last raft entry that a checkpoint contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// The last applied entry.
@@ -73,7 +73,7 @@ pub struct Meta {
     pub format: Format,
     /// Counts the file's checkpoints from 1.
     pub number: u64,
-    /// The version of the snapshot.
+    /// The tree's version, which earlier releases raised with each publication. No page may have a higher one.
     pub version: u64,
     pub root: PageId,
     /// Pages from the root to a leaf, both included.
@@ -81,7 +81,7 @@ pub struct Meta {
     pub records: u64,
     /// The end of the pages in use: the least length of the file, in pages.
     pub end: PageId,
-    /// The run that holds the set of free pages, a bit a page.
+    /// The first page of the bitmap of free pages.
     pub free: PageId,
     pub stamp: Stamp,
 }

@@ -24,7 +24,7 @@ pub(super) const TRAILER_PAGE_AT: usize = 0;
 pub(super) const TRAILER_ZERO_AT: usize = 8;
 pub(super) const TRAILER_CRC_AT: usize = 12;
 
-/// Writes the trailer of a page, or of a run, that begins at `id`: `pages` are all its bytes.
+/// Writes the trailer, with `id` and a checksum, into the last bytes of `pages`: one page, or consecutive overflow pages.
 pub(super) fn seal(id: PageId, pages: &mut [u8]) {
     let (body, trailer) = pages.split_at_mut(pages.len() - TRAILER_BYTES);
     trailer[TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
@@ -33,7 +33,7 @@ pub(super) fn seal(id: PageId, pages: &mut [u8]) {
     trailer[TRAILER_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Whether a page, or a run, is what was sealed as `id`.
+/// Checks the trailer at the end of `pages`: the checksum must match, and the page id must be `id`.
 pub(super) fn verify(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
     let (body, trailer) = pages.split_at(pages.len() - TRAILER_BYTES);
     let expected = checksum(body, &trailer[..TRAILER_CRC_AT]);

@@ -12,7 +12,7 @@ use super::layout::{PAGE_BYTES, PAGES_MAX, u32_at, u64_at, verify};
 use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Node, VERSION_AT};
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
 
-/// The shape of page that a reference expects.
+/// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     /// A leaf or a branch.
@@ -74,14 +74,13 @@ impl Map {
         unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<Node>() }
     }
 
-    /// The data of the run that starts at `id`, which must be verified.
+    /// The key or value in the overflow pages that start at `id`, which must be verified.
     pub(super) fn run(&self, id: PageId) -> &[u8] {
         let len = self.header(id).run_bytes();
         &self.pages(id, run_pages(len))[RUN_HEADER_BYTES..RUN_HEADER_BYTES + len]
     }
 
-    /// Verifies the page or run at `id`, and that it has the shape that a reference expects. A lost write leaves an older
-    /// page there, which is sound by itself.
+    /// Verifies the page at `id`, and that it has the expected type. A lost write leaves an older page with a valid checksum.
     pub(super) fn verify_as(&self, shape: Shape, id: PageId) -> Result<(), Damage> {
         self.try_verify(id).map_err(|mismatch| mismatch.at(id))?;
         let (is_run, kind) = (shape == Shape::Run, self.header(id).kind());
@@ -92,7 +91,7 @@ impl Map {
         Err(Mismatch::new(expected, format!("kind {kind}")).at(id))
     }
 
-    /// Appends the page or run at `id` to `out`, with its trailer, if it has the expected shape.
+    /// Appends the node or overflow pages at `id` to `out`, with the trailer. Fails if they are damaged, or of another type.
     pub(super) fn copy(&self, shape: Shape, id: PageId, out: &mut Vec<u8>) -> Result<(), Damage> {
         self.verify_as(shape, id)?;
         out.extend_from_slice(self.pages(id, self.header(id).pages()));
@@ -137,7 +136,7 @@ impl Map {
     }
 }
 
-/// The first bytes of a page or run.
+/// Reads type, length and version from the header of a tree node or of overflow pages.
 struct Header<'a>(&'a [u8; BODY_BYTES]);
 
 impl Header<'_> {
@@ -145,7 +144,7 @@ impl Header<'_> {
         self.0[KIND_AT]
     }
 
-    /// Bytes of data in a run.
+    /// Length of the key or value that overflow pages hold.
     fn run_bytes(&self) -> usize {
         u32_at(self.0, RUN_LEN_AT) as usize
     }

@@ -22,7 +22,7 @@ impl Tree {
         damaged(&self.map, damage.page.0, damage.to_string())
     }
 
-    /// An error about a record.
+    /// Reports an invalid record, described by `what`, as damage of the tree's file.
     pub fn invalid(&self, what: String) -> Failure {
         damaged(&self.map, 0, what)
     }
@@ -76,7 +76,7 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
         }
     }
     match (&whole, &broken[..]) {
-        // If only one meta page is broken and none is whole, the first checkpoint was interrupted: the log has everything.
+        // Two broken meta pages are damage. A single one means an interrupted checkpoint, whose entries are still in the log.
         (None, [_, _]) => return Err(damaged(map, 0, broken.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(

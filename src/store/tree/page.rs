@@ -22,13 +22,13 @@ use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
 
 /// Size of a page in memory.
 pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;
-/// Bytes before the slots. The `*_AT` constants are the offsets of their fields.
+/// Size of a page's header, which the slots follow.
 pub(super) const HEADER_BYTES: usize = 26;
-/// Size of a slot: the key's head (4), the cell's offset (2).
+/// Size of a slot: the key's first bytes after the page's common prefix (4), the cell's offset (2).
 pub(super) const SLOT_BYTES: usize = 6;
 pub(super) const SLOT_HEAD_AT: usize = 0;
 pub(super) const SLOT_OFFSET_AT: usize = 4;
-/// Space for slots and cells.
+/// Bytes of a page that are available for slots and cells.
 pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
 
 /// The longest cell: two always fit, so a page that overflows by one cell always splits into two that do not.
@@ -37,7 +37,7 @@ pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
 /// The longest separator that a branch cell holds inline. So a branch has space for at least 14 children, which bounds the depth.
 pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
-/// Length limit of the common prefix: a head must lie within the part that a cell keeps of a long key.
+/// Length limit of a page's common key prefix: the four key bytes in a slot must lie within the inline part of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
 
@@ -107,24 +107,24 @@ impl Node {
         u16_at(&self.bytes, CELLS_AT)
     }
 
-    /// Counted records in this leaf, or beneath this branch.
+    /// Number of live user keys in this leaf, or beneath this branch.
     #[inline]
     pub(super) fn sum(&self) -> u64 {
         u64_at(&self.bytes, SUM_AT)
     }
 
-    /// The batch that wrote this page. Older snapshots do not see it.
+    /// The version of the tree in which this page was written.
     #[inline]
     pub(super) fn version(&self) -> u64 {
         u64_at(&self.bytes, VERSION_AT)
     }
 
-    /// The bytes that a file holds before the trailer, except for the gap.
+    /// The page's bytes, without the trailer that follows them in a file.
     pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
         &self.bytes
     }
 
-    /// Appends the page to `out` as a file holds it at `id`. The gap may have bytes of another page, so it gets zeros.
+    /// Appends the page to `out`, with the trailer for `id`. Zeroes any stale bytes between the slots and the cells.
     pub(super) fn write(&self, id: PageId, out: &mut Vec<u8>) {
         let begin = out.len();
         let gap = self.gap();
@@ -140,7 +140,7 @@ impl Node {
         u16_at(&self.bytes, HEAP_START_AT)
     }
 
-    /// Space left for slots and cells, with the holes.
+    /// Bytes left for slots and cells, including the holes between cells.
     pub(super) fn free_bytes(&self) -> usize {
         self.gap().len() + u16_at(&self.bytes, HOLES_AT)
     }
@@ -191,7 +191,7 @@ impl Node {
         PageId(u64_at(self.cell(index), CHILD_AT))
     }
 
-    /// Counted records in cell `index`: beneath a child; 0 or 1 for a record.
+    /// Number of live user keys that cell `index` stands for: those beneath a branch's child, or 0 or 1 in a leaf.
     #[inline]
     pub(super) fn weight(&self, index: usize) -> u64 {
         match self.kind() {
@@ -229,21 +229,21 @@ impl Node {
         self.put_u64(self.slot(index) + CHILD_AT, child.0);
     }
 
-    /// Sets the first page of the run that holds the key of cell `index`.
+    /// Sets the first of the overflow pages that hold the key of cell `index`.
     pub(super) fn set_key_run(&mut self, index: usize, run: PageId) {
         debug_assert!(self.key(index).run().is_some());
         let end = self.slot(index) + self.head_bytes() + self.key(index).len();
         self.put_u64(end - RUN_REF_BYTES, run.0);
     }
 
-    /// Sets the first page of the run that holds the value of record `index`.
+    /// Sets the first of the overflow pages that hold the value of record `index`.
     pub(super) fn set_value_run(&mut self, index: usize, run: PageId) {
         debug_assert!(self.record(index).value.run().is_some());
         let end = self.slot(index) + self.cell_len(index);
         self.put_u64(end - RUN_REF_BYTES, run.0);
     }
 
-    /// Writes the key bytes into the slot of the last cell, whose key begins with `key`. Shortens the common prefix if necessary.
+    /// Stores four bytes of the last cell's `key` in its slot. Shortens the page's common prefix if the key does not share it.
     fn index_key(&mut self, key: &[u8]) {
         let (first, index) = (self.first_compared(), self.count() - 1);
         if index == first {
@@ -275,13 +275,13 @@ impl Node {
         self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
         self.put_u16(CELLS_AT, index + 1);
         self.put_u16(HEAP_START_AT, at);
-        // Earlier releases read this hint when they split a page. It has the value that ascending insertions give (`FORMAT.md`).
+        // Write the split hint that earlier releases expect after ascending insertions (`FORMAT.md`).
         let (rising, falling) = (index.min(3), usize::from(index == 0));
         self.put_u16(TREND_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[at..at + len]
     }
 
-    /// The space between the slots and the heap.
+    /// The unused bytes between a page's slots and its cells.
     fn gap(&self) -> Range<usize> {
         slot_at(self.count())..self.heap_start()
     }

@@ -7,12 +7,12 @@ use urd_base::ids::PageId;
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal};
 use super::page::{KIND_AT, KIND_RUN};
 
-/// Size of a run's header: kind (1), zero (3), length (4), version (8).
+/// Size of the header of overflow pages: kind (1), zero (3), length (4), version (8).
 pub(super) const RUN_HEADER_BYTES: usize = 16;
 pub(super) const RUN_LEN_AT: usize = 4;
 pub(super) const RUN_VERSION_AT: usize = 8;
 
-/// Appends a run of `data`, written by batch `version`, to `out`, as a file holds it from page `id` on.
+/// Appends `data` to `out` as overflow pages that begin at page `id`, with the tree's `version` in their header.
 pub(super) fn write_run(data: &[u8], version: u64, id: PageId, out: &mut Vec<u8>) {
     let len = u32::try_from(data.len()).expect("invariant: keys and values are bounded");
     let begin = out.len();
@@ -25,7 +25,7 @@ pub(super) fn write_run(data: &[u8], version: u64, id: PageId, out: &mut Vec<u8>
     seal(id, run);
 }
 
-/// Number of pages that a run of `len` bytes takes.
+/// Number of overflow pages that a key or value of `len` bytes takes.
 pub(super) fn run_pages(len: usize) -> usize {
     (RUN_HEADER_BYTES + len + TRAILER_BYTES).div_ceil(PAGE_BYTES)
 }

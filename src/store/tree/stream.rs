@@ -19,9 +19,9 @@ pub(super) const CHUNK_HEAD_BYTES: usize = 8;
 
 /// The first bytes of a stream.
 pub(super) const MAGIC: [u8; 8] = *b"urd-copy";
-/// The stream's version in `FORMAT.md`; pages have their own.
+/// The version of the snapshot stream's framing (`FORMAT.md`). Pages have a format number of their own.
 pub(super) const FORMAT: u32 = 1;
-/// The bytes after the last page.
+/// The marker that follows the last page of a stream.
 pub(super) const END_MAGIC: [u8; 8] = *b"urd-done";
 
 /// Offsets within the header.
@@ -39,7 +39,7 @@ pub(super) const TERM_AT: usize = 72;
 pub(super) const CRC_AT: usize = 80;
 pub(super) const HEADER_BYTES: usize = 84;
 
-/// Offsets within the end.
+/// Offsets within the trailer that ends a stream.
 pub(super) const END_MAGIC_AT: usize = 0;
 pub(super) const END_PAGES_AT: usize = 8;
 pub(super) const END_CRC_AT: usize = 16;
@@ -49,7 +49,7 @@ pub(super) const END_BYTES: usize = 20;
 pub struct Header {
     /// The format that a release must understand to read the records.
     pub format: Format,
-    /// The version of the snapshot.
+    /// The tree's version, which earlier releases raised with each publication. No page may have a higher one.
     pub version: u64,
     /// The root page's id at the sender.
     pub root: PageId,
@@ -62,7 +62,7 @@ pub struct Header {
     pub stamp: Stamp,
 }
 
-/// A reference to a page or run.
+/// A reference to a tree node, or to the overflow pages of a long key or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
     pub(super) shape: Shape,
@@ -161,7 +161,7 @@ impl Header {
     }
 }
 
-/// The end of a stream with `pages` pages, except the checksum, which also covers it.
+/// The trailer of a stream with `pages` pages, without the final checksum, which also covers these bytes.
 pub(super) fn end(pages: u64) -> [u8; END_CRC_AT] {
     let mut bytes = [0; END_CRC_AT];
     bytes[END_MAGIC_AT..END_PAGES_AT].copy_from_slice(&END_MAGIC);

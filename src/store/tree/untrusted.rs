@@ -79,7 +79,7 @@ fn branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     Ok(())
 }
 
-/// The length of a cell's key part. It is fixed if the key is in a run.
+/// The bytes that a key takes in its cell. Fails if a key in overflow pages does not take the fixed length.
 fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     const IN_RUN: usize = KEY_PREFIX_BYTES + RUN_REF_BYTES;
     let (is_run, len) = (cell[0] & FLAG_KEY_IN_RUN != 0, u16_at(cell, KEY_LEN_AT));
@@ -87,7 +87,7 @@ fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     Ok(len)
 }
 
-/// Checks that the keys share the prefix in the page's header, and that each slot has its key's head.
+/// Checks that the keys share the page's common prefix, and that each slot has the next four bytes of its key.
 fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
     let common = node.common_len();
     let first = usize::from(node.kind() == Kind::Branch);

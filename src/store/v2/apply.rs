@@ -26,13 +26,13 @@ const REMOVED_PER_ROUND: usize = 256;
 pub const AUTH_ENABLED: &str = "/enabled";
 pub const AUTH_IS_ENABLED: &str = "true";
 
-/// Progress of a request between two slices. Only the contents of a directory that it removes take more than one.
+/// The state of a paused v2 request. Removing a directory's contents, or many expired nodes, may take several calls.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// The key prefix of a removed directory whose contents are still to be removed.
     content: Option<Vec<u8>>,
     outcome: Option<Box<Outcome>>,
-    /// Events and removed nodes of an expiry.
+    /// Number of `expire` events that the current expiry request has added.
     events: u64,
     removed: u64,
 }
@@ -127,7 +127,7 @@ impl Counts {
     }
 }
 
-/// Applies a request.
+/// Applies one v2 request to the engine's tables.
 struct Change<'a> {
     engine: &'a mut Engine,
     numbers: &'a mut Numbers,
@@ -233,7 +233,7 @@ impl Change<'_> {
         let value = if request.refresh { &found.value } else { &request.value };
         self.forget_expiration(path, found);
         let record = Record {
-            // A directory keeps its own index, although the event has a new one.
+            // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event reports a new one.
             modified: if found.dir { found.modified } else { index },
             expiration: request.expiration,
             value: value.clone(),
@@ -263,7 +263,7 @@ impl Change<'_> {
     fn find_as_compared(&self, path: &Path, request: &V2Request) -> Result<Record, Error> {
         let found = self.find(path)?;
         if found.dir {
-            // etcd has an empty cause for the root.
+            // For the root, the error's `cause` is empty, as in etcd.
             let cause = if path.is_root() { "" } else { path.as_str() };
             return Err(self.error(ErrorCode::NotFile, cause));
         }
@@ -285,7 +285,7 @@ impl Change<'_> {
     /// Creates the missing directories above `path`.
     fn make_directories(&mut self, path: &Path) -> Result<(), Error> {
         let above: Vec<&str> = path.ancestors().collect();
-        // If a directory exists, so do those above it.
+        // Search upwards for the nearest existing directory: all of its ancestors exist too.
         let mut missing = above.len();
         while let Some(nearest) = missing.checked_sub(1).and_then(|at| above.get(at)) {
             match self.engine.get(&keys::node(nearest)) {

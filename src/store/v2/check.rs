@@ -75,7 +75,7 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     expiring
 }
 
-/// Checks the number of records in table `v2 expiring`. [`nodes`] has already found each expected record.
+/// Checks that the table of expirations has exactly `expiring` records, one for each node that expires.
 fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
     let records = view.snapshot().cursor_at(keys::EXPIRING);
     let found = records.map_while(|(key, _)| keys::expiring_key(key)).count() as u64;

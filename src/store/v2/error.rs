@@ -63,7 +63,7 @@ impl ErrorCode {
     }
 }
 
-/// An error, equal on every member if the request was applied.
+/// An error of the v2 API. Applying a request gives the same error on every member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {} ({cause}) [{index}]", code.number(), code.message())]
 pub struct Error {

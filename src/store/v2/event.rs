@@ -36,7 +36,7 @@ impl Action {
     }
 }
 
-/// A node in a response or event. A stored event has the key once, and no contents.
+/// A v2 file or directory in a response or event. In the stored history, `key` and `nodes` are empty.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Node {
     /// The path; `/` for the root, which JSON omits.

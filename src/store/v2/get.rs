@@ -36,21 +36,21 @@ pub(super) fn first_expiring(reader: &Reader) -> Option<(i64, u64, String)> {
     keys::expiring_key(reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING)).next()?.0)
 }
 
-/// About the memory of a node in a listing and in its JSON, without its key and value.
+/// Estimated memory of a node in a listing and in its JSON, without its key and value.
 const NODE_BYTES: usize = 256;
 
-/// Reads a node with its contents.
+/// Reads a v2 node in steps, with its contents if it is a directory.
 #[derive(Debug)]
 pub struct Listing {
     view: View,
     recursive: bool,
     now: i64,
-    /// `next..end` are the keys that are left to read.
+    /// The table key at which the listing continues.
     next: Vec<u8>,
     end: Vec<u8>,
     /// Directories whose contents are incomplete, from the node itself down, each with its key.
     open: Vec<(Vec<u8>, Node)>,
-    /// Size of the keys and values so far.
+    /// Size of the keys and values that the listing has read so far.
     bytes: usize,
     nodes: usize,
 }
@@ -72,7 +72,7 @@ impl Listing {
         self.bytes
     }
 
-    /// About the memory that the nodes read so far take, once they are written as JSON too.
+    /// Estimated memory of the nodes read so far, including their JSON.
     pub fn held_bytes(&self) -> usize {
         2 * self.bytes + NODE_BYTES * self.nodes
     }
@@ -111,7 +111,7 @@ impl Listing {
     }
 }
 
-/// Moves the open nodes that do not contain `key` into their directories.
+/// Pops the nodes that are not ancestors of `key` from the stack `open`, and adds each to its parent's contents.
 fn close(open: &mut Vec<(Vec<u8>, Node)>, key: &[u8]) {
     while open.len() > 1
         && let Some((above, _)) = open.last()

@@ -15,7 +15,7 @@ use super::meta::Numbers;
 use super::path::{Path, is_hidden_below};
 use crate::view::View;
 
-/// The most events that one new event removes because of their number.
+/// The most old events that one new event evicts while the history has too many, so that no request takes long.
 const DROPPED_PER_EVENT: u64 = 16;
 
 /// The fields of an event that decide which watchers it matches.
@@ -23,7 +23,7 @@ const DROPPED_PER_EVENT: u64 = 16;
 struct Head {
     #[prost(enumeration = "Action", tag = "1")]
     action: i32,
-    /// The value was set again only to extend its life; watchers are not notified.
+    /// The request only refreshed the node's TTL, so watchers are not notified.
     #[prost(bool, tag = "2")]
     refresh: bool,
     #[prost(string, tag = "3")]
@@ -32,7 +32,7 @@ struct Head {
     was_dir: bool,
 }
 
-/// The fields of a stored event that are encoded as a protobuf message.
+/// The nodes of a stored event. They are decoded only if the event is needed.
 #[derive(Clone, PartialEq, Message)]
 struct Body {
     #[prost(message, optional, tag = "5")]
@@ -55,7 +55,7 @@ pub(super) fn add(
         key: event.node.key.clone(),
         was_dir: event.prev_node.as_ref().is_some_and(|node| node.dir),
     };
-    // The head has the key.
+    // Store the nodes without their key, which the record has once in `Head`, and without a directory's contents.
     let bare = |node: &Node| Node { key: String::new(), nodes: Vec::new(), ..node.clone() };
     let body =
         Body { node: Some(bare(&event.node)), prev_node: event.prev_node.as_ref().map(bare) };
@@ -90,7 +90,7 @@ fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interest {
     pub path: Path,
-    /// Includes the contents of the directory.
+    /// Whether the watcher also gets the events of nodes below its path.
     pub recursive: bool,
     /// Includes nodes that are hidden below `path`, because a name begins with `_`. etcd shows their past events, but not new
     /// ones.
@@ -113,7 +113,7 @@ impl Interest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventSearch {
     Found(Box<Event>),
-    /// There is no such event yet.
+    /// No event up to the newest one matches the watcher.
     NotYet,
     /// None of the events up to the limit matches. Continue at this index.
     More(u64),
@@ -190,7 +190,7 @@ impl FoundEvent<'_> {
         &self.head.key
     }
 
-    /// Whether watchers are not notified.
+    /// Whether the event only refreshed a TTL, so that watchers are not notified.
     pub fn is_refresh(&self) -> bool {
         self.head.refresh
     }

@@ -45,13 +45,13 @@ impl Store {
         history::add(engine, v2, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
     }
 
-    /// Applies a request from another server's log, regardless of v3's alarms.
+    /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
     pub fn change_v2(&mut self, request: &V2Request) -> Outcome {
         let data = (&mut self.engine, &mut self.state.v2);
         *at_once(|work| Progress::default().apply(data, request, work))
     }
 
-    /// Removes the nodes that the other server found expired.
+    /// Applies an expiry of v2 nodes from an etcd log that is being imported.
     pub fn expire_v2(&mut self, request: &Expiry) {
         let data = (&mut self.engine, &mut self.state.v2);
         at_once(|work| Progress::default().expire(data, request, work));

@@ -3,9 +3,9 @@
 use super::path;
 use crate::keys::{V2_EXPIRING, V2_HISTORY, V2_NODE, number, numbered};
 
-/// The space of clients' nodes.
+/// The namespace byte in the keys of clients' nodes.
 const CLIENTS: u8 = b'1';
-/// The space of users and roles.
+/// The namespace byte in the keys of v2's users and roles.
 const AUTH: u8 = b'2';
 
 /// The byte before each part of a path.
@@ -41,7 +41,7 @@ pub(super) fn content(directory: &[u8]) -> Vec<u8> {
 
 /// The exclusive upper bound of the keys of a node and its contents, given the node's key.
 pub(super) fn after(node: &[u8]) -> Vec<u8> {
-    // No key ends in this byte: it is the escape byte, which is always followed by a code.
+    // The bound equals no node's key: its last byte is the escape byte, which a code always follows in a key.
     [node, &[SEPARATOR + 1]].concat()
 }
 
@@ -55,7 +55,7 @@ pub(super) fn path(key: &[u8]) -> Option<String> {
     name_path(key.strip_prefix(&[V2_NODE])?)
 }
 
-/// Decodes a path with its space. The root has no record.
+/// Decodes a node's path from its namespace byte and escaped parts. `None` if invalid, or for the root, which has no record.
 fn name_path(name: &[u8]) -> Option<String> {
     let (&space, mut rest) = name.split_first()?;
     if ![CLIENTS, AUTH].contains(&space) || rest.first() != Some(&SEPARATOR) {
@@ -79,7 +79,7 @@ fn name_path(name: &[u8]) -> Option<String> {
     String::from_utf8(path).ok()
 }
 
-/// The `expiring` key of a node whose own key is `node`.
+/// The key in the table of expirations for the node with the key `node`.
 pub(super) fn expiring(expiration: i64, created: u64, node: &[u8]) -> Vec<u8> {
     let (expiration, created) = ((expiration ^ i64::MIN).to_be_bytes(), created.to_be_bytes());
     [&[V2_EXPIRING], &expiration[..], &created, node.get(1..).unwrap_or_default()].concat()

@@ -70,7 +70,7 @@ impl Ends {
 }
 
 impl Numbers {
-    /// The numbers of a new cluster. There etcd makes two writes for each member, and one for the version.
+    /// The initial v2 index and counters. A new etcd cluster makes two v2 writes for each member, and one for the version.
     pub(crate) fn of_cluster(members: usize) -> Self {
         Self { index: 2 * members as u64 + 1, ..Self::default() }
     }
@@ -89,7 +89,7 @@ impl Numbers {
         encoded
     }
 
-    /// Reads the numbers from tables that may be damaged.
+    /// Reads v2's index and counters, or their defaults if there is no record. Fails if the record is damaged.
     pub(crate) fn open(reader: &Reader) -> Result<Self, Fault> {
         match reader.get(V2_NUMBERS_KEY) {
             None => Ok(Self::default()),

@@ -32,7 +32,7 @@ impl Path {
         if clean.is_empty() { Self::root() } else { Self(clean) }
     }
 
-    /// The path of an auth node.
+    /// The path of a node in the namespace of v2's users and roles.
     pub fn auth(raw: &str) -> Self {
         Self(format!("{AUTH}{}", Self::new(raw)))
     }

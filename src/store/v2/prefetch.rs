@@ -7,7 +7,7 @@ use super::record::Record;
 use super::request::{Action, Expiry, V2Request};
 use crate::view::View;
 
-/// Cost of a lookup in the budget.
+/// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
 /// Reads the pages that applying `request` would read, within `budget`.
@@ -31,7 +31,7 @@ impl Prefetch<'_> {
         self.history();
         let next = self.view.v2_index() + 1;
         let path = request.target(next);
-        // Missing directories go next to the nearest existing one.
+        // Prefetch all ancestors: applying reads them, and creates those that are missing.
         for above in path.ancestors() {
             self.look_up(&keys::node(above));
         }

@@ -18,7 +18,7 @@ use super::keys;
 const DIR: u8 = 1 << 0;
 const EXPIRES: u8 = 1 << 1;
 
-/// A node without its name.
+/// The stored fields of a v2 file or directory. Its path is in the record's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) dir: bool,
@@ -30,7 +30,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The root, which has no record.
+    /// Stands in for the root directory, which is not stored.
     pub(super) const ROOT: Self =
         Self { dir: true, modified: 0, created: 0, expiration: None, value: Bytes::new() };
 

@@ -10,7 +10,7 @@ pub enum Action {
     Set = 0,
     /// Creates a file or a directory. Fails if the node exists.
     Create = 1,
-    /// Creates a node in directory `path`, named by the index.
+    /// Creates a node in directory `path`, with the next v2 index as its name.
     CreateInOrder = 2,
     /// Changes an existing node. For a directory only the expiration can change.
     Update = 3,
@@ -57,8 +57,8 @@ pub struct V2Request {
     /// The node belongs to v2's users and roles, which clients' paths cannot name.
     #[prost(bool, tag = "12")]
     pub auth: bool,
-    /// The request has no user of v3, and is rejected while only v3 has authentication. Needs
-    /// [`Feature::GuestsOfV2`](urd_base::version::Feature::GuestsOfV2).
+    /// The client has not authenticated as a v3 user. The request is rejected if v3 has authentication enabled and v2 has not.
+    /// Needs [`Feature::GuestsOfV2`](urd_base::version::Feature::GuestsOfV2).
     #[prost(bool, tag = "13")]
     pub is_guest: bool,
 }
