@@ -1,6 +1,5 @@
 //! Directories for the log and for checkpoints, on this thread's executor.
 
-use std::future::Future;
 use std::io;
 use std::path::Path;
 

@@ -1,6 +1,5 @@
 //! An executor on the calling thread.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;

@@ -15,7 +15,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_lite::future::or;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with, recv, send};
@@ -23,7 +22,7 @@ use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with, recv, send};
 use super::choice::Io;
 use super::executor::current;
 use super::polled::Polled;
-use super::timer::sleep;
+use super::timer::within;
 
 impl Polled<net::TcpStream> {
     fn poll_receive(
@@ -98,11 +97,8 @@ impl TcpStream {
             let stream = glommio::net::TcpStream::connect_timeout(address, time).await?;
             return Ok(Self(Stream::Uring(stream)));
         }
-        let late = async {
-            sleep(time).await;
-            Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))
-        };
-        or(Self::connect(address), late).await
+        let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out"));
+        within(time, Self::connect(address)).await.unwrap_or_else(late)
     }
 
     /// Connects to a unix socket. Does not wait if its backlog is full.

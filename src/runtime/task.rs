@@ -3,7 +3,7 @@
 //! tokio queues a new task, while the server needs it to run at once. So on epoll [`spawn_local`] polls the future itself, and
 //! hands it to tokio only if it has to wait. A [`Relay`] is its waker before and after that.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::AcqRel};
 use std::sync::{Arc, OnceLock};
