@@ -48,40 +48,6 @@ pub(super) enum Malformed {
     Message(#[from] urd_member::raft::message::Invalid),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Head {
-    /// The frame's kind as a number. Not a [`Kind`], since a peer of a later version may send kinds that are unknown here.
-    kind: u8,
-    length: usize,
-    /// The highest version that the sender of a HELLO understands, and its inverse ([`HIGHEST_AT`]). Zeros in a HELLO of the
-    /// first version, and in all other frames.
-    highest: [u8; 2],
-    crc: u32,
-}
-
-impl Head {
-    /// Decodes a frame's head. Refuses a body of more than `max` bytes, before memory is reserved for it.
-    fn decode(bytes: [u8; HEAD_BYTES], max: usize) -> Result<Self, Malformed> {
-        let mut bytes = &bytes[..];
-        let length = bytes.get_u32_le() as usize;
-        let kind = bytes.get_u8();
-        let highest = [bytes.get_u8(), bytes.get_u8()];
-        bytes.advance(1);
-        if length > max {
-            return Err(Malformed::Length { found: length, max });
-        }
-        Ok(Self { kind, length, highest, crc: bytes.get_u32_le() })
-    }
-
-    fn check_body(&self, body: &[u8]) -> Result<(), Malformed> {
-        let expected = checksum(self.kind, body);
-        if expected == self.crc {
-            return Ok(());
-        }
-        Err(Malformed::Checksum { expected, found: self.crc })
-    }
-}
-
 fn checksum(kind: u8, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&[kind]);
@@ -265,6 +231,7 @@ impl Numbered {
 #[derive(Debug, Default)]
 pub(super) struct Deframer {
     received: BytesMut,
+    /// The two bytes at [`HIGHEST_AT`] in the last frame. Zeros in a HELLO of the first version, and in all other frames.
     highest: [u8; 2],
 }
 
@@ -282,18 +249,28 @@ impl Deframer {
     /// skipped: a peer of a later version may send them.
     pub(super) fn next(&mut self, max: usize) -> Result<Option<(Kind, Bytes)>, Malformed> {
         loop {
-            let Some(head) = self.received.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-            let head = Head::decode(*head, max)?;
-            let whole = HEAD_BYTES + head.length;
+            let Some(mut head) = self.received.get(..HEAD_BYTES) else { return Ok(None) };
+            let (length, kind) = (head.get_u32_le() as usize, head.get_u8());
+            let highest = [head.get_u8(), head.get_u8()];
+            head.advance(1);
+            let crc = head.get_u32_le();
+            // Refuse a long body before memory is reserved for it.
+            if length > max {
+                return Err(Malformed::Length { found: length, max });
+            }
+            let whole = HEAD_BYTES + length;
             if self.received.len() < whole {
                 self.received.reserve(whole - self.received.len());
                 return Ok(None);
             }
             let mut frame = self.received.split_to(whole).freeze();
             frame.advance(HEAD_BYTES);
-            head.check_body(&frame)?;
-            self.highest = head.highest;
-            if let Ok(kind) = Kind::try_from(i32::from(head.kind)) {
+            let expected = checksum(kind, &frame);
+            if crc != expected {
+                return Err(Malformed::Checksum { expected, found: crc });
+            }
+            self.highest = highest;
+            if let Ok(kind) = Kind::try_from(i32::from(kind)) {
                 return Ok(Some((kind, frame)));
             }
         }

@@ -38,7 +38,7 @@ pub(super) async fn serve(
     let address =
         address.map_or_else(|_| "a unix socket".to_owned(), |address| address.to_string());
     let (mut reader, writer) = halves(stream, PEER_HELLO_BYTES_MAX);
-    let checked = match reader.hello(shared.options.handshake_timeout).await {
+    let checked = match reader.hello(limits::PEER_HANDSHAKE_TIMEOUT).await {
         Ok(Some(hello)) => match objection {
             Some(text) => Err((RefusalReason::NotAllowed, text)),
             None => shared.check_hello(&peers, &hello).map(|()| hello),
@@ -78,7 +78,7 @@ impl Shared {
             frame::put_welcome(out, self.options.understood);
             out.extend_from_slice(&self.options.priority.to_le_bytes());
         };
-        writer.frame(Kind::Welcome, self.options.handshake_timeout, welcome).await?;
+        writer.frame(Kind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
         let peer = peers.get(hello.from);
         let _counted = ConnectionGuard::new(self, peer.as_ref(), &hello);
         if let Some(peer) = &peer {
@@ -115,9 +115,8 @@ impl Shared {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
         }
-        if let Err(text) = self.check_versions(hello.from, hello.understood) {
-            return Err((RefusalReason::Version, text));
-        }
+        self.check_versions(hello.from, hello.understood)
+            .map_err(|text| (RefusalReason::Version, text))?;
         if hello.to != MemberId(0) && hello.to != own {
             let text = format!("this is member {own}, not {}", hello.to);
             // etcd's text: entrypoint scripts remove the data when they see it. As in etcd, only a known member can cause it.
@@ -151,7 +150,7 @@ impl Shared {
         }
         let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);
         // If the refusal is lost, the other side dials again and gets the next one.
-        writer.frame(Kind::Refusal, self.options.handshake_timeout, refusal).await.ok();
+        writer.frame(Kind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal).await.ok();
         writer.close().await;
     }
 }

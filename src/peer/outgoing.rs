@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_lite::future::or;
 use protobuf::Message as _;
 use urd_base::limits;
@@ -42,8 +41,12 @@ pub(super) async fn dial(
     time: Duration,
 ) -> Result<(Reader, Writer, (Range, u32)), Ended> {
     let failed = |broken: Broken| Ended::Broken(format!("{address}: {broken}"));
-    let greeted = greet(address, identity, hello, time).await;
-    let (reader, writer, kind, body) = greeted.map_err(failed)?;
+    let stream = connect(address, identity, time).await.map_err(|error| failed(error.into()))?;
+    let (mut reader, writer) = halves(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+    let mut out = Vec::new();
+    frame::put_hello(&mut out, &hello);
+    writer.write(&out, time).await.map_err(failed)?;
+    let (kind, body) = reader.frame_within(time).await.map_err(failed)?;
     match kind {
         Kind::Welcome => {
             let understood = frame::welcome(&body).map_err(|malformed| failed(malformed.into()))?;
@@ -57,22 +60,6 @@ pub(super) async fn dial(
         }
         _ => Err(failed(Broken::unexpected_frame())),
     }
-}
-
-/// Connects and sends `hello`. Also returns the first frame of the other side.
-async fn greet(
-    address: &Address,
-    identity: Option<&Identity>,
-    hello: Hello,
-    time: Duration,
-) -> Result<(Reader, Writer, Kind, Bytes), Broken> {
-    let stream = connect(address, identity, time).await?;
-    let (mut reader, writer) = halves(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
-    let mut out = Vec::new();
-    frame::put_hello(&mut out, &hello);
-    writer.write(&out, time).await?;
-    let (kind, body) = reader.frame_within(time).await?;
-    Ok((reader, writer, kind, body))
 }
 
 impl Remote {
@@ -134,9 +121,9 @@ impl Remote {
         let address = addresses.get(attempt % addresses.len().max(1));
         let address =
             address.ok_or_else(|| Ended::Broken("the member has no address".to_owned()))?;
-        let (hello, time) = (shared.hello(self.id, purpose), shared.options.handshake_timeout);
+        let (hello, time) = (shared.hello(self.id, purpose), limits::PEER_HANDSHAKE_TIMEOUT);
         let (reader, writer, (understood, priority)) =
-            dial(address, shared.identity(), hello, time).await?;
+            dial(address, shared.options.identity.as_deref(), hello, time).await?;
         self.priority.set(priority);
         self.understood.set(Some(understood));
         shared.check_versions(self.id, understood).map_err(Ended::Broken)?;

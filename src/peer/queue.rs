@@ -46,7 +46,7 @@ impl MessageQueue {
     /// Drops all messages, and returns their number.
     pub(super) fn clear(&self) -> u64 {
         self.bytes.set(0);
-        std::mem::take(&mut *self.messages.borrow_mut()).len() as u64
+        self.messages.take().len() as u64
     }
 
     /// Whether everything has been written.
@@ -116,7 +116,7 @@ impl Requests {
 
     pub(super) fn fail_all(&self, error: &RequestError) {
         self.unsent.borrow_mut().clear();
-        for (_, waiting) in std::mem::take(&mut *self.waiting.borrow_mut()) {
+        for (_, waiting) in self.waiting.take() {
             waiting.send(Err(error.clone())).ok();
         }
     }

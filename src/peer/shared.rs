@@ -23,8 +23,6 @@ use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
 
-/// How long a shutdown waits until the messages queued for a peer are sent.
-const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Queued messages to one peer on one connection. raft-rs has up to 256 unacknowledged appends to a peer.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 
@@ -51,10 +49,6 @@ pub struct Options {
     pub queue_messages_max: usize,
     /// Bytes in the queue of a connection.
     pub queue_bytes_max: usize,
-    /// Time for a new connection to be made and accepted.
-    pub handshake_timeout: Duration,
-    /// How long [`Transport::stop`](super::Transport::stop) and the removal of a peer wait until queued messages are written.
-    pub flush_timeout: Duration,
     /// The certificates for addresses with TLS, which cannot be reached without them.
     pub identity: Option<Arc<Identity>>,
 }
@@ -79,8 +73,6 @@ impl Options {
             stall_max: limits::PEER_STALL_MAX,
             queue_messages_max: PEER_QUEUE_MESSAGES_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
-            handshake_timeout: limits::PEER_HANDSHAKE_TIMEOUT,
-            flush_timeout: PEER_FLUSH_TIMEOUT,
             identity: None,
         }
     }
@@ -134,10 +126,6 @@ impl Shared {
             logged: Logged::default(),
             resumable: Resumable::default(),
         })
-    }
-
-    pub(super) fn identity(&self) -> Option<&Identity> {
-        self.options.identity.as_deref()
     }
 
     pub(super) fn hello(&self, to: MemberId, purpose: Purpose) -> Hello {

@@ -23,6 +23,9 @@ use super::remote::{Peers, Remote};
 use super::shared::{Handler, Options, Shared};
 use super::{incoming, refused, snapshot_sender};
 
+/// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// This member's connections with its peers. Everything runs on the executor on which it was started.
 pub struct Transport {
     shared: Rc<Shared>,
@@ -42,9 +45,8 @@ impl Transport {
         let mut known = self.peers.0.borrow_mut();
         let removed = known.extract_if(.., |id, _| !peers.iter().any(|peer| peer.id == *id));
         for (_, peer) in removed {
-            let patience = options.flush_timeout;
             runtime::spawn_local(async move {
-                wait_until(patience, patience / 20, || peer.has_sent_all()).await;
+                wait_for_flush(FLUSH_TIMEOUT / 20, || peer.has_sent_all()).await;
                 peer.leave();
             })
             .detach();
@@ -146,10 +148,8 @@ impl Transport {
 
     /// The highest version that a connected peer understands.
     pub fn highest_version(&self, peer: MemberId) -> Option<Version> {
-        self.peers.get(peer).and_then(|peer| {
-            peer.connected_since()?;
-            Some(peer.understood.get()?.highest)
-        })
+        let peer = self.peers.get(peer).filter(|peer| peer.connected_since().is_some())?;
+        Some(peer.understood.get()?.highest)
     }
 
     /// Since when there are control connections in both directions.
@@ -178,8 +178,7 @@ impl Transport {
     /// end with the executor.
     pub async fn stop(&self) {
         self.shared.is_stopping.set(true);
-        let patience = self.shared.options.flush_timeout;
-        wait_until(patience, patience / 100, || {
+        wait_for_flush(FLUSH_TIMEOUT / 100, || {
             let peers = self.peers.0.borrow();
             // Without a connection, messages stay in the queue.
             peers.values().all(|peer| peer.outgoing_since.get().is_none() || peer.has_sent_all())
@@ -188,10 +187,10 @@ impl Transport {
     }
 }
 
-/// Waits for `condition`, which is checked at each `interval`, for `patience` at most.
-async fn wait_until(patience: Duration, interval: Duration, condition: impl Fn() -> bool) {
+/// Waits until `is_flushed`, which is checked at each `interval`, for [`FLUSH_TIMEOUT`] at most.
+async fn wait_for_flush(interval: Duration, is_flushed: impl Fn() -> bool) {
     let begin = Instant::now();
-    while !condition() && begin.elapsed() < patience {
+    while !is_flushed() && begin.elapsed() < FLUSH_TIMEOUT {
         runtime::sleep(interval).await;
     }
 }

@@ -23,7 +23,7 @@ pub(in crate::peer) async fn accept(
     writer: Writer,
 ) -> Result<(), Broken> {
     reader.body_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
-    let (kind, body) = reader.frame_within(shared.options.handshake_timeout).await?;
+    let (kind, body) = reader.frame_within(limits::PEER_HANDSHAKE_TIMEOUT).await?;
     reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
     match (kind, body.split_first_chunk()) {
         (Kind::Header, _) => {
@@ -32,16 +32,15 @@ pub(in crate::peer) async fn accept(
             let traffic = Rc::clone(&peer.traffic);
             let transfer = Transfer::begin(&traffic, |counted| &mut counted.snapshots_received);
             let link = Link { reader, writer, next: 0 };
-            let (received, owes_ack, is_complete) = (0, false, false);
             let reader = SnapshotReader {
                 link,
                 links,
                 can_resume: peer.can_resume(),
                 traffic,
                 transfer,
-                received,
-                owes_ack,
-                is_complete,
+                received: 0,
+                owes_ack: false,
+                is_complete: false,
             };
             shared.handler.snapshot(peer.id, body, reader);
         }
