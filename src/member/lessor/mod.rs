@@ -86,7 +86,7 @@ struct Timed {
 }
 
 /// The lessor's entry that is proposed and has no outcome yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct UnderWay {
     cleared: Vec<LeaseId>,
     expired: Vec<LeaseId>,
@@ -264,20 +264,15 @@ impl<A> Lessor<A> {
 
     /// Sets a lease's timer to its expiry, or to its next checkpoint if that is earlier.
     fn set_timer(&mut self, id: LeaseId, now: Instant) {
-        let interval = self.checkpoint_interval(id);
+        let spread = Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held) else { return };
+        let interval = LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(spread);
         let at = lease.expires.min(now + interval);
         if let Some(timer) = lease.timer.take() {
             self.wheel.remove(timer);
         }
         let tick = at.saturating_duration_since(self.origin).as_nanos().div_ceil(TICK.as_nanos());
         lease.timer = Some(self.wheel.insert(u64::try_from(tick).unwrap_or(u64::MAX), id));
-    }
-
-    fn checkpoint_interval(&self, id: LeaseId) -> Duration {
-        let ttl = self.leases.get(&id).map_or(Duration::ZERO, |lease| lease.ttl);
-        let crowd = self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND;
-        LEASE_CHECKPOINT_INTERVAL.max(ttl / 10).max(Duration::from_secs(crowd as u64))
     }
 
     /// Advances the clock. Returns whether more timers are due.

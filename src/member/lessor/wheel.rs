@@ -4,8 +4,10 @@
 //! so on. When the time of a slot begins, its timers are *reached*: due timers are returned, the others move to a finer level. So
 //! setting and removing a timer takes constant time, a timer moves [`LEVELS`] times at most, and nothing is sorted or searched.
 //!
-//! A slot is a doubly linked ring of nodes in one vector. Its whole ring is appended to the reached timers in one step. So
+//! A slot is a doubly linked ring of nodes in one slab. Its whole ring is appended to the reached timers in one step. So
 //! [`Wheel::advance`] can stop after a given number of timers, even if more are due in one tick, and continue the next time.
+
+use slab::Slab;
 
 /// Slots of a level, as a power of two.
 const SLOT_BITS: u32 = 6;
@@ -24,16 +26,14 @@ struct Node<T> {
     previous: u32,
     next: u32,
     deadline: u64,
-    /// The timer's payload. `None` if the node is the head of a list, or is free.
+    /// The timer's payload. `None` if the node is the head of a list.
     item: Option<T>,
 }
 
 /// A hierarchical timer wheel. Each timer carries a `T`.
 #[derive(Debug)]
 pub(super) struct Wheel<T> {
-    nodes: Vec<Node<T>>,
-    /// Nodes that can be reused.
-    free: Vec<u32>,
+    nodes: Slab<Node<T>>,
     /// The current tick. Invariant: every timer with a deadline up to it is in the list `REACHED`.
     tick: u64,
 }
@@ -42,22 +42,13 @@ impl<T> Wheel<T> {
     /// A wheel without timers, at `tick`.
     pub(super) fn new(tick: u64) -> Self {
         let ring = |at| Node { previous: at, next: at, deadline: 0, item: None };
-        Self { nodes: (0..=REACHED).map(ring).collect(), free: Vec::new(), tick }
+        Self { nodes: (0..=REACHED).map(ring).enumerate().collect(), tick }
     }
 
     /// Sets a timer. It is due at once if its deadline has passed.
     pub(super) fn insert(&mut self, deadline: u64, item: T) -> Timer {
-        let node = Node { previous: 0, next: 0, deadline, item: Some(item) };
-        let at = match self.free.pop() {
-            Some(at) => {
-                *self.node(at) = node;
-                at
-            }
-            None => {
-                self.nodes.push(node);
-                u32::try_from(self.nodes.len() - 1).expect("invariant: fewer timers than u32::MAX")
-            }
-        };
+        let at = self.nodes.insert(Node { previous: 0, next: 0, deadline, item: Some(item) });
+        let at = u32::try_from(at).expect("invariant: fewer timers than u32::MAX");
         self.link(at);
         Timer(at)
     }
@@ -65,8 +56,7 @@ impl<T> Wheel<T> {
     /// Removes a timer that is not due yet.
     pub(super) fn remove(&mut self, timer: Timer) -> T {
         self.unlink(timer.0);
-        self.free.push(timer.0);
-        self.node(timer.0).item.take().expect("invariant: a timer is removed once")
+        self.nodes.remove(timer.0 as usize).item.expect("invariant: only heads have no item")
     }
 
     /// Advances to `tick`, and adds the items of due timers to `due`. Looks at up to `timers_max` timers, and returns whether
