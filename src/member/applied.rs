@@ -41,6 +41,6 @@ impl Applied {
     /// The batch of the first applied entry that this member has proposed. Membership changes do not count.
     #[must_use]
     pub fn first_entry(&self) -> Option<&Bytes> {
-        self.outcomes.iter().find_map(|(proposal, _)| proposal.entry())
+        self.outcomes.iter().find_map(|(proposal, _)| Some(&proposal.origin.as_ref()?.entry))
     }
 }

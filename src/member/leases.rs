@@ -13,6 +13,7 @@ use crate::lessor::Lessor;
 use crate::peer_request::PeerResponse;
 use crate::prefetch::Prefetch;
 use crate::proposals::Proposals;
+use crate::raft::Node;
 use crate::waiters::{Key, MemberDriver, Owner, Ticket};
 use crate::world::{Measurement, Response, World};
 
@@ -78,18 +79,6 @@ impl Leases {
         }
     }
 
-    /// Passes a shard's lease requests to the lessor. Leadership must have been confirmed after they arrived.
-    pub(super) fn request(
-        &mut self,
-        now: Instant,
-        shard: usize,
-        requests: Vec<(Key, LeaseRequest)>,
-    ) {
-        for (key, request) in requests {
-            self.lessor.ask(now, Client::Shard { shard, key }, request);
-        }
-    }
-
     /// Passes a peer's lease requests to the lessor. Leadership must have been confirmed after they arrived.
     pub(super) fn request_for_peer(
         &mut self,
@@ -136,11 +125,9 @@ impl Leases {
         let has_more = self.lessor.advance(now);
         if self.lessor.wants_to_propose(now)
             && prefetch.has_leases(world, driver.published(), self.lessor.due())
+            && let Some(batch) = self.lessor.propose(now, driver.published())
         {
-            let term = self.term;
-            if let Some(batch) = self.lessor.propose(now, driver.published()) {
-                proposals.push(now, Owner::Lessor(term), batch);
-            }
+            proposals.push(now, Owner::Lessor(self.term), batch);
         }
         has_more
     }
@@ -212,13 +199,8 @@ impl Leases {
 
     /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in
     /// between. Returns whether it was demoted.
-    pub(super) fn demote_if_deposed(
-        &mut self,
-        world: &impl World,
-        driver: &MemberDriver<impl Disk>,
-    ) -> bool {
-        let is_deposed =
-            self.lessor.leads() && !(driver.node().leads() && driver.node().term() == self.term);
+    pub(super) fn demote_if_deposed(&mut self, world: &impl World, node: &Node) -> bool {
+        let is_deposed = self.lessor.leads() && !(node.leads() && node.term() == self.term);
         if is_deposed {
             self.lessor.demote(world.now());
         }

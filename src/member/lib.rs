@@ -255,7 +255,9 @@ impl<W: World> Member<W> {
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, Owner::Quota, batch);
         }
-        membership.promote_learners(now, world, settings, driver);
+        if !membership.has_queued_changes() {
+            membership.promotion.promote(now, world, settings, driver);
+        }
         membership.priorities.transfer(now, world, settings, driver);
         Ok(())
     }

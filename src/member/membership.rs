@@ -39,7 +39,7 @@ pub(super) struct Membership {
     /// Changes that other members have forwarded to this one: arrival, ticket and the entry's context.
     of_peers: VecDeque<(Instant, Ticket, Bytes)>,
     pub(super) transfers: Transfers,
-    promotion: Promotion,
+    pub(super) promotion: Promotion,
     pub(super) priorities: Priorities,
     /// When to raise the cluster version.
     upgrade: Upgrade,
@@ -133,7 +133,10 @@ impl Membership {
         while !driver.node().has_pending_change()
             && let Some((_, ticket, context)) = self.of_peers.pop_front()
         {
-            let proposed = propose_change_of_peer(world, settings, driver, &context);
+            let proposed = pending::change_batch(&context)
+                .ok_or(Unavailable::NoLeader)
+                .and_then(|batch| check_change(world, settings, driver, &batch))
+                .and_then(|()| driver.propose_change(context));
             respond_to_change(world, ticket, proposed);
         }
         while !driver.node().has_pending_change()
@@ -191,9 +194,7 @@ impl Membership {
         number: usize,
         outcome: ChangeResponse,
     ) {
-        let Some((mut change, context)) = self.forwarded.try_remove(number) else {
-            return;
-        };
+        let Some((mut change, context)) = self.forwarded.try_remove(number) else { return };
         let Err(unavailable) = outcome else { return };
         if driver.unregister_change(&context).is_none() {
             // The change has failed already.
@@ -246,17 +247,9 @@ impl Membership {
         }
     }
 
-    /// Promotes a learner that should become a voter by itself, unless a client waits for a change.
-    pub(super) fn promote_learners(
-        &mut self,
-        now: Instant,
-        world: &impl World,
-        settings: &Settings,
-        driver: &mut MemberDriver<impl Disk>,
-    ) {
-        if self.wanted.is_empty() && self.of_peers.is_empty() {
-            self.promotion.promote(now, world, settings, driver);
-        }
+    /// Whether a client's membership change waits to be proposed. It takes precedence over automatic promotions.
+    pub(super) fn has_queued_changes(&self) -> bool {
+        !self.wanted.is_empty() || !self.of_peers.is_empty()
     }
 }
 
@@ -281,17 +274,6 @@ fn propose_change(
         return None;
     }
     Some(change)
-}
-
-fn propose_change_of_peer(
-    world: &impl World,
-    settings: &Settings,
-    driver: &mut MemberDriver<impl Disk>,
-    context: &Bytes,
-) -> ChangeResponse {
-    let batch = pending::change_batch(context).ok_or(Unavailable::NoLeader)?;
-    check_change(world, settings, driver, &batch)?;
-    driver.propose_change(context.clone())
 }
 
 fn refuse_change(world: &impl World, change: &Change, unavailable: Unavailable) {

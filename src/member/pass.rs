@@ -161,7 +161,7 @@ impl<W: World> Member<W> {
 
     /// Drops the lessor's queued entry if its leadership has ended.
     fn end_former_leadership(&mut self) {
-        if self.leases.demote_if_deposed(&self.world, &self.driver) {
+        if self.leases.demote_if_deposed(&self.world, self.driver.node()) {
             let dropped = self.proposals.take_lessors();
             self.fail(dropped, Unavailable::NoLeader);
         }

@@ -116,33 +116,40 @@ impl PeerResponse {
     }
 }
 
-const ENTRY_BYTES: usize = 9;
+const PAIR_BYTES: usize = 9;
 
-fn encode_leases(requests: &[LeaseRequest]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(requests.len() * ENTRY_BYTES);
-    for request in requests {
-        let (kind, id) = match request {
-            LeaseRequest::Renew(id) => (0, id),
-            LeaseRequest::Remaining(id) => (1, id),
-        };
+/// Encodes lease requests or their responses. Each is a kind and a number.
+fn encode_pairs(pairs: impl ExactSizeIterator<Item = (u8, i64)>) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(pairs.len() * PAIR_BYTES);
+    for (kind, number) in pairs {
         bytes.put_u8(kind);
-        bytes.put_i64_le(id.0);
+        bytes.put_i64_le(number);
     }
     bytes.freeze()
 }
 
-fn decode_leases(mut bytes: Bytes) -> Option<Vec<LeaseRequest>> {
-    let mut requests = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
-    while bytes.remaining() >= ENTRY_BYTES {
-        let kind = bytes.get_u8();
-        let id = LeaseId(bytes.get_i64_le());
-        requests.push(match kind {
-            0 => LeaseRequest::Renew(id),
-            1 => LeaseRequest::Remaining(id),
-            _ => return None,
-        });
+fn decode_pairs<T>(bytes: &[u8], decode: impl Fn(u8, i64) -> Option<T>) -> Option<Vec<T>> {
+    let (pairs, []) = bytes.as_chunks::<PAIR_BYTES>() else { return None };
+    let mut decoded = Vec::with_capacity(pairs.len());
+    for &[kind, number @ ..] in pairs {
+        decoded.push(decode(kind, i64::from_le_bytes(number))?);
     }
-    bytes.is_empty().then_some(requests)
+    Some(decoded)
+}
+
+fn encode_leases(requests: &[LeaseRequest]) -> Bytes {
+    encode_pairs(requests.iter().map(|request| match request {
+        LeaseRequest::Renew(id) => (0, id.0),
+        LeaseRequest::Remaining(id) => (1, id.0),
+    }))
+}
+
+fn decode_leases(bytes: Bytes) -> Option<Vec<LeaseRequest>> {
+    decode_pairs(&bytes, |kind, id| match kind {
+        0 => Some(LeaseRequest::Renew(LeaseId(id))),
+        1 => Some(LeaseRequest::Remaining(LeaseId(id))),
+        _ => None,
+    })
 }
 
 /// Errors that a response can carry. The position of each is its code on the wire.
@@ -159,33 +166,19 @@ const REASONS: [Unavailable; 9] = [
 ];
 
 fn encode_lease_responses(responses: &[LeaseResponse]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(responses.len() * ENTRY_BYTES);
-    for response in responses {
-        let (kind, seconds) = match response {
-            Ok(None) => (0, 0),
-            Ok(Some(seconds)) => (1, *seconds),
-            Err(reason) => (2 + reason_number(*reason), 0),
-        };
-        bytes.put_u8(kind);
-        bytes.put_i64_le(seconds);
-    }
-    bytes.freeze()
+    encode_pairs(responses.iter().map(|response| match response {
+        Ok(None) => (0, 0),
+        Ok(Some(seconds)) => (1, *seconds),
+        Err(reason) => (2 + reason_number(*reason), 0),
+    }))
 }
 
-fn decode_lease_responses(mut bytes: Bytes) -> Option<Vec<LeaseResponse>> {
-    if !bytes.len().is_multiple_of(ENTRY_BYTES) {
-        return None;
-    }
-    let mut responses = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
-    while bytes.has_remaining() {
-        let (kind, seconds) = (bytes.get_u8(), bytes.get_i64_le());
-        responses.push(match kind {
-            0 => Ok(None),
-            1 => Ok(Some(seconds)),
-            reason => Err(reason_of(reason - 2)),
-        });
-    }
-    Some(responses)
+fn decode_lease_responses(bytes: Bytes) -> Option<Vec<LeaseResponse>> {
+    decode_pairs(&bytes, |kind, seconds| match kind {
+        0 => Some(Ok(None)),
+        1 => Some(Ok(Some(seconds))),
+        reason => Some(Err(reason_of(reason - 2))),
+    })
 }
 
 fn reason_of(number: u8) -> Unavailable {

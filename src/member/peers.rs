@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::MessageType;
 use urd_wal::disk::Disk;
 
 use crate::disk_space::DiskSpace;
@@ -59,46 +59,25 @@ impl Peers {
             if message.entries.is_empty() && (self.waiting.is_empty() || !is_append) {
                 return Some(event);
             }
-            match self.admit(message, driver, space) {
-                Admission::Step => return Some(event),
-                Admission::Wait => self.waiting.push_back(event),
-                Admission::Drop => {}
+            if self.waiting.is_empty() {
+                let sizes = message.entries.iter().map(|it| it.data.len() + it.context.len());
+                let bytes = self.appended_bytes + sizes.sum::<usize>();
+                let entries = self.appended_entries + message.entries.len();
+                let has_space = driver.writer().has_space(entries, bytes);
+                let is_first = self.appended_entries == 0;
+                if !has_space && is_first && space.has_failed() {
+                    // Drop the message: on a full disk no new log segment will come. The leader sends its entries again.
+                    continue;
+                }
+                let is_pass_full = !is_first && bytes > STEP_BYTES_PER_PASS;
+                if has_space && !is_pass_full && !driver.is_apply_lagging() {
+                    (self.appended_entries, self.appended_bytes) = (entries, bytes);
+                    return Some(event);
+                }
             }
+            self.waiting.push_back(event);
         }
         self.events.append(&mut self.waiting);
         None
     }
-
-    fn admit(
-        &mut self,
-        message: &Message,
-        driver: &MemberDriver<impl Disk>,
-        space: &DiskSpace,
-    ) -> Admission {
-        if !self.waiting.is_empty() {
-            return Admission::Wait;
-        }
-        let sizes = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
-        let bytes = self.appended_bytes + sizes.sum::<usize>();
-        let entries = self.appended_entries + message.entries.len();
-        let (has_space, is_first) =
-            (driver.writer().has_space(entries, bytes), self.appended_entries == 0);
-        if !has_space && is_first && space.has_failed() {
-            return Admission::Drop;
-        }
-        let is_pass_full = !is_first && bytes > STEP_BYTES_PER_PASS;
-        if !has_space || is_pass_full || driver.is_apply_lagging() {
-            return Admission::Wait;
-        }
-        (self.appended_entries, self.appended_bytes) = (entries, bytes);
-        Admission::Step
-    }
-}
-
-/// What a pass does with an append or a forwarded proposal.
-enum Admission {
-    Step,
-    Wait,
-    /// The disk is full, so no segment will come. The leader has to send the entries again.
-    Drop,
 }

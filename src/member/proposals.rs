@@ -18,7 +18,7 @@ use crate::waiters::{MemberDriver, Origin, Owner, Part, Proposal};
 use crate::world::World;
 
 /// One batch, or several joined ones, waiting to be proposed.
-pub(super) struct Queued {
+struct Queued {
     since: Instant,
     parts: Vec<Part>,
     batch: BatchBuilder,

@@ -6,9 +6,10 @@
 use std::time::{Duration, Instant};
 
 use urd_base::error::Unavailable;
+use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
-use crate::leases::{Leases, timeout_error};
+use crate::leases::{Client, Leases, timeout_error};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::settings::Settings;
 use crate::waiters::{MemberDriver, Purpose, Reader, Ticket};
@@ -31,11 +32,6 @@ impl Reads {
         self.0.extract_if(.., |reader| now.duration_since(reader.since) > timeout).collect()
     }
 
-    fn take_lease_requests(&mut self) -> Vec<Purpose> {
-        let is_read = |reader: &Reader| matches!(reader.purpose, Purpose::Reads { .. });
-        self.0.extract_if(.., |reader| !is_read(reader)).map(|reader| reader.purpose).collect()
-    }
-
     /// Requests one read index for all readers.
     pub(super) fn request_index(
         &mut self,
@@ -47,27 +43,20 @@ impl Reads {
         if self.0.is_empty() {
             return;
         }
-        self.forward_lease_requests(world, settings, driver, leases);
-        if !driver.node().can_read() || self.0.is_empty() {
-            return;
+        if let Some(leader) = driver.node().leader().filter(|leader| *leader != settings.member) {
+            self.forward_leases(world, leader, leases);
         }
-        let readers = std::mem::take(&mut self.0);
-        if let Err((_, readers)) = driver.read_index(readers) {
+        if !self.0.is_empty()
+            && let Err((_, readers)) = driver.read_index(std::mem::take(&mut self.0))
+        {
             self.0 = readers;
         }
     }
 
-    /// Sends requests about leases to the leader, if that is another member.
-    fn forward_lease_requests(
-        &mut self,
-        world: &impl World,
-        settings: &Settings,
-        driver: &MemberDriver<impl Disk>,
-        leases: &mut Leases,
-    ) {
-        let own = settings.member;
-        let Some(leader) = driver.node().leader().filter(|leader| *leader != own) else { return };
-        for purpose in self.take_lease_requests() {
+    /// Sends the requests about leases to `leader`, which is another member.
+    fn forward_leases(&mut self, world: &impl World, leader: MemberId, leases: &mut Leases) {
+        let is_read = |reader: &Reader| matches!(reader.purpose, Purpose::Reads { .. });
+        for Reader { purpose, .. } in self.0.extract_if(.., |reader| !is_read(reader)) {
             match purpose {
                 Purpose::Leases { shard, requests } => {
                     let (keys, requests) = requests.into_iter().unzip();
@@ -98,7 +87,9 @@ pub(super) fn end_read(
             world.respond(shard, Response::Readable { key, outcome });
         }
         (Purpose::Leases { shard, requests }, Ok(())) => {
-            leases.request(now, shard, requests);
+            for (key, request) in requests {
+                leases.lessor.ask(now, Client::Shard { shard, key }, request);
+            }
         }
         (Purpose::Leases { shard, requests }, Err(unavailable)) => {
             let error = match unavailable {

@@ -60,10 +60,6 @@ impl Proposal {
         let owner = Owner::Shard { shard, key };
         Self { parts: vec![Part { owner, requests: 1 }], origin: None }
     }
-
-    pub(super) fn entry(&self) -> Option<&Bytes> {
-        self.origin.as_ref().map(|origin| &origin.entry)
-    }
 }
 
 /// Reads or requests that wait for a read index.

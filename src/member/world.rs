@@ -3,7 +3,6 @@
 //! The server's world has an executor, sockets and disks. The simulator's has queues, a seed and faults. Both run the same
 //! [`Member`](super::Member).
 
-use std::future::Future;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;

@@ -29,7 +29,7 @@ pub(super) struct WriteTimes {
 
 impl WriteTimes {
     pub(super) fn new(now: Instant) -> Self {
-        let (thread, task) = (Typical::new(), Typical::new());
+        let (thread, task) = (Typical(2 * LONE_WRITE_TIME_MAX), Typical(2 * LONE_WRITE_TIME_MAX));
         Self { thread, task, waited: now, last: VecDeque::with_capacity(WRITES_KEPT) }
     }
 
@@ -73,10 +73,6 @@ impl WriteTimes {
 struct Typical(Duration);
 
 impl Typical {
-    fn new() -> Self {
-        Self(2 * LONE_WRITE_TIME_MAX)
-    }
-
     /// Raises or lowers the estimate by an eighth, towards `took`.
     fn move_towards(&mut self, took: Duration) {
         self.0 = if took > self.0 { self.0 * 9 / 8 } else { self.0 * 7 / 8 };

@@ -7,7 +7,7 @@
 //!             | term   | vote | commit |
 //! ```
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use thiserror::Error;
@@ -84,32 +84,25 @@ pub fn encode_head(entry: &Entry) -> Vec<u8> {
 pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedRecord> {
     let mut payload: Bytes = payload.into();
     let malformed = |what| MalformedRecord { index, what, is_newer: false };
-    let head =
-        payload.first_chunk::<HEAD_BYTES>().ok_or_else(|| malformed("its head is incomplete"))?;
-    let [t0, t1, t2, t3, t4, t5, t6, t7, kind, c0, c1, c2, c3] = *head;
-    let term = u64::from_le_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
+    if payload.len() < HEAD_BYTES {
+        return Err(malformed("its head is incomplete"));
+    }
+    let (term, kind) = (payload.get_u64_le(), payload.get_u8());
     if term > NUMBER_MAX {
         return Err(malformed("term out of range"));
     }
-    let context_len = u32::from_le_bytes([c0, c1, c2, c3]) as usize;
+    let context_len = payload.get_u32_le() as usize;
     let entry_type = match kind {
         0 => EntryType::EntryNormal,
         1 => EntryType::EntryConfChange,
         2 => EntryType::EntryConfChangeV2,
         _ => return Err(MalformedRecord { is_newer: true, ..malformed("unknown kind") }),
     };
-    if payload.len() - HEAD_BYTES < context_len {
+    if payload.len() < context_len {
         return Err(malformed("its context is incomplete"));
     }
-    let data = payload.split_off(HEAD_BYTES + context_len);
-    Ok(Entry {
-        index,
-        term,
-        entry_type,
-        context: payload.split_off(HEAD_BYTES),
-        data,
-        ..Entry::default()
-    })
+    let data = payload.split_off(context_len);
+    Ok(Entry { index, term, entry_type, context: payload, data, ..Entry::default() })
 }
 
 pub fn encode_hard_state(state: &HardState) -> [u8; HARD_STATE_BYTES] {

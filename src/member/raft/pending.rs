@@ -125,7 +125,13 @@ impl<P> Pending<P> {
 
     /// Gives up on proposals made before `tick`.
     pub(super) fn expire(&mut self, tick: u64) -> Vec<UnknownOutcome<P>> {
-        self.give_up_while(Unavailable::TimedOut, |first| first.tick < tick)
+        let mut expired = Vec::new();
+        while let Some(first) = self.waiting.first_entry()
+            && first.get().tick < tick
+        {
+            expired.push((Unavailable::TimedOut, first.remove().proposal));
+        }
+        expired
     }
 
     /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied.
@@ -150,21 +156,7 @@ impl<P> Pending<P> {
 
     /// Gives up on all proposals, because this member was removed.
     pub(super) fn fail_all(&mut self) -> Vec<UnknownOutcome<P>> {
-        self.give_up_while(Unavailable::TimedOut, |_| true)
-    }
-
-    fn give_up_while(
-        &mut self,
-        reason: Unavailable,
-        is_over: impl Fn(&Waiting<P>) -> bool,
-    ) -> Vec<UnknownOutcome<P>> {
-        let mut over = Vec::new();
-        while let Some(first) = self.waiting.first_entry()
-            && is_over(first.get())
-        {
-            over.push((reason, first.remove().proposal));
-        }
-        over
+        self.expire(u64::MAX)
     }
 
     /// Number of proposals that wait.

@@ -11,7 +11,7 @@ use raft::eraftpb::{Entry, EntryType, HardState};
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_store::command::Batch;
 use urd_store::members::FIRST_INDEX;
-use urd_store::{Outcome, Store, View};
+use urd_store::{Store, View};
 use urd_wal::Entries;
 use urd_wal::disk::ReadDisk;
 
@@ -55,10 +55,7 @@ pub fn hard_state<D: ReadDisk>(
     recorded: Option<&[u8]>,
     store: &Store,
 ) -> Result<HardState, Fatal> {
-    let mut hard_state = match recorded {
-        Some(bytes) => entry::decode_hard_state(bytes)?,
-        None => HardState::default(),
-    };
+    let mut hard_state = recorded.map(entry::decode_hard_state).transpose()?.unwrap_or_default();
     let (first, last) = (entries.first(), entries.last());
     let gap = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
@@ -97,12 +94,9 @@ pub fn replay_all<D: ReadDisk>(
     store: &mut Store,
 ) -> Result<(), Fatal> {
     if follows(entries, store)? {
-        let apply_to = |store: &mut Store, last: u64| {
-            replay(entries, last, store, |store, entry| apply(store, entry).map(drop))
-        };
-        apply_to(store, commit.min(entries.last()))?;
+        replay(entries, commit.min(entries.last()), store, apply)?;
         if store.members().conf().0.iter().all(|voter| *voter == own) {
-            apply_to(store, entries.last())?;
+            replay(entries, entries.last(), store, apply)?;
         }
     }
     store.publish();
@@ -157,10 +151,11 @@ fn request_pages(view: &View, entries: &[Entry]) {
 }
 
 /// Applies one committed entry.
-pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<Vec<Outcome>, Fatal> {
+pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<(), Fatal> {
     let (index, term) = (Index(entry.index), Term(entry.term));
     let batch = decode_next(store, entry)?;
-    Ok(store.apply(index, term, &batch))
+    store.apply(index, term, &batch);
+    Ok(())
 }
 
 /// Decodes the entry that `store` applies next.

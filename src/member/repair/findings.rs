@@ -63,14 +63,14 @@ impl LogState {
     }
 
     /// The content of a new log, unless the old one stays.
-    pub(super) fn replacement(&self, store: Stamp) -> Option<(HardState, Tail)> {
+    pub(super) fn replacement(&self, store: Stamp) -> Option<Tail> {
         match self {
             Self::Sound { .. } | Self::Lost { .. } => None,
-            Self::Partial { tail, .. } => Some((tail.hard_state.clone(), tail.clone())),
+            Self::Partial { tail, .. } => Some(tail.clone()),
             Self::Renewed => {
                 let (term, commit) = (store.term.0, store.index.0);
                 let hard_state = HardState { term, commit, ..HardState::default() };
-                Some((hard_state.clone(), Tail::new(commit, Vec::new(), hard_state)))
+                Some(Tail::new(commit, Vec::new(), hard_state))
             }
         }
     }

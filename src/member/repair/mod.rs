@@ -105,13 +105,13 @@ impl<D: Disk> Repair<D> {
         }
         let applied = self.findings.store.as_ref().ok().filter(|_| !self.needs_snapshot());
         let Some(&stamp) = applied else { return Err(Setback::Lacks(self.findings.lacks())) };
-        if let Some((hard_state, tail)) = self.findings.log.replacement(stamp) {
+        if let Some(tail) = self.findings.log.replacement(stamp) {
             // A crash during the next steps leaves a partial log, which the marker keeps the next start from trusting.
             Marker::Replace.set(&self.files.store).await?;
             urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
             around.forget_log_end().map_err(Setback::Disk)?;
             let place = (self.files.log.clone(), self.files.log_options);
-            super::raft::entry::write_log(place, tail.base, &hard_state, &tail.payloads())
+            super::raft::entry::write_log(place, tail.base, &tail.hard_state, &tail.payloads())
                 .await
                 .map_err(Setback::Disk)?;
         }

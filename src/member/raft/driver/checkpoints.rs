@@ -76,16 +76,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
     pub(crate) fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let is_checkpoint = done.kind() == Kind::Checkpoint;
-        let (finished, (size, index)) =
-            (self.state.finish_job(done), self.since_checkpoint.covered);
-        match &finished {
-            Ok(_) if is_checkpoint => self.since_checkpoint.trim_log(
-                &mut self.writer.log,
-                index,
-                self.state.needed_by_observer(),
-            ),
-            Err(_) if is_checkpoint => self.since_checkpoint.size.add(size.entries, size.bytes),
-            _ => {}
+        let finished = self.state.finish_job(done);
+        let since = &mut self.since_checkpoint;
+        let (size, index) = since.covered;
+        if is_checkpoint && finished.is_ok() {
+            since.trim_log(&mut self.writer.log, index, self.state.needed_by_observer());
+        } else if is_checkpoint {
+            since.size.add(size.entries, size.bytes);
         }
         finished
     }

@@ -187,13 +187,12 @@ impl Speeds {
     /// from flapping between members whose disks are slow in turn.
     fn may_leave_disk(&self, node: &Node, now: u64) -> bool {
         let pause = 10 * node.raw.raft.election_timeout() as u64;
-        let left = self.left;
-        left.is_none_or(|(term, tick)| term == Term(node.raw.raft.term) || now >= tick + pause)
+        self.left.is_none_or(|(term, tick)| term == node.term() || now >= tick + pause)
     }
 
     pub(super) fn leave_disk_to(&mut self, node: &mut Node, now: u64, successor: MemberId) {
         tracing::warn!(%successor, "transferring leadership: this member's disk is slow");
-        self.left = Some((Term(node.raw.raft.term), now));
+        self.left = Some((node.term(), now));
         self.transfers += 1;
         node.raw.transfer_leader(successor.0);
     }

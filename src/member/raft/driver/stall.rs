@@ -101,19 +101,15 @@ impl Disks {
 
     fn observe_oldest_write(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>) {
         let oldest = writer.oldest();
-        let Some(write) = oldest.filter(|write| *write == self.oldest_write.write) else {
+        if oldest != Some(self.oldest_write.write) {
             let write = oldest.unwrap_or_default();
             self.oldest_write = OldestWrite { write, ..OldestWrite::default() };
             return;
-        };
-        let ticks = self.oldest_write.ticks + 1;
-        let is_stuck = 2 * ticks >= node.raw.raft.election_timeout() as u64;
-        let before = self.oldest_write;
-        let stuck_at = before
-            .stuck_at
-            .or_else(|| is_stuck.then(|| Index(node.raw.raft.raft_log.last_index())));
-        self.oldest_write = OldestWrite { write, ticks, stuck_at, ..before };
-        if before.stuck_at.is_none() && is_stuck {
+        }
+        let OldestWrite { ticks, stuck_at, .. } = &mut self.oldest_write;
+        *ticks += 1;
+        if stuck_at.is_none() && 2 * *ticks >= node.raw.raft.election_timeout() as u64 {
+            *stuck_at = Some(node.last_index());
             test_other_disks(node, writer);
         }
     }
