@@ -13,7 +13,7 @@ use urd_store::command::BatchBuilder;
 use crate::waiters::Key;
 use crate::world::ShardRequest;
 
-/// Limit of sent batches that wait for their outcome. At the limit, further writes gather in open batches.
+/// Most batches that a shard has sent without an outcome yet. At the limit, further writes gather in unsent batches.
 const BATCHES_SENT_MAX: usize = 16;
 
 struct Open<W> {
@@ -40,10 +40,10 @@ struct Sent<W> {
 
 /// The writes and linearizable reads of one shard that have no response yet.
 pub struct Batches<W, R> {
-    /// The last batch is open. Those before it are full, and wait to be sent.
+    /// Batches that are not sent yet. Only the last one takes further writes: those before it are full.
     open: VecDeque<Open<W>>,
     sent: Slab<Sent<W>>,
-    /// Number of writes in `open` and `sent`.
+    /// Number of the shard's writes without an outcome, sent or not.
     writes: usize,
     bytes: usize,
     /// Linearizable reads that are not sent yet. Reads that are sent together share a read index.
@@ -65,7 +65,7 @@ impl<W, R> Batches<W, R> {
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
     }
 
-    /// Whether the waiting writes, or their bytes, have reached half of the limit.
+    /// Whether the waiting writes, or their bytes, have reached half of the shard's limit.
     pub fn is_busy(&self) -> bool {
         self.writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
@@ -126,7 +126,7 @@ impl<W, R> Batches<W, R> {
         Some(ShardRequest::Propose { key, since, batch })
     }
 
-    /// Removes a batch whose outcome has arrived. Returns a waiter for each of its writes, or `None` after a timeout.
+    /// Removes a batch whose outcome has arrived. Returns the waiter of each write, or `None` for a write that has timed out.
     pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
         let Sent { bytes, waiters, .. } = self.sent.remove(key);
         (self.writes, self.bytes) = (self.writes - waiters.len(), self.bytes - bytes);

@@ -20,9 +20,9 @@ const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Proposals are throttled when the changes in memory would fill this many checkpoints.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
-/// Proposals are throttled when the engine has more than this many sorted runs.
+/// Proposals are throttled when the LSM engine has more sorted runs than this, so that merges can catch up.
 const RUNS: f64 = 32.0;
-/// The longest pause between two throttled entries. It is reached at twice [`CHECKPOINTS_IN_MEMORY`] or twice [`RUNS`].
+/// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are at twice their limit.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
@@ -51,7 +51,7 @@ impl Checkpoints {
         self.not_before.map_or(is_due, |not_before| now >= not_before)
     }
 
-    /// How long to wait between two entries, so that memory and the number of runs stay bounded.
+    /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
     pub(super) fn pause(&self, sizes: &Statistics) -> Option<Duration> {
         let memory = (sizes.unwritten_bytes + sizes.leaving_bytes) as f64 / self.heap_bytes as f64;
         let excess = (memory / CHECKPOINTS_IN_MEMORY).max(sizes.runs as f64 / RUNS) - 1.0;
@@ -67,7 +67,7 @@ impl Checkpoints {
         self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun))
     }
 
-    /// Whether the last checkpoint found no space, a short while ago.
+    /// Whether the last checkpoint found the disk full, and its retry is not due yet.
     pub(super) fn has_failed(&self, now: Instant) -> bool {
         self.not_before.is_some_and(|not_before| now < not_before)
     }

@@ -18,13 +18,13 @@ const NOTICE_DELAY: Duration = Duration::from_micros(200);
 /// Appends without entries, held back in case the next entry carries the same commit index.
 #[derive(Default)]
 pub(super) struct CommitNotices {
-    /// The newest notice for each member.
+    /// For each follower, the newest held append that only carries the commit index.
     held: BTreeMap<u64, Message>,
-    /// Since when the oldest held notice waits.
+    /// Since when the oldest held commit notice waits to be sent.
     since: Option<Instant>,
-    /// The newest entry that another member forwarded.
+    /// Index of the newest entry that a follower forwarded. No commit notice is held back until its commit was sent.
     forwarded: Index,
-    /// The highest commit index that was sent.
+    /// The highest commit index that was sent to any follower.
     sent: Index,
 }
 
@@ -34,13 +34,13 @@ impl CommitNotices {
         self.forwarded = self.forwarded.max(index);
     }
 
-    /// Holds back the commit notices in `messages`. Returns the rest, with any held notice that must precede one of them.
+    /// Holds back the appends without entries. Returns the messages to send now, with any held append that must precede one.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
         let mut leaving = Vec::with_capacity(messages.len());
         for message in messages {
             match message.get_msg_type() {
                 MessageType::MsgAppend if !message.entries.is_empty() => {
-                    // This append carries the commit index of the held notice.
+                    // Drop the follower's held commit notice: an append with entries carries the commit index itself.
                     self.held.remove(&message.to);
                     self.sent = self.sent.max(Index(message.commit));
                 }
@@ -60,13 +60,13 @@ impl CommitNotices {
         leaving
     }
 
-    /// When the held messages have to leave.
+    /// When the held commit notices must be sent. `None` if none is held.
     pub(super) fn release_at(&self) -> Option<Instant> {
         let since = self.since.filter(|_| !self.held.is_empty());
         since.map(|since| since + NOTICE_DELAY)
     }
 
-    /// Takes the held notices if their delay has passed.
+    /// Takes the held commit notices for sending, if their delay has passed.
     pub(super) fn release(&mut self, now: Instant) -> Vec<Message> {
         match self.since {
             Some(since) if now.duration_since(since) >= NOTICE_DELAY => self.release_all(),

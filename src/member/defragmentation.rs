@@ -22,7 +22,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Adds a request, and returns its number. The member has to be woken.
+    /// Requests a defragmentation, and returns the request's number. The caller must wake the member.
     pub fn ask(&self) -> u64 {
         self.asked.fetch_add(1, SeqCst) + 1
     }
@@ -51,7 +51,7 @@ pub(super) struct Defragmentation {
     requests: Arc<Requests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
-    /// The request of a defragmentation that has ended and is not reported yet, and whether it was completed.
+    /// A defragmentation that has ended and is not reported yet: the number of its request, and whether it was completed.
     ended: Option<(u64, bool)>,
 }
 

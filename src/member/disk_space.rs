@@ -26,14 +26,14 @@ const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]
 pub(super) struct DiskSpace {
-    /// A segment is being prepared.
+    /// Whether the log's next segment is being prepared.
     is_preparing: bool,
-    /// The last segment could not be prepared. Time of the next attempt.
+    /// When to try again, if the log's next segment could not be prepared.
     retry_at: Option<Instant>,
     is_log_full: bool,
     /// Writes to the log wait for space.
     is_write_waiting: bool,
-    /// When the waiting writes are repeated.
+    /// When the log writes that found the disk full are repeated.
     repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
     is_checkpoint_full: bool,

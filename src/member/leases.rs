@@ -24,7 +24,7 @@ pub(super) enum Client {
         shard: usize,
         key: Key,
     },
-    /// A peer: the number of its call, and the position of the request in it.
+    /// Another member: the number of its call, and the position of the lease request in that call.
     Peer {
         call: usize,
         position: usize,
@@ -37,18 +37,17 @@ struct PeerCall {
     responses: Vec<Option<LeaseResponse>>,
 }
 
-/// The lessor, and the requests about leases that wait for it or for the leader.
+/// The lessor, and the lease requests that wait for a response from it or from the leader.
 pub(super) struct Leases {
     pub(super) lessor: Lessor<Client>,
     /// The term in which the lessor began to lead.
     term: Term,
     calls: Slab<PeerCall>,
-    /// Requests that were sent to the leader: their shard and keys.
+    /// Lease requests that were forwarded to the leader: the shard that sent them, and its numbers for them.
     forwarded: Slab<(usize, Vec<Key>)>,
 }
 
-/// The error for a request about a lease that took too long. Clients whose leases need a leader give them up only if the
-/// error says that there is none.
+/// The error for a lease request that timed out. A client that requires a leader gives up its leases only on `NoLeader`.
 #[must_use]
 pub fn timeout_error(has_leader: bool) -> Unavailable {
     if has_leader { Unavailable::TimedOut } else { Unavailable::NoLeader }
@@ -60,19 +59,19 @@ impl Leases {
         Self { lessor: Lessor::new(now), term: Term(0), calls, forwarded }
     }
 
-    /// Whether the lessor still leads in `term`. If not, it must not get the outcome of an entry from `term`.
+    /// Whether the lessor still leads in `term`. Outcomes of entries from other terms must not reach the lessor.
     fn is_of_term(&self, term: Term) -> bool {
         self.lessor.leads() && self.term == term
     }
 
-    /// The lessor's entry of `term` was applied.
+    /// Reports to the lessor that its entry of `term` was applied.
     pub(super) fn applied(&mut self, term: Term) {
         if self.is_of_term(term) {
             self.lessor.applied();
         }
     }
 
-    /// The lessor's entry of `term` was not proposed, or is lost.
+    /// Reports to the lessor that its entry of `term` was not proposed, or is lost.
     pub(super) fn failed(&mut self, now: Instant, term: Term, unavailable: Unavailable) {
         if self.is_of_term(term) {
             self.lessor.failed(now, unavailable);
@@ -97,7 +96,7 @@ impl Leases {
         self.forwarded.insert((shard, keys))
     }
 
-    /// Records a response for a peer. Returns all responses of its call if this was the last.
+    /// Records the response to one lease request of a peer's call. Returns all responses once the call is complete.
     fn complete(
         &mut self,
         call: usize,
@@ -144,7 +143,7 @@ impl Leases {
             (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
             (true, false) => {
                 let (term, view) = (driver.node().term(), driver.published());
-                // While this cluster mirrors an etcd cluster, etcd expires the leases.
+                // While this cluster mirrors an etcd cluster, etcd expires the leases, so the lessor is not promoted.
                 let decides = view.mirror().is_none();
                 if decides && lessor.promote(now, term, view) {
                     self.term = term;
@@ -191,7 +190,7 @@ impl Leases {
         let Some((shard, keys)) = self.forwarded.try_remove(number) else { return };
         let responses = match responses.len() == keys.len() {
             true => responses,
-            // A lease may have been renewed. To renew it again does no harm.
+            // Without the leader's responses, clients are told to retry: renewing a lease twice does no harm.
             false => vec![Err(Unavailable::LeaderChanged); keys.len()],
         };
         world.respond(shard, Response::Leases(keys.into_iter().zip(responses).collect()));

@@ -212,7 +212,7 @@ impl<W: World> Member<W> {
             ShardRequest::Leases(requests) => {
                 self.reads.push(now, Purpose::Leases { shard, requests })
             }
-            // The next pass finds the request in the shared counter.
+            // This request only wakes the member. The next pass finds the defragmentation in `defragmentation::Requests`.
             ShardRequest::Defragment => {}
             ShardRequest::Drained => self.stopping.drained += 1,
         }
@@ -283,7 +283,7 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Reports to all owners of a proposal that it failed.
+    /// Reports a failed proposal to the submitter of each of its batches.
     fn fail(&mut self, parts: Vec<Part>, unavailable: Unavailable) {
         for Part { owner, requests } in parts {
             self.world.measure(Measurement::RequestsFailed(requests));
@@ -332,7 +332,7 @@ impl<W: World> Member<W> {
         is_over.then_some(End::Stopped)
     }
 
-    /// Whether [`Member::stop`] has started something that needs a pass.
+    /// Whether [`Member::stop`] has started work for which [`Member::pass`] must run. The call resets the flag.
     pub fn needs_pass(&mut self) -> bool {
         std::mem::take(&mut self.stopping.needs_pass)
     }
@@ -346,7 +346,7 @@ impl<W: World> Member<W> {
     }
 
     fn is_disk_idle(&self) -> bool {
-        // Writes that wait for space are abandoned, as in a crash: none of them was acknowledged.
+        // A stop does not wait for log writes that lack disk space. They are lost as in a crash: none was acknowledged.
         (self.driver.writer().writes_in_flight() == 0 || self.upkeep.space.is_write_waiting())
             && !self.upkeep.space.is_preparing()
             && !self.snapshots.is_installing()
@@ -377,7 +377,7 @@ impl<W: World> Member<W> {
         &self.driver
     }
 
-    /// The driver, to close its log.
+    /// Consumes the member and returns its raft driver, so that the caller can close the log.
     pub fn into_driver(self) -> MemberDriver<W::Disk> {
         self.driver
     }

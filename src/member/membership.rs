@@ -30,27 +30,27 @@ use crate::world::{RequestId, Response, World};
 pub(super) struct Membership {
     /// This member was removed from the cluster.
     is_removed: bool,
-    /// Another member has refused this one because it was removed.
+    /// Whether a peer has refused a connection because this member was removed from the cluster.
     is_refused: bool,
-    /// Changes of shards that are not proposed yet.
+    /// Membership changes of this member's clients that are not proposed yet.
     wanted: VecDeque<Change>,
     /// Changes that were forwarded to the leader, each with its entry's context.
     forwarded: Slab<(Change, Bytes)>,
-    /// Changes that other members have forwarded to this one: arrival, ticket and the entry's context.
+    /// Membership changes that followers have forwarded: the time of arrival, the request's id, and the entry's context.
     of_peers: VecDeque<(Instant, Ticket, Bytes)>,
     pub(super) transfers: Transfers,
     pub(super) promotion: Promotion,
     pub(super) priorities: Priorities,
-    /// When to raise the cluster version.
+    /// Decides when the leader raises the cluster version.
     upgrade: Upgrade,
 }
 
-/// A change that a shard has requested.
+/// A membership change that a client of this member has requested.
 struct Change {
     since: Instant,
     shard: usize,
     key: Key,
-    /// A batch of one command.
+    /// The membership change, encoded as a batch of one command.
     batch: Bytes,
     /// The term whose leader has refused the change, and the earliest time to send it to that leader again.
     refused: Option<(Term, Instant)>,
@@ -71,7 +71,7 @@ impl Membership {
         self.is_removed
     }
 
-    /// Whether another member has refused this one because it was removed.
+    /// Whether a peer has refused a connection because this member was removed from the cluster.
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused
     }
@@ -83,7 +83,7 @@ impl Membership {
         }
     }
 
-    /// Records that another member refuses this one because it was removed.
+    /// Records that a peer has refused a connection because this member was removed from the cluster.
     pub(super) fn mark_refused(&mut self) {
         self.is_refused = true;
         if !std::mem::replace(&mut self.is_removed, true) {
@@ -101,7 +101,7 @@ impl Membership {
         self.of_peers.push_back((now, ticket, context));
     }
 
-    /// Proposes the changes that wait, one after another. If another member leads, sends them there.
+    /// Proposes the queued membership changes, one at a time. A follower forwards them to the leader instead.
     pub(super) fn propose(
         &mut self,
         world: &impl World,
@@ -197,7 +197,7 @@ impl Membership {
         let Some((mut change, context)) = self.forwarded.try_remove(number) else { return };
         let Err(unavailable) = outcome else { return };
         if driver.unregister_change(&context).is_none() {
-            // The change has failed already.
+            // The membership change has failed already, so its client needs no further response.
             return;
         }
         if unavailable != Unavailable::NoLeader {
@@ -205,7 +205,7 @@ impl Membership {
         }
         let until = world.now() + settings.election_timeout;
         change.refused = Some((driver.node().term(), until));
-        // The refused change has waited longer than those that were not sent yet.
+        // Queue the refused change at the front: it has waited longer than the changes that were not sent yet.
         self.wanted.push_front(change);
     }
 
@@ -253,7 +253,7 @@ impl Membership {
     }
 }
 
-/// Proposes a change of this member. Returns it if it has to wait: for the next segment of the log, or for another leader.
+/// Proposes a client's membership change. Returns the change if it must wait for the next log segment or for another leader.
 fn propose_change(
     world: &impl World,
     settings: &Settings,

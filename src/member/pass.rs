@@ -17,7 +17,7 @@ use crate::stages::Stages;
 use crate::waiters::{Owner, Part, Proposal, Purpose};
 use crate::world::{Measurement, PeerEvent, RequestId, Response, World};
 
-/// Bytes of entries up to which a follower's log shard blocks during their write.
+/// A follower blocks its thread during a log write only if the appended entries have at most this many bytes.
 const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
 
 /// Time that a pass may spend on applying entries. The clock is checked between slices of that work (turns).
@@ -26,7 +26,7 @@ const TURNS_TIME: Duration = Duration::from_millis(5);
 /// When the next pass is due, if no event comes earlier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Next {
-    /// There is background work left. Events that have arrived come first.
+    /// Whether work is left, so that the next pass is due as soon as the events that have arrived are delivered.
     pub is_now: bool,
     pub at: Option<Instant>,
 }
@@ -38,14 +38,14 @@ impl Next {
 }
 
 impl<W: World> Member<W> {
-    /// Acts on all events since the last pass, and returns when the next one is due.
+    /// Acts on all events since the last pass, and returns when the next pass is due.
     ///
     /// # Errors
     /// The member has to end.
     pub fn pass(&mut self) -> Result<Next, Failure> {
         let (mut next, mut applied) = (Next::default(), Applied::default());
         if self.snapshots.is_installing() {
-            // Raft has agreed to the snapshot, so it must not step anything before it is installed.
+            // Skip the pass during the installation of a snapshot: a stepped message could make raft refuse that snapshot.
             return Ok(next);
         }
         self.timings.has_served_reads = self.world.has_served_reads();
@@ -78,8 +78,8 @@ impl<W: World> Member<W> {
 
     /// Queues the expiry of leases and of v2's nodes, and proposes membership changes.
     fn queue_own_proposals(&mut self, next: &mut Next) {
-        // The messages of this pass may have announced a new leader, with which leases were renewed while this process was
-        // paused. The lessor's entries would be forwarded to it, and end these leases.
+        // Demote a deposed lessor before it proposes. Its expiries would be forwarded to the new leader, and would end leases
+        // that were renewed there while this process was paused.
         self.end_former_leadership();
         let Self { world, driver, prefetch, proposals, .. } = self;
         next.is_now |= self.leases.propose(world, driver, prefetch, proposals);
@@ -119,7 +119,7 @@ impl<W: World> Member<W> {
 
     /// Notifies the lessor, clients and peers that wait for what this pass has published.
     fn respond(&mut self, mut applied: Applied, next: &mut Next) {
-        // A client that has a response must find its write on every shard.
+        // Responses come after the publication, so that a client with a response finds its write on every shard.
         assert!(
             self.driver.store().is_applying()
                 || self.driver.published().applied() == self.driver.applied(),
@@ -145,7 +145,7 @@ impl<W: World> Member<W> {
         self.membership.transfers.respond(&self.world, self.driver.node().leader());
     }
 
-    /// Prepares a segment of the log. Between two entries, also installs a snapshot or starts the engine's jobs.
+    /// Prepares the next log segment. Unless an entry is partly applied, installs a snapshot or starts the engine's jobs.
     fn start_background_work(&mut self, next: &mut Next) -> Result<(), Failure> {
         let Self { world, driver, upkeep, .. } = self;
         upkeep.space.prepare_segment(world, driver.log());
@@ -159,7 +159,7 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Drops the lessor's queued entry if its leadership has ended.
+    /// If this member has lost leadership, demotes the lessor and drops the lessor's queued batch.
     fn end_former_leadership(&mut self) {
         if self.leases.demote_if_deposed(&self.world, self.driver.node()) {
             let dropped = self.proposals.take_lessors();
@@ -167,7 +167,7 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Updates the connections after a membership change. Held commit notices leave first: a removed member is disconnected.
+    /// Updates the connections after a membership change. Held commit notices leave first, so a removed member still gets one.
     fn update_peer_connections(&mut self) {
         self.world.send(self.notices.release_all());
         let view = self.driver.published();
@@ -178,7 +178,7 @@ impl<W: World> Member<W> {
     }
 
     fn step(&mut self, message: Message) -> Result<(), Failure> {
-        // A follower drops messages for the leader: raft-rs would forward them in the sender's name. The sender finds the leader.
+        // A follower drops messages for the leader, which raft-rs would forward in the sender's name.
         let is_for_leader = matches!(
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
@@ -220,7 +220,7 @@ impl<W: World> Member<W> {
                 self.leases.end_forwarded(&self.world, number, responses);
             }
             PeerEvent::Response { id: RequestId::ChangeMembers(number), response } => {
-                // Without a response, the change may have been proposed: its entry or a timeout will end it.
+                // A missing response is no failure: the leader may have proposed the change, so its entry or a timeout ends it.
                 let outcome = match response {
                     Some(PeerResponse::ChangeMembers(outcome)) => outcome,
                     _ => Ok(()),
@@ -245,7 +245,7 @@ impl<W: World> Member<W> {
                 self.driver.apply_queue().grant_turn();
             }
             let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
-            // These messages do not depend on this member's disk. Most are a leader's new entries.
+            // `ready.messages`, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
             let messages = self.notices.hold_back(ready.messages, self.world.now());
             let has_messages = !messages.is_empty();
             self.world.require_version(self.driver.required_version());
@@ -264,7 +264,7 @@ impl<W: World> Member<W> {
             applied.not_applied.extend(ready.not_applied);
             applied.lost.extend(ready.unknown_outcomes);
             applied.readable.extend(ready.released_reads);
-            // The leader of these reads is gone. They are requested again as soon as there is a new one.
+            // Queue again the reads whose leader is gone: they request a read index from the next leader.
             self.reads.extend(ready.failed_reads);
         }
     }
@@ -295,7 +295,7 @@ impl<W: World> Member<W> {
         (now, took.duration)
     }
 
-    /// Responds to the owners of proposals that were applied or lost, and of reads that may go on.
+    /// Responds for the proposals that were applied or lost, and for the reads whose read index is applied.
     fn respond_to_waiters(&mut self, applied: Applied, timing: (Instant, Duration)) {
         if !applied.logins.is_empty() {
             self.world.update_tokens(applied.logins);

@@ -37,7 +37,7 @@ pub enum Kind {
     Hash = 3,
     /// Asks for the members of the cluster. A process that is about to join may send it.
     Members = 4,
-    /// Asks for a `MemberReport`.
+    /// Asks a member for its status, as a `MemberReport`.
     Report = 5,
     /// Asks for data that a member under [repair](super::repair) lacks.
     Repair = 6,
@@ -56,7 +56,7 @@ impl Kind {
     }
 }
 
-/// A request that the member responds to in a pass.
+/// A request from another member that is served in `Member::pass`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     Leases(Vec<LeaseRequest>),

@@ -16,13 +16,13 @@ use crate::world::PeerEvent;
 /// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
 const STEP_BYTES_PER_PASS: usize = 8 << 20;
 
-/// Events from other members that no pass has handled yet.
+/// Events from other members that `Member::pass` has not handled yet.
 #[derive(Default)]
 pub(super) struct Peers {
     events: VecDeque<PeerEvent>,
-    /// Appends that this pass has skipped. They return to `events` at its end.
+    /// Messages that must wait for a later pass, such as for log space. They return to `events` at the end of the current pass.
     waiting: VecDeque<PeerEvent>,
-    /// Number and bytes of the entries in the messages of this pass.
+    /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,
     appended_bytes: usize,
 }
@@ -41,12 +41,12 @@ impl Peers {
         (self.appended_entries, self.appended_bytes) = (0, 0);
     }
 
-    /// Whether another pass can take more messages at once. If this pass took no entries, the next would take none either.
+    /// Whether another pass can step more messages at once. After a pass that took no entries, the next would take none.
     pub(super) fn has_more(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }
 
-    /// The next event for this pass. The caller handles it before the next call, and calls until there is none.
+    /// The next peer event that the current pass may handle. The caller handles each before the next call, until `None`.
     pub(super) fn next(
         &mut self,
         driver: &MemberDriver<impl Disk>,

@@ -33,7 +33,7 @@ const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 const PARTS_MAX: usize = 16;
 /// Puts that one thread prefetches. It requests their pages together, which is cheaper than waking a thread for each page.
 const PUTS_PER_PART: usize = 128;
-/// Entries that are prepared and not applied, at most. Older look-ups save less, and all take memory.
+/// Most entries that are prefetched and not applied yet. Each takes memory, and its key look-ups save less as they age.
 const ENTRIES_MAX: usize = 64;
 
 /// State of the prefetch for the leases that expire next.
@@ -54,7 +54,7 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    /// Whether the member is under memory pressure.
+    /// Whether the pages of entries are prefetched, because the member is under memory pressure.
     pub(super) fn is_on(&self) -> bool {
         self.is_on
     }
@@ -64,12 +64,12 @@ impl Prefetch {
         self.leases == Progress::UnderWay
     }
 
-    /// Whether committed entries may be waiting for other threads.
+    /// Whether committed entries may be held back from being applied until their prefetch is done.
     pub(super) fn holds_entries(&self) -> bool {
         self.is_on || self.entries.first_unready().is_some()
     }
 
-    /// Sets how far entries may be applied in this pass.
+    /// Keeps the driver from applying entries whose prefetch is not done.
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
         self.is_on = world.is_under_memory_pressure(driver.published());
         self.forget_gone_entries(driver);
@@ -82,7 +82,7 @@ impl Prefetch {
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Has other threads prepare the unapplied entries. Returns true if an entry was held back but has no pages to read.
+    /// Starts prefetch jobs for the unapplied entries. Returns true if an entry was held back but has no pages to read.
     pub(super) fn start(
         &mut self,
         world: &impl World,
@@ -162,7 +162,7 @@ struct Entries {
 struct Begun {
     index: Index,
     term: Term,
-    /// Parts that are still being read.
+    /// Number of the entry's prefetch jobs that are still running.
     parts: usize,
 }
 
@@ -178,7 +178,7 @@ impl Entries {
         Index(self.begun.back().map_or(applied, |begun| begun.index).0 + 1)
     }
 
-    /// Records that one part of an entry is prepared.
+    /// Records that one of an entry's prefetch jobs has ended.
     fn done(&mut self, index: Index, term: Term) {
         let mut begun = self.begun.iter_mut();
         if let Some(begun) = begun.find(|begun| begun.index == index && begun.term == term) {
@@ -192,7 +192,7 @@ impl Entries {
 }
 
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
-    // Only puts may bypass the page cache: other commands read the leaves of their keys again.
+    // Only puts may bypass the page cache: other commands read the pages of their keys again when they are applied.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_puts = batch.commands()[part.clone()].iter().all(is_put);
     let from = if are_puts { Residence::DiskUncached } else { Residence::Disk };
@@ -203,7 +203,7 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     Prepared { batch, look_ups }
 }
 
-/// Has another thread decode a large entry and look up its keys. Returns the number of parts: 0 or 1.
+/// Has another thread decode a large entry and look up its keys. Returns the number of jobs started: 0 or 1.
 fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) -> usize {
     if entry.data.len() < settings.bounds.prepared_bytes {
         return 0;
@@ -220,7 +220,7 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
     1
 }
 
-/// Has other threads read the pages of an entry. Returns the number of parts that are read at the same time.
+/// Has other threads read the pages that an entry needs. Returns the number of jobs started.
 fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
     let (index, term) = (Index(entry.index), Term(entry.term));
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());

@@ -14,25 +14,26 @@ use crate::settings::Settings;
 use crate::waiters::MemberDriver;
 use crate::world::{World, priority_of};
 
-/// How long a voter must be healthy before the first transfer to it, in election timeouts.
+/// How long a voter must be healthy before leadership is first transferred to it, in election timeouts.
 const WAIT: u32 = 5;
-/// The wait before a transfer doubles with each transfer, at most this many times.
+/// The wait before a leadership transfer doubles with each transfer, at most this many times.
 const DOUBLINGS_MAX: u32 = 7;
-/// After this long without a transfer, the wait before the next one is reset to `WAIT`.
+/// After this long without a leadership transfer, the backoff before the next transfer is reset to `WAIT`.
 const CALM: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Priorities {
     /// Since when the voters with a higher priority are healthy.
     healthy: BTreeMap<MemberId, Instant>,
-    /// The commit index that a healthy voter must have reached, and the one that replaces it, with the time it was sampled.
+    /// Two samples of the commit index, an election timeout apart. A healthy voter must have reached the older one. The newer one
+    /// has the time at which it was taken.
     marks: (Index, Option<(Index, Instant)>),
-    /// The number of recent transfers, and the time of the last one.
+    /// The number of recent leadership transfers by priority, and the time of the last one.
     transfers: Option<(u32, Instant)>,
 }
 
 impl Priorities {
-    /// Updates which voters are healthy, and begins a transfer if one is due. Called at each tick.
+    /// Transfers leadership to a voter with a higher priority, once it has been healthy long enough. Called at each tick.
     pub(super) fn transfer<W: World>(
         &mut self,
         now: Instant,
@@ -64,12 +65,12 @@ impl Priorities {
             };
             let since = before.get(&id).copied().unwrap_or(now);
             self.healthy.insert(id, since);
-            // A transfer stops all writes until the voter has the whole log, so it must respond now.
+            // Choose only a voter that responds now: a leadership transfer stops all writes until its target has the whole log.
             if follower.is_active && (own == 0 || now >= since + wait) {
                 best = best.max(Some((priority, follower.matched, id)));
             }
         }
-        // A transfer that fails takes an election timeout.
+        // Leave three election timeouts between leadership transfers, since a failed one blocks writes for an election timeout.
         let has_paused = recent.is_none_or(|(_, last)| now >= last + 3 * timeout);
         if let Some((priority, _, to)) =
             best.filter(|_| has_paused && !driver.node().is_transferring())

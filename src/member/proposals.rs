@@ -64,7 +64,7 @@ impl Proposals {
         self.queue.is_empty()
     }
 
-    /// Whether one request is all that waits.
+    /// Whether the queue holds exactly one request.
     pub(super) fn has_one_request(&self) -> bool {
         self.requests == 1
     }
@@ -74,7 +74,7 @@ impl Proposals {
         match writes {
             _ if self.queue.is_empty() => false,
             0 => true,
-            // One write more than usual: the followers' acknowledgements of its entries show that their disks work.
+            // A stuck disk gets one write more than usual: followers that acknowledge its entries show that their disks work.
             _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
                 writes < limits::LOG_WRITES_IN_FLIGHT
@@ -105,7 +105,7 @@ impl Proposals {
         self.queue.push_front(queued);
     }
 
-    /// Removes the lessor's batch and any batch joined with it, since it may be wrong in a later term. Returns their owners.
+    /// Removes the lessor's batch, which may be wrong in a later term, and batches joined with it. Returns their submitters.
     pub(super) fn take_lessors(&mut self) -> Vec<Part> {
         self.take(|queued| queued.parts.iter().any(|part| matches!(part.owner, Owner::Lessor(_))))
     }
@@ -136,7 +136,7 @@ impl Proposals {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }
 
-    /// Proposes one entry, if the queue is worth one. Returns whether it did.
+    /// Joins queued batches into one entry and proposes it, if they justify a log write now. Returns whether it proposed.
     ///
     /// # Errors
     /// Batches were taken out of the queue and refused. The caller notifies their owners.
@@ -148,7 +148,7 @@ impl Proposals {
         upkeep: &Upkeep<impl Disk>,
     ) -> Result<bool, (Unavailable, Vec<Part>)> {
         let (writes, is_stuck) = (driver.writer().writes_in_flight(), driver.disks().is_stuck());
-        // While writes wait for space, all batches are refused below.
+        // While log writes wait for disk space, batches are not delayed, but fail at once with `DiskFull`.
         let is_refused = upkeep.space.is_write_waiting();
         if !driver.node().can_propose()
             || !is_refused
@@ -166,7 +166,7 @@ impl Proposals {
             if is_log_full {
                 return Err((Unavailable::DiskFull, queued.parts));
             }
-            // The next segment is being prepared. Its event starts another pass.
+            // Retry the batch in the pass that follows once the log's next segment is prepared.
             self.put_back(queued);
             return Ok(false);
         }
@@ -211,7 +211,7 @@ impl Proposals {
         if self.paused_until.is_some_and(|until| now < until) {
             return true;
         }
-        // The pause follows this entry.
+        // The current entry is not delayed: a new pause applies to the entry after it.
         let pause = upkeep.checkpoints.pause(&driver.statistics());
         self.paused_until = pause.map(|pause| now + pause);
         false

@@ -8,7 +8,7 @@ use urd_store::{Statistics, View};
 /// A member's state for readers, published at each pass. Readers on all shards use the newest one.
 #[derive(Debug)]
 pub struct Published {
-    /// The keys, and all else that requests have written.
+    /// An immutable view of the store: the keys, and all else that requests have written.
     pub view: View,
     /// Raft's current term.
     pub term: Term,
@@ -17,8 +17,8 @@ pub struct Published {
     pub committed: Index,
     /// Sizes of the store.
     pub sizes: Statistics,
-    /// The disk has no free space for the log or the next checkpoint, so this member rejects writes.
+    /// Whether the disk has no free space for the log or the next checkpoint.
     pub is_disk_full: bool,
-    /// Members whose disks are slow: this one, and on the leader others.
+    /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub slow_disks: Arc<[MemberId]>,
 }

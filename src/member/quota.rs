@@ -51,7 +51,7 @@ pub(super) struct QuotaWatch {
     is_nearly_used: bool,
     /// Time of the first check of the quota, shortly after the start.
     begun: Option<Instant>,
-    /// Whether the quota was used up, or within the margin of that, at any check since the start.
+    /// Whether the quota was used up, or too nearly so to disarm the alarm, at any check since the start.
     was_full: bool,
     is_disarming: bool,
     disarm_from: Option<Instant>,
@@ -126,7 +126,7 @@ impl QuotaWatch {
     }
 }
 
-/// Whether this member disarms the alarm of `member`. If that id was never a member, a client raised the alarm, and it stays.
+/// Whether this member disarms the NOSPACE alarm of `member`. An alarm of an id that was never a member is a client's, and stays.
 fn disarms_for(
     world: &impl World,
     settings: &Settings,

@@ -15,7 +15,7 @@ use crate::settings::Settings;
 use crate::waiters::{MemberDriver, Purpose, Reader, Ticket};
 use crate::world::{RequestId, Response, World};
 
-/// Readers that have not requested a read index yet.
+/// Linearizable reads and lease requests for which no read index was requested yet.
 #[derive(Default)]
 pub(super) struct Reads(Vec<Reader>);
 
@@ -63,7 +63,7 @@ impl Reads {
                     let number = leases.forward(shard, keys);
                     world.request(leader, RequestId::Leases(number), PeerRequest::Leases(requests));
                 }
-                // The peer took this member for the leader. It will try another one.
+                // Refuse lease requests of a peer that took this follower for the leader. The peer will retry.
                 Purpose::PeerLeases { ticket, requests } => {
                     refuse_peer(world, ticket, requests.len(), Unavailable::NoLeader);
                 }

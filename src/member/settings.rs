@@ -15,13 +15,13 @@ pub struct Settings {
     pub understands: Version,
     /// How long a request may take before it fails.
     pub request_timeout: Duration,
-    /// How long a leader may be silent.
+    /// How long a leader may be silent before a follower campaigns.
     pub election_timeout: Duration,
-    /// `--strict-reconfig-check`.
+    /// Whether membership changes that endanger the quorum are refused (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
     /// The feature gate `AutoPromoteLearners`: all learners become voters once they have caught up.
     pub promotes_learners: bool,
-    /// `--leader-priority`.
+    /// This member's `--leader-priority`. Leadership moves to the healthy voter with the highest one.
     pub priority: u32,
     /// Number of v2 events that the store keeps (`--v2-history`).
     pub v2_history: u64,
@@ -35,7 +35,7 @@ pub struct Settings {
     pub bounds: Bounds,
 }
 
-/// Limits of the size of entries, of the work in a pass and of unwritten changes. Only tests change them.
+/// Limits of the size of entries, of the work in a pass, and of the memory for changes that no checkpoint has yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub entry_bytes: usize,
@@ -65,7 +65,7 @@ impl Default for Bounds {
 pub struct Quota {
     /// `--quota-backend-bytes`. Not positive: no quota.
     pub bytes: i64,
-    /// Upper bound of what a request costs; see `api::quota`.
+    /// Most bytes that one request can count against the quota; see `api::quota`.
     pub request_cost: u64,
     /// Whether the member disarms the NOSPACE alarm once the quota has free space (`--auto-disarm`).
     pub disarms: bool,

@@ -12,13 +12,13 @@ use crate::waiters::Origin;
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
     entry: Bytes,
-    /// The position of the shard's first request in the entry.
+    /// Position in the entry of the first request that came from the shard which gets this value.
     first: usize,
     stages: Stages,
 }
 
 impl SlowEntry {
-    /// The shard's request at `position`, and the stages of its entry.
+    /// Decodes the shard's request at `position`, and returns it with the time that its entry spent in each stage.
     #[must_use]
     pub fn request(&self, position: usize) -> Option<(Command, Stages)> {
         let batch = Batch::decode(self.entry.clone()).ok()?;
@@ -26,14 +26,14 @@ impl SlowEntry {
         Some((command.clone(), self.stages))
     }
 
-    /// A copy for the shard whose requests begin at `first`.
+    /// A copy of the slow entry for the shard whose requests begin at the position `first` in it.
     pub(super) fn starting_at(&self, first: usize) -> Box<Self> {
         Box::new(Self { first, ..self.clone() })
     }
 
-    /// Keeps an entry for the log if its requests may have been slow.
+    /// Keeps an entry for a warning about slow requests, if it took more than half of `slow_request`.
     pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
-        // Half of the limit is enough: a request may also have waited in its shard.
+        // An entry counts as slow at half of the limit, since a request may also have waited in its shard.
         let took = stages.published.duration_since(origin.queued);
         let is_slow = took > slow_request / 2;
         is_slow.then_some(Self { entry: origin.entry, first: 0, stages })

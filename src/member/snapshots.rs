@@ -71,19 +71,19 @@ impl<D: Disk> Snapshots<D> {
         if self.arrived.is_some() {
             driver.store().engine().cancel(|_| true);
         }
-        // The end of a write or a job starts another pass.
+        // The installation waits for log writes and engine jobs. The end of each starts a pass, which tries again.
         if driver.writer().writes_in_flight() > 0 || driver.store().engine().has_jobs() {
             return Ok(());
         }
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let Arrived { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
-            // The log already has what the snapshot would bring. raft reports that to the leader.
+            // Step an unneeded snapshot's message, so that raft responds to the leader. `reject` marks one for a repair.
             if !message.reject {
                 driver.step(message)?;
             }
             world.spawn(async move {
-                // The next snapshot is written to files of the same names.
+                // Delete the files before the transfer is reported as ended: the next snapshot uses the same file names.
                 incoming.discard().await;
                 Event::SnapshotDiscarded
             });
@@ -91,7 +91,7 @@ impl<D: Disk> Snapshots<D> {
         }
         self.is_installing = true;
         world.measure(Measurement::Installing(true));
-        // The snapshot replaces the files that a running defragmentation would merge.
+        // A running defragmentation counts as completed: the snapshot replaces the files that it would merge.
         defragmentation.end(world, driver, true);
         world.spawn(async move {
             let installed = incoming.install().await;
@@ -101,7 +101,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// Continues with the data of a snapshot that has replaced the checkpoint.
+    /// Opens the store from a snapshot that has replaced the checkpoint, hands it to raft, and notifies the sender.
     pub(super) fn finish_install(
         &mut self,
         world: &impl World,
@@ -134,7 +134,7 @@ pub async fn receive<D: Disk>(
     let mut import = Import::new(disk);
     loop {
         match next().await {
-            // If a chunk is refused, the files are deleted.
+            // A failed `Import::write` deletes the received files itself, so its error needs no cleanup.
             Ok(Some(chunk)) => {
                 import = import.write(&chunk).await.map_err(|error| error.to_string())?;
                 pause().await;

@@ -32,7 +32,7 @@ pub enum End {
 /// Progress of a stop.
 #[derive(Default)]
 pub(super) struct Stopping {
-    /// Shards that have drained.
+    /// Number of shards that have responded to all their calls and closed their connections.
     pub(super) drained: usize,
     /// Whether the lessor was asked to checkpoint all leases.
     has_saved_leases: bool,
@@ -42,14 +42,14 @@ pub(super) struct Stopping {
     checkpoint_until: Option<Instant>,
     /// Whether the stop has requested its checkpoint.
     has_checkpoint: bool,
-    /// There was no time or no free space for the last checkpoint.
+    /// Whether the stop has given up on its checkpoint, for lack of time or disk space.
     has_no_checkpoint: bool,
-    /// Whether the stop has started something that needs a pass.
+    /// Whether the stop has started work for which `Member::pass` must run.
     pub(super) needs_pass: bool,
 }
 
 impl Stopping {
-    /// Whether the member is waiting for its last checkpoint, or has it.
+    /// Whether the stop has reached its last step, the checkpoint.
     pub(super) fn is_ending(&self) -> bool {
         self.checkpoint_until.is_some()
     }
@@ -61,7 +61,7 @@ impl Stopping {
         leases: &mut Leases,
     ) -> bool {
         if !leases.lessor.leads() {
-            // The lessor waits until the entries of earlier leaders are applied. A cluster that follows an etcd saves no leases.
+            // Wait for the lessor's promotion, unless this cluster mirrors an etcd cluster and so has no TTLs to save.
             return driver.published().mirror().is_some();
         }
         if !std::mem::replace(&mut self.has_saved_leases, true) {
@@ -121,7 +121,7 @@ impl Stopping {
         if !is_under_way && self.has_checkpoint {
             return true;
         }
-        // Cancel the other jobs, so that the checkpoint gets the disk's whole bandwidth.
+        // Cancel the engine's merges and compactions, so that the checkpoint gets the disk's whole bandwidth.
         driver.store().engine().cancel(|kind| kind != Kind::Checkpoint);
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");

@@ -10,7 +10,7 @@ use super::write_times::WriteTimes;
 pub(super) struct Timings {
     pub(super) writes: WriteTimes,
     pub(super) commit: Commit,
-    /// The member's thread has served reads between the last two passes.
+    /// Whether the member's thread has served reads since the previous pass. If so, it does not block for a log write.
     pub(super) has_served_reads: bool,
     /// After this time, the current pass begins no further slice of applying entries.
     pub(super) turns_until: Instant,
@@ -28,9 +28,9 @@ impl Timings {
 /// all other requests; checkpoints delay none.
 #[derive(Default)]
 pub(super) struct Commit {
-    /// Since when committed entries wait.
+    /// Since when committed entries wait to be applied and published.
     since: Option<Instant>,
-    /// Time that the thread has been blocked in log writes after `since`.
+    /// Time that the thread was blocked in log writes during the running measurement, from which it is subtracted.
     writing: Duration,
     /// The last entry that was published.
     published: Index,
@@ -40,12 +40,12 @@ pub(super) struct Commit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Took {
     pub(super) duration: Duration,
-    /// Whether there was a commit, and its entries are published.
+    /// Whether committed entries were published, so that the duration counts for the commit metric.
     pub(super) is_published: bool,
 }
 
 impl Commit {
-    /// Starts the measurement, unless it runs: committed entries wait to be applied. `now` is called only at the start.
+    /// Starts to measure how long committed entries wait to be applied. Does nothing, and skips `now`, if a measurement runs.
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Instant) {
         if self.since.is_none() {
             self.since = Some(now());
@@ -58,7 +58,8 @@ impl Commit {
         self.writing += took;
     }
 
-    /// Measures a commit that is published up to `applied`. `may_wait`: later entries may wait for pages or their next slice.
+    /// Returns how long committed entries have waited, now that those up to `applied` are published. If none is new and
+    /// `may_wait` is set, the measurement continues: the entries wait for a prefetch, or are partly applied.
     pub(super) fn end(&mut self, now: Instant, applied: Index, may_wait: bool) -> Took {
         let Some(since) = self.since else {
             return Took { duration: Duration::ZERO, is_published: false };

@@ -25,7 +25,7 @@ pub(super) struct Upkeep<D> {
     pub(super) space: DiskSpace,
     pub(super) quota: QuotaWatch,
     pub(super) checkpoints: Checkpoints,
-    /// A stop waits for a checkpoint.
+    /// Whether a stopping member has requested a checkpoint that has not begun yet.
     pub(super) wants_checkpoint: bool,
     /// Earliest time of the next merge, after one found the disk full.
     merges_from: Option<Instant>,

@@ -37,7 +37,7 @@ impl V2Expiry {
 
     /// Looks up the first node to expire in the newest view, if it may have changed.
     pub(crate) fn update_first(&mut self, view: &View) {
-        // Every change of an expiration time changes the v2 index.
+        // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
         if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
             self.first = view.v2_first_expiration();
         }
@@ -49,7 +49,7 @@ impl V2Expiry {
         !self.under_way && !waits && self.first.is_some_and(|first| first <= unix)
     }
 
-    /// The next entry, if one is due. Its outcome goes to [`V2Expiry::applied`] or [`V2Expiry::failed`].
+    /// The batch that expires v2 nodes, if any are due. Report its outcome to [`V2Expiry::applied`] or [`V2Expiry::failed`].
     pub(crate) fn propose(&mut self, now: Instant, unix: i64) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now, unix) {
             return None;

@@ -11,13 +11,13 @@ use crate::raft::Driver;
 /// A shard's number for a batch or a request. The response has the same number.
 pub type Key = usize;
 
-/// The `World`'s id of a peer's request. The response carries the same id.
+/// The id that the server gives to a request from a peer. The member's response carries the same id.
 pub type Ticket = usize;
 
 /// The driver of a member's raft.
 pub type MemberDriver<D> = Driver<D, Proposal, Reader>;
 
-/// Requests of an entry that have the same owner.
+/// Consecutive requests in an entry that were submitted as one batch.
 pub(super) struct Part {
     pub(super) owner: Owner,
     pub(super) requests: usize,
@@ -30,10 +30,10 @@ pub(super) enum Owner {
         shard: usize,
         key: Key,
     },
-    /// The lessor, in this term.
+    /// The lessor, with the term in which it proposed the batch.
     Lessor(Term),
     V2Expiry,
-    /// The request to disarm an alarm.
+    /// This member's own request to disarm the NOSPACE alarm.
     Quota,
     /// The automatic promotion of a learner.
     Promotion,
@@ -48,7 +48,7 @@ pub struct Proposal {
 
 /// When an entry was proposed, and what is in it.
 pub(super) struct Origin {
-    /// When the first request of its oldest batch arrived.
+    /// When the first request of the entry's oldest batch arrived.
     pub(super) queued: Instant,
     pub(super) proposed: Instant,
     pub(super) entry: Bytes,
@@ -69,7 +69,7 @@ pub struct Reader {
 }
 
 pub(super) enum Purpose {
-    /// Reads of a shard.
+    /// Linearizable reads of one shard, which share a read index.
     Reads { shard: usize, key: Key },
     /// Requests of a shard about leases.
     Leases { shard: usize, requests: Vec<(Key, LeaseRequest)> },

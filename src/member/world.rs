@@ -35,7 +35,7 @@ pub enum RequestId {
     ChangeMembers(usize),
 }
 
-/// A request of a shard.
+/// A request to the member from a shard, which is a thread that serves clients.
 pub enum ShardRequest {
     /// Propose a batch. The response is [`Response::Applied`] or [`Response::Failed`].
     Propose {
@@ -65,24 +65,24 @@ pub enum Response {
         key: Key,
         /// One outcome for each request of the batch, in order.
         outcomes: Vec<Outcome>,
-        /// The view that has published the entry. It has the key-values that [drafts](urd_store::Draft) lack.
+        /// A view of the store that includes the entry. [Draft](urd_store::Draft) responses read their key-values from it.
         view: View,
         /// How long the batch's entry spent in each stage. `None` for a membership change.
         stages: Option<Stages>,
-        /// The entry, if the batch may have been slow.
+        /// The batch's entry, for a warning about slow requests. `None` if it was fast.
         slow: Option<Box<SlowEntry>>,
     },
     /// A batch was not proposed, or its outcome will never be known.
     Failed { key: Key, unavailable: Unavailable },
-    /// The reads that wait for this read index may go on, or have failed.
+    /// The read index that a shard requested is applied, so its linearizable reads can be served; or the request has failed.
     Readable { key: Key, outcome: Result<(), Unavailable> },
     /// Responses to requests about leases.
     Leases(Vec<(Key, LeaseResponse)>),
-    /// Leadership was transferred, or not.
+    /// The outcome of a requested leadership transfer.
     LeaderMoved { key: Key, outcome: Result<(), Error> },
 }
 
-/// An event since the last pass.
+/// An input for the member: a request, a peer's message, or the result of background work.
 pub enum Event<D: Disk> {
     Request {
         shard: usize,
@@ -91,9 +91,9 @@ pub enum Event<D: Disk> {
     Peer(PeerEvent),
     Written(Written),
     SegmentPrepared(Prepared<D>),
-    /// A job of the engine has ended.
+    /// A background job of the storage engine, such as a checkpoint or a merge, has ended.
     JobDone(Box<urd_engine::Done>),
-    /// A peer has sent a snapshot. It is durable beside the checkpoint.
+    /// A peer's snapshot was received. Its files are durable, but have not replaced the store's checkpoint yet.
     SnapshotArrived(Box<Arrived<D>>),
     /// A snapshot has replaced the checkpoint.
     SnapshotInstalled(Result<Box<Installed>, String>),
@@ -102,9 +102,9 @@ pub enum Event<D: Disk> {
     Prefetched(Prefetched),
 }
 
-/// A snapshot that is durable beside the checkpoint.
+/// A received snapshot whose files are durable, but have not replaced the store's checkpoint yet.
 pub struct Arrived<D: Disk> {
-    /// The message that announced it.
+    /// The raft message that announced the snapshot.
     pub message: Message,
     pub incoming: Incoming<D>,
 }
@@ -118,7 +118,7 @@ pub struct Installed {
 /// The result of a prefetch on another thread.
 #[derive(Debug)]
 pub enum Prefetched {
-    /// A part of an entry. Nothing is prepared for an invalid entry: it fails when it is applied.
+    /// One prefetch job of a log entry has ended. `prepared` is `None` for an invalid entry, which fails when it is applied.
     Entry { index: Index, term: Term, prepared: Option<crate::raft::Prepared> },
     /// The pages of the leases that expire next were read.
     Leases,
@@ -134,7 +134,7 @@ pub enum PeerEvent {
     Request { ticket: Ticket, request: PeerRequest },
     /// A peer has responded to a request of this member, or has not in time.
     Response { id: RequestId, response: Option<PeerResponse> },
-    /// A peer has installed the snapshot that was sent to it, or not.
+    /// The transfer of a snapshot to a peer has ended, with or without its installation.
     SnapshotSent { to: MemberId, index: Index, is_installed: bool },
     /// A peer reports that this member was removed from the cluster.
     Removed,
@@ -196,15 +196,15 @@ pub enum Measurement<'a> {
     LeasesRenewed(u64),
     /// The pages of an entry are prefetched.
     EntryPrefetched,
-    /// A snapshot is being installed, or not any more.
+    /// The installation of a snapshot has begun (`true`) or ended (`false`).
     Installing(bool),
-    /// Proposals without an outcome.
+    /// Number of this member's proposals that wait for their outcome.
     Pending(usize),
     /// The space quota is nearly used up, or not any more.
     QuotaNearlyUsed(bool),
 }
 
-/// The surroundings of a member.
+/// A member's access to clocks, disk, peers and shards. The server and the simulator each implement it.
 pub trait World: 'static {
     type Disk: Disk;
 
@@ -212,16 +212,16 @@ pub trait World: 'static {
     fn now(&self) -> Instant;
     /// Nanoseconds of Unix time.
     fn unix_nanoseconds(&self) -> i64;
-    /// Runs a job beside the passes. Its event arrives before a later pass.
+    /// Runs `job` in the background, and delivers the event that it returns to the member.
     fn spawn(&self, job: impl Future<Output = Event<Self::Disk>> + 'static);
 
     /// Starts a write to the log. It returns the result if the write is done already, else an [`Event::Written`] arrives
     /// later. With `after_messages` the write begins after the messages that were sent in this pass have left.
     fn write(&self, write: Write, waiting: Waiting, after_messages: bool) -> Option<Written>;
-    /// Prepares the data directory for a checkpoint with trees of `format`. The future must complete before that is written.
+    /// Prepares the data directory for a checkpoint in `format`. The future must complete before the checkpoint is written.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
 
-    /// Whether pages of the newest view have to be read from disk now. Then the member prefetches them.
+    /// Whether the pages of `view` do not fit into memory, so that the member must prefetch them before it applies entries.
     fn is_under_memory_pressure(&self, view: &View) -> bool;
     /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows with its result.
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);

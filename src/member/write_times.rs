@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 
 use urd_wal::Waiting;
 
-/// While writes are slow, the shard still blocks for one write in this interval, to measure whether that is faster.
+/// While log writes are slow, the thread still blocks for one of them in this interval, to see if that beats an async write.
 const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The log shard blocks during the write of a lone request if writes typically take less than this.
 const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
 /// Number of recent writes whose times are kept: more than can be in flight while an entry waits for its own write.
 const WRITES_KEPT: usize = 16;
 
-/// Typical durations of small writes: those that the thread waits for, and those in a task.
+/// Typical durations of small log writes: of those that block the thread, and of those in an async task.
 pub(super) struct WriteTimes {
     thread: Typical,
     task: Typical,
-    /// When the last write ended that blocked the thread.
+    /// The end of the last log write that blocked the thread.
     waited: Instant,
     /// When the last writes ended, and how long they took.
     last: VecDeque<(Instant, Duration)>,
@@ -60,7 +60,7 @@ impl WriteTimes {
         self.last.push_back((ended, took));
     }
 
-    /// When the first write ended that began at `since` or later.
+    /// The end of the first log write that began at `since` or later.
     pub(super) fn first_since(&self, since: Instant) -> Option<Instant> {
         let began_later = |(ended, took): &&(Instant, Duration)| {
             ended.checked_duration_since(since).is_some_and(|passed| passed >= *took)

@@ -55,23 +55,23 @@ use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is longer.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// Average number of checkpoints of all leases in a second: with many leases, the interval is longer.
+/// Limit of lease checkpoints in a second, on average. With many leases, each one is checkpointed less often.
 const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
-/// Lease timers that one pass examines.
+/// Most lease timers that one pass of the member examines.
 const LEASE_TIMERS_PER_PASS: usize = 4096;
 /// Resolution of the timer wheel. A lease may expire this much too late, plus the time until the next pass; never too early.
 const TICK: Duration = Duration::from_millis(100);
 /// Pause before the lessor proposes again after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The remaining TTL that the store has for a lease, or will have when the entry under way is applied.
+/// Whether the store has a checkpoint of a lease's remaining TTL, or will have one once the proposed entry is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored {
     /// The lease has no checkpoint: a new leader gives it the whole TTL.
     Whole,
     /// The lease has a checkpoint: a new leader gives it only the remaining TTL.
     Part,
-    /// A checkpoint that the entry under way clears.
+    /// The lease has a checkpoint, and a proposed entry will clear it.
     Clearing,
 }
 
@@ -80,7 +80,7 @@ struct Timed {
     ttl: Duration,
     expires: Instant,
     stored: Stored,
-    /// Due when the lease expires, or at its next checkpoint. `None` if it has expired, or is held.
+    /// The timer for the lease's expiry or next checkpoint. `None` if the lease has expired, or is held after a migration.
     timer: Option<Timer>,
     is_held: bool,
 }
@@ -102,7 +102,7 @@ pub(crate) struct Lessor<A> {
     leases: BTreeMap<LeaseId, Timed>,
     /// Expired leases, to be revoked.
     expired: VecDeque<LeaseId>,
-    /// Renewed leases whose checkpoint has to be cleared.
+    /// Renewed leases whose stored checkpoint must be cleared, so that a new leader gives them their whole TTL.
     clear: VecDeque<LeaseId>,
     /// Leases to be checkpointed.
     checkpoint: VecDeque<LeaseId>,
@@ -186,7 +186,7 @@ impl<A> Lessor<A> {
                 }
                 self.respond_to_waiting(id, Ok(None));
             }
-            // The member promotes the lessor again once this cluster decides about leases.
+            // Mirroring began or ended, so any lease may have changed. Drop all timers: the next promotion rebuilds them.
             LeaseChange::Replaced => self.demote(now),
             LeaseChange::Released { id } => self.release(id, now),
             LeaseChange::HoldEnded => {
@@ -209,7 +209,7 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Takes a request. [`Lessor::take_responses`] returns the response, now or later.
+    /// Takes a lease request, after whose arrival leadership must have been confirmed. `take_responses` returns the response.
     pub(crate) fn ask(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
             _ if !self.leads => Err(Unavailable::NoLeader),
@@ -247,7 +247,7 @@ impl<A> Lessor<A> {
         waiting.push(sender);
     }
 
-    /// Responses since the last call.
+    /// Takes the responses to lease requests that became ready since the last call.
     pub(crate) fn take_responses(&mut self) -> Vec<(A, LeaseResponse)> {
         std::mem::take(&mut self.responses)
     }
@@ -275,7 +275,7 @@ impl<A> Lessor<A> {
         lease.timer = Some(self.wheel.insert(u64::try_from(tick).unwrap_or(u64::MAX), id));
     }
 
-    /// Advances the clock. Returns whether more timers are due.
+    /// Queues the expiries and checkpoints that are due at `now`, up to a limit. Returns whether more timers are due.
     pub(crate) fn advance(&mut self, now: Instant) -> bool {
         let tick = now.saturating_duration_since(self.origin).as_nanos() / TICK.as_nanos();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
@@ -305,7 +305,7 @@ impl<A> Lessor<A> {
         self.under_way.is_none() && self.checkpoint.is_empty()
     }
 
-    /// The leases that the next proposal may revoke.
+    /// The expired leases that the next proposal may revoke.
     pub(crate) fn due(&self) -> Vec<LeaseId> {
         self.expired.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
     }
@@ -318,7 +318,7 @@ impl<A> Lessor<A> {
         has_work && !waits && self.under_way.is_none()
     }
 
-    /// The next entry, if one is due. Its outcome goes to [`Lessor::applied`] or [`Lessor::failed`]. `view` is the newest.
+    /// The next batch of lease checkpoints and expiries, by the newest `view`. Report its outcome to `applied` or `failed`.
     pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now) {
             return None;
@@ -342,7 +342,7 @@ impl<A> Lessor<A> {
         Some(batch)
     }
 
-    /// The leases whose checkpoints the next entry clears, and all its checkpoints. Clearing comes first: renewals wait for it.
+    /// The next entry's lease checkpoints, and the leases whose checkpoints it clears. Clearing comes first: renewals wait.
     fn next_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let (mut cleared, mut checkpoints) = (Vec::new(), Vec::new());
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
@@ -373,7 +373,7 @@ impl<A> Lessor<A> {
         let (mut expired, mut keys) = (Vec::new(), 0);
         while expired.len() < limits::LEASES_PER_EXPIRY && keys < limits::LEASE_KEYS_PER_EXPIRY {
             let Some(id) = self.expired.pop_front() else { break };
-            // The lease may have been revoked, and even granted again, since its timer was due.
+            // Check the expiry again: the lease may have been revoked, and even granted anew, since its timer fired.
             if self.leases.get(&id).is_some_and(|lease| lease.expires <= now) {
                 keys += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY);
                 expired.push(id);
@@ -401,7 +401,7 @@ impl<A> Lessor<A> {
         let Some(UnderWay { cleared, expired }) = self.under_way.take() else { return };
         self.propose_from = Some(now + RETRY);
         self.expired.extend(expired);
-        // The timers of these leases will request their checkpoints again.
+        // Drop the queued lease checkpoints: the leases' timers will request them again.
         self.checkpoint.clear();
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)

@@ -9,7 +9,7 @@
 
 use slab::Slab;
 
-/// Slots of a level, as a power of two.
+/// Base-2 logarithm of the number of slots in each level of the wheel.
 const SLOT_BITS: u32 = 6;
 const SLOTS: u64 = 1 << SLOT_BITS;
 /// Levels of the timer wheel. With ticks of 100 ms, they reach 13,000 years ahead.
@@ -86,7 +86,7 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Moves the timers of the slots that begin at the current tick to the list `REACHED`.
+    /// Moves the timers of the slots that begin at the current tick to the list `REACHED`, which `advance` works through.
     fn reach(&mut self) {
         for level in 0..LEVELS {
             let shift = SLOT_BITS * level as u32;
@@ -97,13 +97,13 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Links a node into the slot of its deadline, or appends it to the reached timers.
+    /// Links a timer's node into the slot of its deadline, or into the list `REACHED` if the deadline has passed.
     fn link(&mut self, at: u32) {
         let ahead = self.node(at).deadline.saturating_sub(self.tick);
         let ring = match ahead.checked_ilog2() {
             None => REACHED,
             Some(log) => {
-                // A deadline beyond the last slot waits there, and is linked again when that slot is reached.
+                // A timer beyond the wheel's range is put into the farthest slot, and is linked again when that slot is reached.
                 let ahead = ahead.min((1 << (SLOT_BITS * LEVELS as u32)) - 1);
                 let level = ((log / SLOT_BITS) as usize).min(LEVELS - 1);
                 slot(level, (self.tick + ahead) >> (SLOT_BITS * level as u32))

@@ -19,12 +19,12 @@ use super::replay;
 pub(super) struct ClusterChanges {
     /// Unapplied membership changes. Each has the log write that records its commit, once there is one.
     members: VecDeque<(Index, Option<WriteNumber>)>,
-    /// Entries that raise the cluster version, with the new version. They stay here after they are applied.
+    /// Indexes of the entries that raise the cluster version, each with the new version. Applied ones are kept.
     versions: Vec<(Index, Version)>,
 }
 
 impl ClusterChanges {
-    /// Adds new entries of the log. They replace those from the first one's index on.
+    /// Records the membership and version changes in new log entries, and forgets those in the entries that they replace.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.members.pop_back_if(|(index, _)| index.0 >= first.index).is_some() {}
@@ -40,7 +40,7 @@ impl ClusterChanges {
         self.versions.iter().map(|(_, version)| *version).max().unwrap_or_default()
     }
 
-    /// Whether a membership change is committed, but no log write records that.
+    /// Whether a membership change is committed, but no log write contains a commit index that covers it.
     pub(super) fn needs_commit_write(&self, committed: u64) -> bool {
         self.members.iter().any(|(index, write)| index.0 <= committed && write.is_none())
     }
@@ -54,14 +54,14 @@ impl ClusterChanges {
         }
     }
 
-    /// The first membership change whose commit is being written, with that write.
+    /// The first committed membership change whose commit index is not durable yet, and the log write that contains that index.
     pub(super) fn first_undurable(&self, durable: WriteNumber) -> Option<(Index, WriteNumber)> {
         let mut written =
             self.members.iter().filter_map(|(index, write)| Some((*index, (*write)?)));
         written.find(|(_, write)| *write > durable)
     }
 
-    /// Whether the committed entry at `index` may be applied. Other entries than membership changes always may.
+    /// Whether the committed entry at `index` may be applied. Only a membership change must wait, until its commit is durable.
     pub(super) fn may_apply(&self, index: Index, durable: WriteNumber) -> bool {
         let is_durable = |write: Option<WriteNumber>| write.is_some_and(|write| write <= durable);
         self.members.front().is_none_or(|(change, write)| *change != index || is_durable(*write))

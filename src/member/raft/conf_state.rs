@@ -25,8 +25,8 @@ pub(super) fn next_change(members: &Members, conf: &ConfState) -> Option<ConfCha
         .or_else(|| first_missing(&all, &all_wanted, ConfChangeType::RemoveNode))
 }
 
-/// The data of the entry that proposes a membership change. raft-rs only checks that one change is pending at a time; what it
-/// applies later comes from [`next_change`].
+/// The `ConfChangeV2` with which a membership change is proposed. raft-rs uses it only to allow one pending change at a time: the
+/// change that it applies later comes from [`next_change`].
 pub(super) fn proposed_change(command: &Command) -> Option<ConfChangeV2> {
     let (change_type, id) = match command {
         Command::MemberAdd(request) if request.is_learner => {

@@ -71,7 +71,7 @@ pub struct Driver<D: Disk, P, R> {
     clock: Clock,
 }
 
-/// Adds the log's entries after the store to the window, and applies the committed ones. Returns their bytes.
+/// Loads the log entries that the store has not applied into memory, and applies the committed ones. Returns their bytes.
 fn replay_log<D: Disk>(
     entries: &Entries<'_, D>,
     (committed, window_entries): (u64, usize),
@@ -89,7 +89,7 @@ fn replay_log<D: Disk>(
         if entry.index <= committed {
             replay::apply(store, entry.clone())?;
             replay::observe(store, &entry, observer);
-            // Some applied entries stay for lagging followers.
+            // Drop applied entries from memory, except for the newest ones, which lagging followers may need.
             window.shrink(store.applied().0, window_entries, WINDOW_BYTES_MAX);
         }
         Ok(())
@@ -98,8 +98,8 @@ fn replay_log<D: Disk>(
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Starts a member from its log and `store`: the one of its checkpoint, the first one of a new cluster, or an empty one
-    /// if the member joins a cluster.
+    /// Starts a member from its log and `store`. The store is the member's checkpoint, the initial store of a new cluster, or
+    /// empty if the member joins a cluster.
     pub fn open(
         options: &Options,
         log: Log<D>,
@@ -121,8 +121,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut hard_state = replay::hard_state(&entries, recovered.hard_state.as_deref(), &store)?;
         let checkpoint = (store.applied().0, store.term().0);
         if !replay::follows(&entries, &store)? {
-            // The store is a snapshot that was installed before a crash, and the log is older. Its next write records the
-            // restart.
+            // The store is a snapshot that was installed just before a crash, and the log is older. So the log restarts after the
+            // snapshot, which the next log write makes durable.
             log.restart(checkpoint.0);
         }
         let (entries, last) = (log.entries(), log.last_index());
@@ -161,7 +161,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(driver)
     }
 
-    /// Makes `own`, this member, the only one at a start. Its peer URLs stay those of the table. See
+    /// Makes `own`, this member, the cluster's only member at a start. It keeps its stored peer URLs. See
     /// [`Store::force_new_cluster`].
     pub fn force_new_cluster(&mut self, own: &Member) -> Result<(), Fatal> {
         let known = self.members().get(MemberId(own.id)).unwrap_or(own);
@@ -213,14 +213,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             tracing::warn!(%from, "rejected a forwarded proposal: {reason}");
             return Ok(());
         }
-        // A learner cannot inform the other voters.
+        // A removed member leaves only on a voter's commit index: a learner could not pass the removal on to the other voters.
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(message.commit);
         }
         let stepped = self.node.raw.step(message);
         self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
         match stepped {
-            // The sender was removed, or this member has no leader to forward to. The sender's request times out.
+            // A message of a removed member, or a proposal without a leader, is dropped. The sender's request times out.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -233,7 +233,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Sets which members have no connection, before a tick.
+    /// Sets the members without a connection, whose silence must not count as a slow disk. Call it before a tick.
     pub(crate) fn set_unconnected(&mut self, members: Vec<MemberId>) {
         self.disks.speeds.unconnected = members;
     }
@@ -243,8 +243,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raw.transfer_leader(to.0);
     }
 
-    /// Makes a removed member leave before others know, on request or because one of them rejects it. Returns messages to
-    /// send.
+    /// Makes this removed member leave the raft group without waiting until others know of the removal. Returns messages to send.
     pub(crate) fn leave_now(&mut self) -> Vec<Message> {
         let mut output = Output::<P, R>::default();
         if self.node.is_leaving() {
@@ -253,8 +252,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. `waiting` is
-    /// for the write that it may return.
+    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. `waiting` says
+    /// whether the thread or a task will wait for the log write in the output.
     pub fn advance(&mut self, waiting: Waiting) -> Result<Option<Output<P, R>>, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
         let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
@@ -271,8 +270,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let former = std::mem::replace(&mut self.last_leader, self.node.raw.raft.leader_id);
         if former != self.last_leader && former != 0 {
-            // Read index requests to the former leader get no response. Proposals continue: the new leader has their
-            // entries, or replaces them.
+            // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
+            // their entries, or replaces them.
             output.failed_reads.extend(self.reads.take_unconfirmed());
             self.retention.clear();
         }
@@ -356,7 +355,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.writer.write_sync_marker(self.clock.now)
     }
 
-    /// A write has completed. Returns the messages that waited for it. Call [`Driver::advance`] next.
+    /// Records a completed log write, and returns the messages that waited for it. Call [`Driver::advance`] next.
     pub fn write_completed(&mut self, completed: Completed) -> Vec<Message> {
         let (ready, messages) = self.writer.complete(completed);
         if let Some(ready) = ready.filter(|_| !self.node.has_stopped()) {
@@ -403,7 +402,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store().members()
     }
 
-    /// Sizes of the store.
     pub fn statistics(&self) -> Statistics {
         self.store().statistics()
     }
@@ -422,7 +420,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Closes the log with the newest commit index, so that tools know which entries are committed. No write may be in flight.
     pub async fn close(self) -> Result<(), CloseError> {
-        // All entries of a sole member count as committed.
+        // A sole member need not write its commit index: all its durable entries count as committed.
         self.writer.close(!self.node.is_alone()).await
     }
 }

@@ -20,7 +20,7 @@ use urd_wal::{AppendError, Log};
 use super::conf_state;
 use super::pending::ProposalId;
 
-/// Size of an entry's head without the context.
+/// Bytes of an encoded entry's fixed head: term, kind and length of the context.
 pub const HEAD_BYTES: usize = 13;
 
 /// Bytes of entries in one write of a new log, unless one entry is longer.
@@ -36,7 +36,7 @@ pub(crate) const HARD_STATE_BYTES: usize = 24;
 pub struct MalformedRecord {
     /// Index of the entry; 0 for the hard state.
     pub index: u64,
-    /// What is wrong with the record.
+    /// A description of the record's defect, for the error message.
     pub what: &'static str,
     /// Whether a newer release can read the record.
     pub is_newer: bool,
@@ -122,7 +122,7 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     Ok(HardState { term, vote, commit, ..HardState::default() })
 }
 
-/// Writes a log into a directory without one: `hard_state`, and the entries after `base`, each in two parts.
+/// Creates a log in a directory without one: `hard_state`, and the entries after `base`, each as two slices that are joined.
 ///
 /// # Errors
 /// The log's error.

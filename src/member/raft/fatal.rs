@@ -14,11 +14,7 @@ pub enum Fatal {
     Record(#[from] MalformedRecord),
     /// No member can apply an entry of the log.
     #[error("log entry {index} cannot be applied: {source}")]
-    InvalidEntry {
-        /// Index of the entry.
-        index: u64,
-        source: InvalidEntry,
-    },
+    InvalidEntry { index: u64, source: InvalidEntry },
     /// The log cannot be read.
     #[error("read the log: {0}")]
     Read(#[from] urd_wal::ReadError),
@@ -35,7 +31,7 @@ pub enum Fatal {
         first: u64,
         /// Last entry in the log.
         last: u64,
-        /// Name of the index that is not in the log.
+        /// A description of the index that the log lacks, such as "the commit index".
         what: &'static str,
         found: u64,
     },
@@ -45,9 +41,9 @@ pub enum Fatal {
          lost or replaced by an older copy; remove this member from the cluster and add it again with an empty data directory"
     )]
     Lost {
-        /// The leader that reports the acknowledgement.
+        /// The leader that reports an acknowledgement of an entry which this member lacks.
         leader: MemberId,
-        /// The acknowledged entry.
+        /// Index of an entry that this member has acknowledged, according to the leader.
         known: u64,
         /// Last entry in this member's log.
         last: u64,
@@ -59,12 +55,12 @@ pub enum Fatal {
     )]
     Diverged {
         leader: MemberId,
-        /// The first different entry.
+        /// Index of the first entry that differs between this member's log and the leader's.
         index: u64,
         /// The commit index of this member.
         committed: u64,
     },
-    /// raft-rs returned an error that correct use excludes.
+    /// raft-rs returned an error that only a bug in Urd can cause.
     #[error("unexpected error of raft-rs: {0}; this is a bug, please report it")]
     Raft(#[from] raft::Error),
 }
@@ -87,7 +83,7 @@ pub enum InvalidEntry {
     /// The batch cannot be decoded.
     #[error(transparent)]
     Batch(#[from] DecodeError),
-    /// The kind of the entry does not match its requests.
+    /// An entry of raft's type for membership changes lacks such a change as its only request, or a normal entry contains one.
     #[error(
         "a membership change must be the only request in its entry, and the entry an EntryConfChangeV2"
     )]

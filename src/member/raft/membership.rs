@@ -22,17 +22,17 @@ pub(crate) struct PeerStatus {
     pub(crate) matched: Index,
 }
 
-/// What the leader knows when it checks a membership change by etcd's rules.
+/// The leader's knowledge of the cluster, against which it checks a membership change by etcd's rules.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReconfigCheck<'a> {
-    /// The leader.
+    /// The id of the leader, which runs the check.
     pub(crate) own: MemberId,
     /// Last durable entry in the leader's log.
     pub(crate) own_matched: Index,
     pub(crate) members: &'a Members,
     /// The other members. Missing ones count as not connected.
     pub(crate) peers: &'a [PeerStatus],
-    /// `--strict-reconfig-check`.
+    /// Whether changes that endanger the quorum are refused (`--strict-reconfig-check`).
     pub(crate) strict: bool,
 }
 
@@ -76,7 +76,7 @@ impl ReconfigCheck<'_> {
         if started < quorum(left) {
             return Err(Unavailable::NotEnoughStarted);
         }
-        // The removal of a member that is down leaves as many connected voters as before.
+        // A member that is down may be removed without a count of the connected voters, since their number stays the same.
         let is_down = id != self.own && self.peer(id).is_none_or(|peer| peer.connected.is_none());
         let voters = self.members.voters().count();
         if !is_down && self.connected_voters() < 2 + voters.saturating_sub(1) / 2 {
@@ -86,7 +86,7 @@ impl ReconfigCheck<'_> {
     }
 
     fn may_promote(&self, id: MemberId) -> Result<(), Unavailable> {
-        // For other ids, the table of members returns the error when the change is applied.
+        // Only a learner's progress is checked. The promotion of any other id fails when it is applied.
         if self.members.is_learner(id) {
             let matched = self.peer(id).map_or(0, |peer| peer.matched.0);
             let is_lagging = u128::from(matched) * 100

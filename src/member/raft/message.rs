@@ -11,7 +11,7 @@ use raft::eraftpb::{ConfState, EntryType, Message, MessageType};
 use urd_base::ids::MemberId;
 use urd_base::limits::{self, RECEIVED_NUMBER_MAX};
 
-/// What is wrong with a message that no correct member sends.
+/// The defect of a raft message that no correct member sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub &'static str);
@@ -81,11 +81,11 @@ fn is_valid_conf(conf: &ConfState) -> bool {
 fn check(message: &Message) -> Result<(), Invalid> {
     let malformed = |what| Err(Invalid(what));
     check_numbers(message)?;
-    // Urd never sets a priority. With one, raft-rs would refuse votes to candidates with a lower one.
+    // Refuse a priority, which Urd never sets: raft-rs would compare priorities when it grants votes.
     if message.priority != 0 || message.deprecated_priority != 0 {
         return malformed("a message with a priority");
     }
-    // raft-rs would stop sending entries to this member.
+    // Refuse a follower's request for a snapshot, which Urd never sends: raft-rs would stop sending entries to that follower.
     if message.request_snapshot != 0 {
         return malformed("a request for a snapshot, which only a leader starts");
     }
@@ -99,7 +99,7 @@ fn check(message: &Message) -> Result<(), Invalid> {
         MessageType::MsgPropose if message.entries.is_empty() => {
             return malformed("a proposal without entries");
         }
-        // A change of membership is requested from the leader, which proposes it itself.
+        // Refuse forwarded membership changes: followers send those as peer requests, and the leader proposes them itself.
         MessageType::MsgPropose
             if message.entries.iter().any(|it| it.entry_type != EntryType::EntryNormal) =>
         {
@@ -110,7 +110,7 @@ fn check(message: &Message) -> Result<(), Invalid> {
         }
         _ => {}
     }
-    // raft-rs treats a message without a term as a local one.
+    // All messages but forwarded requests need a term: raft-rs treats a message without one as local.
     let has_term = message.term > 0;
     let needs_term =
         !matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
@@ -147,7 +147,7 @@ fn check_numbers(message: &Message) -> Result<(), Invalid> {
 
 /// Checks that an append's entries follow `message.index` without a gap, and that their terms do not decrease.
 fn check_append(message: &Message) -> Result<(), Invalid> {
-    // raft-rs takes a missing entry for one of term 0, and would append after a gap.
+    // The preceding entry needs a term: raft-rs gives missing entries term 0, so it would find a match and append after a gap.
     let has_term = message.log_term > 0 || message.index == 0;
     if !has_term || message.log_term > message.term {
         return Err(Invalid("an append after an entry without a valid term"));
@@ -156,7 +156,7 @@ fn check_append(message: &Message) -> Result<(), Invalid> {
     if !follows.into_iter().all(|(entry, index)| entry.index == index) {
         return Err(Invalid("an append with a gap between entries"));
     }
-    // raft-rs takes a missing entry for one of term 0, and would skip such an entry as already appended.
+    // Refuse an entry of term 0: raft-rs gives missing entries that term, and would skip the entry as already appended.
     if message.entries.first().is_some_and(|first| first.term == 0) {
         return Err(Invalid("an append with an entry without a term"));
     }

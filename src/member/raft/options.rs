@@ -16,29 +16,29 @@ pub struct Options {
     pub election_ticks: usize,
     /// Whether a member asks for pre-votes before it increases its term.
     pub pre_vote: bool,
-    /// Whether this member lets others campaign first.
+    /// Whether this member draws longer election timeouts, so that others campaign first (`--leader-priority` 0).
     pub is_reluctant: bool,
-    /// Whether [`Driver::force_new_cluster`](super::Driver::force_new_cluster) follows. Then the start applies all durable
-    /// entries, so that no entry can change the members later.
+    /// Whether the member starts with `--force-new-cluster`. The start then applies all durable entries, so that no entry can
+    /// change the members after [`Driver::force_new_cluster`](super::Driver::force_new_cluster).
     pub force_new_cluster: bool,
-    /// Must differ at each start of this member: ids of proposals and reads contain it, and are never used twice.
+    /// A number that must differ at each start of this member. It keeps the ids of proposals and reads unique across restarts.
     pub start_id: u64,
     /// Number of ticks until the outcome of a proposal counts as unknown.
     pub request_ticks: u64,
     /// Number of applied entries to keep in memory for lagging followers. A sole member has its own limit.
     pub window_entries: usize,
-    /// Limits of messages and of applied data.
+    /// Limits of raft-rs' append messages, and of the committed entries that it returns at once.
     pub flow: Flow,
 }
 
 /// Limits of messages and of applied data. Each limit allows at least one entry. Tests choose smaller ones.
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
-    /// Bytes of entries in one message.
+    /// Most bytes of entries in one append message.
     pub message_bytes: u64,
-    /// Number of appends that a follower has not acknowledged.
+    /// Most appends that a follower may leave unacknowledged.
     pub appends_in_flight: usize,
-    /// Bytes of committed entries in one `Ready`.
+    /// Most bytes of committed entries in one raft-rs `Ready`.
     pub apply_bytes: u64,
 }
 

@@ -12,7 +12,7 @@ use super::pending::UnknownOutcome;
 
 /// A write to the log, for the caller to run.
 pub struct Write {
-    /// Bytes of data in its entries.
+    /// Bytes of data in the write's entries.
     pub bytes: usize,
     /// Runs the write. The result goes to [`Driver::write_completed`](super::Driver::write_completed).
     pub done: Pin<Box<dyn Future<Output = Result<Completed, WriteError>>>>,
@@ -25,7 +25,7 @@ pub struct Output<P, R> {
     /// Snapshots to send, each with the message that announces it. The results go to
     /// [`Driver::report_snapshot`](super::Driver::report_snapshot).
     pub snapshots: Vec<(Message, View)>,
-    /// A write to start.
+    /// A write to the log, which the caller must start.
     pub write: Option<Write>,
     /// Applied proposals of this member, with an outcome for each request.
     pub outcomes: Vec<(P, Vec<Outcome>)>,

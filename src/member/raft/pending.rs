@@ -22,7 +22,7 @@ use urd_base::ids::MemberId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProposalId {
     member: MemberId,
-    /// Differs at each start of the member ([`Options::start_id`](super::Options::start_id)).
+    /// A number that differs at each start of the member, so that proposal ids stay unique across restarts.
     start_id: u64,
     sequence: u64,
 }

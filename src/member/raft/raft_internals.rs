@@ -20,7 +20,7 @@ const CHECKED_VERSION: &str = "0.7.0";
 const FIRST: (u64, u64) = (1, 1);
 const ELECTION_TICKS: usize = 10;
 
-/// Member 1, on raft-rs alone.
+/// A test member with the id 1, which runs raft-rs without Urd's driver.
 struct Member {
     node: RawNode<Window>,
 }
@@ -28,7 +28,7 @@ struct Member {
 /// A `Ready` whose entries and hard state are readable, but not durable.
 struct Unsaved {
     number: u64,
-    /// Messages that may leave at once.
+    /// Messages that may be sent before the `Ready` is durable.
     messages: Vec<Message>,
     committed: Vec<Entry>,
     read_states: Vec<ReadState>,
@@ -51,7 +51,7 @@ impl Member {
         Self { node }
     }
 
-    /// One of voters 1 to 3. It leads and has committed an entry of its term, which voter 2 has as well.
+    /// The leader of voters 1 to 3, after it has committed an entry of its term with voter 2.
     fn leader() -> Self {
         let mut leader = Self::elected();
         leader.save();
@@ -61,7 +61,7 @@ impl Member {
         leader
     }
 
-    /// One of voters 1 to 3. It leads and has committed nothing in its term.
+    /// The newly elected leader of voters 1 to 3, before it has committed an entry in its term.
     fn elected() -> Self {
         let mut member = Self::new(&[1, 2, 3], &[]);
         member.node.campaign().unwrap();
@@ -71,7 +71,7 @@ impl Member {
         member
     }
 
-    /// A message of member 2 in this member's term.
+    /// Steps `message` with its term set to this member's current term.
     fn step(&mut self, message: Message) {
         let term = self.node.raft.term;
         self.node.step(Message { term, ..message }).unwrap();
@@ -90,7 +90,7 @@ impl Member {
         unsaved
     }
 
-    /// The next `Ready`, which is durable at once.
+    /// Takes the next `Ready`, and reports it to raft-rs as durable.
     fn save(&mut self) -> Unsaved {
         let unsaved = self.next();
         self.node.on_persist_ready(unsaved.number);
@@ -236,7 +236,7 @@ fn snapshot((index, term): (u64, u64), conf: ConfState) -> Message {
     message
 }
 
-/// The driver assumes that a snapshot never waits for a vote: the follower has responded in this term.
+/// The driver never holds a snapshot until the leader's vote is durable: the follower's response shows that it already is.
 #[test]
 fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = Member::leader();
@@ -251,7 +251,7 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 1);
 }
 
-/// `Node::can_read` checks for such a leader itself: nothing would tell the caller that the request was dropped.
+/// raft-rs drops a read index request silently without a leader that has committed in its term, so `Node::can_read` checks first.
 #[test]
 fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_term() {
     let mut follower = Member::new(&[1, 2, 3], &[]);
@@ -276,7 +276,7 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     }
 }
 
-/// A removed member stays until the others know that its removal is committed.
+/// A removed member relies on the commit index in responses: it stays until the others know that its removal is committed.
 #[test]
 fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     let mut follower = Member::new(&[1, 2], &[]);
@@ -288,7 +288,7 @@ fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     assert_eq!(leader.progress(2).committed_index, 2);
 }
 
-/// While the disk stalls, the driver calls `ping` instead of `tick`, and the leader stays.
+/// While the disk stalls, the driver calls `ping` instead of `tick`, so that the leader does not step down.
 #[test]
 fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     let mut leader = Member::leader();
@@ -300,7 +300,7 @@ fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     for _ in 0..3 * ELECTION_TICKS {
         leader.node.tick();
     }
-    // It may be a candidate already.
+    // The leader has stepped down. It may be a follower or already a candidate, so neither role is asserted.
     assert_ne!(leader.node.raft.state, StateRole::Leader);
 }
 

@@ -17,7 +17,7 @@ use urd_base::ids::{Index, MemberId};
 pub(super) struct ReadIndex<R> {
     member: MemberId,
     start_id: u64,
-    /// The commit index at the start. Every leader of this cluster has at least that one.
+    /// The commit index at this member's start. A lower read index shows that the leader is of another cluster.
     floor: Index,
     last_sequence: u64,
     /// Unconfirmed read index requests, oldest first.
@@ -63,7 +63,7 @@ impl<R> ReadIndex<R> {
         self.confirmed.extend(readers.map(|reader| (index, reader)));
     }
 
-    /// Adds the reads to `released` whose index is applied.
+    /// Moves the reads whose read index is applied to `released`.
     pub(super) fn release(&mut self, applied: Index, released: &mut Vec<R>) {
         while let Some((_, reader)) = self.confirmed.pop_front_if(|(index, _)| *index <= applied) {
             released.push(reader);

@@ -59,12 +59,12 @@ pub fn hard_state<D: ReadDisk>(
     let (first, last) = (entries.first(), entries.last());
     let gap = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
-    // The log is empty, or begins after the entry that follows the store: entries between them are missing.
+    // Entries are missing if a used store has a log without a hard state, or if there is a gap between store and log.
     let is_missing = recorded.is_none() && applied > FIRST_INDEX.0;
     if is_missing || (last > 0 && first > applied + 1) {
         return Err(gap("the last applied entry", applied));
     }
-    // A new commit index alone is not written, so the checkpoint can be ahead of it.
+    // Raise the commit index to the checkpoint's index, which can be higher: a new commit index alone is not written to the log.
     let committed = hard_state.commit;
     hard_state.commit = committed.max(applied);
     let last = if follows(entries, store)? { last.max(applied) } else { applied };
@@ -181,16 +181,16 @@ pub trait ApplyObserver {
     fn needed(&self) -> Option<Index>;
 }
 
-/// Passes the entry that `store` has applied last to the observer.
+/// Passes the entry that `store` has applied last to the observer, if there is one.
 pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dyn ApplyObserver>>) {
     if let Some(observer) = observer {
-        // Clones share the bytes.
+        // Cloning the entry is cheap: its data is reference-counted.
         let batch = batch_bytes(entry.clone());
         observer.applied(store.applied(), store.term(), Some(store.revision()), batch);
     }
 }
 
-/// Passes entries to the observer that it still needs, but the store has applied. Does nothing if the log lacks one of them.
+/// Passes the already applied entries that the observer still needs to it. Does nothing if the log lacks one of them.
 pub(super) fn observe_applied<D: ReadDisk>(
     entries: &Entries<'_, D>,
     store: &Store,

@@ -36,12 +36,12 @@ impl Upgrade {
         members: &Members,
         highest: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
-        // The connected voters must be able to commit the entry, since the others may be refused from then on.
+        // An upgrade without the voters that never started needs a connected quorum: those voters may be refused afterwards.
         let voters = members.conf().0;
         let has_quorum =
             2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();
         let all = members.iter().map(|member| {
-            // A member publishes its client URLs before it serves. A new cluster has no learners.
+            // A voter without client URLs has never started, and does not delay the upgrade. An unconnected learner does.
             let is_new = has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
             highest(MemberId(member.id)).or(is_new.then_some(PREVIOUS_RELEASE))
         });

@@ -29,14 +29,14 @@ impl Window {
         Self { base, ..Self::default() }
     }
 
-    /// Restarts after the installation of a snapshot, whose last entry is `base` (index and term).
+    /// Empties the window after the installation of a snapshot, whose last entry is `base` (index and term).
     pub(super) fn restart(&mut self, base: (u64, u64)) {
         self.base = base;
         self.entries.clear();
         self.bytes = 0;
     }
 
-    /// Appends `entries`. They replace those from the first one's index on, which conflict with them.
+    /// Appends `entries`, and first drops any conflicting entries from the first new index on.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let keep = first
@@ -77,7 +77,7 @@ impl Window {
         self.entries.get(usize::try_from(index.checked_sub(self.base.0 + 1)?).ok()?)
     }
 
-    /// Sets what raft-rs reads when it starts.
+    /// Sets the hard state and the configuration that raft-rs reads when it starts.
     pub(super) fn set_initial_state(&mut self, hard_state: HardState, conf_state: ConfState) {
         self.initial = RaftState::new(hard_state, conf_state);
     }
@@ -139,7 +139,7 @@ impl Storage for Window {
         let mut entries = Vec::new();
         for entry in self.entries.range(first..=last) {
             let size = entry.data.len() as u64;
-            // At least one entry, or a large one could never be sent.
+            // The first entry is returned even if it exceeds the size limit, or a large entry could never be sent.
             if !entries.is_empty() && size > bytes_left {
                 break;
             }

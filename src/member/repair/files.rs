@@ -9,9 +9,9 @@ pub struct Files<D> {
     pub store: D,
     pub log: D,
     pub log_options: urd_wal::Options,
-    /// A position of the log that was durable.
+    /// A position up to which the log is known to have been durable. A log that ends before it has lost writes.
     pub known_end: Position,
-    /// The entry after which the member has begun: 1 for a first member, 0 for one that has joined.
+    /// The index after which the member's log first began: 1 for a founding member, 0 for one that joined later.
     pub first: Index,
 }
 

@@ -19,7 +19,7 @@ pub(super) struct Findings {
     /// Index and term of the store's last entry, or a description of the store's damage.
     pub(super) store: Result<Stamp, String>,
     pub(super) log: LogState,
-    /// The revision of a damaged record that no other member has given.
+    /// The revision of a damaged record of which no other member has sent a copy.
     pub(super) lost_revision: Option<u64>,
 }
 
@@ -28,14 +28,14 @@ pub(super) enum LogState {
     Sound { base: Index },
     /// The log's end and its hard state are intact. Earlier entries are missing.
     Partial { tail: Tail, damage: String },
-    /// Votes or acknowledged entries may be lost.
+    /// The log's end is damaged or cannot be trusted, so votes or acknowledged entries may be lost.
     Lost { damage: String },
     /// The log was lost or incomplete, and a fresh snapshot has replaced the store. A new log begins after it.
     Renewed,
 }
 
 impl LogState {
-    /// The lowest index of a snapshot that the log continues. `None` if only `Wanted::FreshSnapshot` helps.
+    /// The lowest index that a snapshot needs to connect to the log. `None` if no part of the log can be kept.
     pub(super) fn floor(&self) -> Option<Index> {
         match self {
             Self::Sound { base } => Some(*base),
@@ -44,7 +44,7 @@ impl LogState {
         }
     }
 
-    /// Whether the log has all that the member needs after this store.
+    /// Whether the log has all entries that the member needs after `store`, the index and term of the store's last entry.
     pub(super) fn follows(&self, store: Stamp) -> bool {
         match self {
             Self::Sound { base } => *base <= store.index,
@@ -57,12 +57,13 @@ impl LogState {
     /// The snapshots to ask for, the cheapest first. A leader's is preferred, since the leader keeps the entries after it.
     pub(super) fn snapshots(&self) -> Vec<Wanted> {
         let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
-        // A damaged log's tail may be uncommitted and begin after the end of all other logs. Then no snapshot reaches its floor.
+        // A damaged log may need a fresh snapshot as the last resort: its intact end may be uncommitted and begin after the end
+        // of all other logs, so that no ordinary snapshot connects to it.
         let fresh = (!matches!(self, Self::Sound { .. })).then_some(Wanted::FreshSnapshot);
         self.floor().into_iter().flat_map(of).chain(fresh).collect()
     }
 
-    /// The content of a new log, unless the old one stays.
+    /// The entries and hard state with which the log is rewritten. `None` if the old log stays.
     pub(super) fn replacement(&self, store: Stamp) -> Option<Tail> {
         match self {
             Self::Sound { .. } | Self::Lost { .. } => None,
@@ -157,7 +158,7 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
     })
 }
 
-/// The index before the first entry of a sound log that fits the store, or else the damage.
+/// Checks that the log is intact and fits the store. Returns the index before its first entry, or describes the damage.
 async fn examine_log<D: Disk>(
     files: &Files<D>,
     store: Option<&Store>,
@@ -182,7 +183,7 @@ async fn examine_log<D: Disk>(
                 .map(drop)
                 .map_err(|it| it.to_string())
         }
-        // A member has a term before it has a checkpoint.
+        // A log without a hard state beside a damaged store counts as lost: a member writes a term before its first checkpoint.
         None if log.hard_state().is_none() => Err("the log is missing".to_owned()),
         _ if log.checked().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),

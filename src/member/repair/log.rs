@@ -14,7 +14,7 @@ use super::pieces::{Wanted, term_of};
 
 #[derive(Clone)]
 pub(super) struct Tail {
-    /// The index before the first entry.
+    /// The index before the first entry of the log's intact end.
     pub(super) base: u64,
     /// The entries after `base`, encoded as in the log.
     entries: VecDeque<Bytes>,
@@ -34,20 +34,20 @@ impl Tail {
         term_of(self.entries.front()?)
     }
 
-    /// The lowest index of a store that the tail certainly continues or contradicts. Another leader may have replaced the entry
-    /// at `base`, unless it is committed.
+    /// The lowest index of a snapshot that connects to the log's intact end: `base`, or the next index if the entry at `base` is
+    /// not known to be committed, since another leader may have replaced it.
     pub(super) fn floor(&self) -> Index {
         let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
         Index(self.base + u64::from(!is_certain))
     }
 
     pub(super) fn follows(&self, store: Stamp) -> bool {
-        // If the first entry has the store's term, the same leader appended it after the store's last entry.
+        // The log's intact end continues a store at `base` if its first entry has the store's term: one leader appended both.
         store.index >= self.floor()
             || store.index.0 == self.base && self.first_term() == Some(store.term)
     }
 
-    /// The request for the next entry that the tail needs to follow the store.
+    /// The request for the entry before the log's intact end, while there is still a gap to the store's last entry.
     pub(super) fn wanted(&self, store: Stamp) -> Option<Wanted> {
         let term = self.first_term().filter(|_| !self.follows(store))?;
         Some(Wanted::EntryBefore { index: Index(self.base + 1), term })

@@ -5,9 +5,9 @@ use urd_wal::disk::{Disk, File, ReadDisk};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Marker {
-    /// A file is damaged. The next start reads all of them.
+    /// A file is damaged, so the next start reads and verifies all files.
     Check,
-    /// Nothing in the files can be trusted, even if all checksums are right.
+    /// The member's data must be replaced by a snapshot: they cannot be trusted, even if all checksums are right.
     Replace,
 }
 

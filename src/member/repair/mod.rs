@@ -51,7 +51,7 @@ use super::snapshots::Arrived;
 pub trait Surroundings {
     type Disk: Disk;
 
-    /// The other members.
+    /// The ids of the cluster's other members, which the repair may ask for data.
     fn peers(&self) -> Vec<MemberId>;
     /// Whether the others may still be electing a leader, for instance in place of this member. The repair waits meanwhile:
     /// only a leader keeps the entries after its snapshot, and without them a second snapshot follows.
@@ -60,16 +60,16 @@ pub trait Surroundings {
     fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
     /// Receives the snapshot that `peer` has offered. An error says why none has arrived.
     fn receive(&self, peer: MemberId) -> impl Future<Output = Result<Arrived<Self::Disk>, String>>;
-    /// Removes the record of the log's durable end, durably.
+    /// Durably removes the stored position of the log's end, so that a rewritten log is not taken for a truncated one.
     fn forget_log_end(&self) -> Result<(), String>;
 }
 
-/// The findings about a member's files, and what its attempts have gathered so far.
+/// A repair of a member's files: the damage that was found, and the data that other members have sent so far.
 pub struct Repair<D> {
     files: Files<D>,
     findings: Findings,
     pieces: Rc<Pieces>,
-    /// The records that the store needs to be built anew, once they are known; or the damage that rules that out.
+    /// The damaged records that a rebuild of the store needs from peers, or why it cannot be rebuilt. `None` until examined.
     missing: Option<Result<Vec<urd_engine::ChangeId>, String>>,
     replacements: Replacements,
 }
@@ -106,7 +106,7 @@ impl<D: Disk> Repair<D> {
         let applied = self.findings.store.as_ref().ok().filter(|_| !self.needs_snapshot());
         let Some(&stamp) = applied else { return Err(Setback::Lacks(self.findings.lacks())) };
         if let Some(tail) = self.findings.log.replacement(stamp) {
-            // A crash during the next steps leaves a partial log, which the marker keeps the next start from trusting.
+            // Mark the data as untrusted before the log is rewritten: a crash meanwhile would leave a partial log.
             Marker::Replace.set(&self.files.store).await?;
             urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
             around.forget_log_end().map_err(Setback::Disk)?;
@@ -122,7 +122,7 @@ impl<D: Disk> Repair<D> {
         !self.findings.store.as_ref().is_ok_and(|stamp| self.findings.log.follows(*stamp))
     }
 
-    /// Extends the log backwards, as far as the store needs it.
+    /// Prepends missing entries to the intact end of a damaged log, until it connects to the store or an entry cannot be found.
     async fn fill_log(&mut self, around: &impl Surroundings) {
         let (Ok(stamp), LogState::Partial { tail, .. }) =
             (&self.findings.store, &mut self.findings.log)

@@ -12,13 +12,13 @@ use urd_wal::salvage::Fragment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// A record of the history.
+    /// The record of one change in the keys' history.
     Change(ChangeId),
     /// The entry before the one with this index and term.
     EntryBefore { index: Index, term: Term },
     /// A snapshot that has the entry at `floor`. The response is an [`Offer`].
     Snapshot { floor: Index, of_leader: bool },
-    /// The leader's snapshot with an entry that it appends now. The response is an [`Offer`].
+    /// A snapshot with an entry that the leader appends on request, and so after any loss. The response is an [`Offer`].
     FreshSnapshot,
 }
 
@@ -68,7 +68,7 @@ impl Offer {
     }
 }
 
-/// The sound parts of a member's files.
+/// The undamaged records and log entries in the files of a member under repair.
 #[derive(Default)]
 pub struct Pieces {
     pub(super) store: Option<Salvage>,
@@ -87,14 +87,14 @@ impl Pieces {
     }
 }
 
-/// Finds the entry before that of `index` and `term`, in consecutive entries of any log.
+/// Finds the predecessor of the entry with `index` and `term`. `get` reads from consecutive entries of any member's log.
 pub(super) fn entry_before(
     get: impl Fn(u64) -> Option<Bytes>,
     index: Index,
     term: Term,
 ) -> Option<Bytes> {
     let before = get(index.0.checked_sub(1)?)?;
-    // A leader never replaces its own entries.
+    // The predecessor is the right one if it, or the entry after it, has `term`: a leader never replaces its own entries.
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
     (is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it))).then_some(before)
 }

@@ -34,16 +34,16 @@ pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
     bytes: usize,
-    /// The requests of the first entry, if it has paused or waits for a publication.
+    /// The decoded requests of the first queued entry, if it is partly applied or waits until earlier entries are published.
     first: Option<Prepared>,
     prepared: BTreeMap<Index, (Term, Prepared)>,
-    /// Whether the slices of the first entry have changed the table of members.
+    /// Whether the entry that is being applied has changed the table of members so far.
     has_changed_members: bool,
     /// The last entry that may be applied; see [`ApplyQueue::set_limit`].
     limit: Index,
     /// Units of work that this pass may still spend on entries; see [`ApplyQueue::set_work`].
     work: usize,
-    /// Units of work that this pass has spent.
+    /// Units of work that the current pass has spent on applying entries.
     spent: usize,
     turn: usize,
     /// Term and index of the log's last entry at the start. Tokens from before the start are not valid any more, so logins
@@ -84,7 +84,7 @@ impl ApplyQueue {
         self.spent = self.spent.saturating_add(work);
     }
 
-    /// Takes what was prepared for this entry, and drops what was prepared for earlier ones.
+    /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of earlier entries.
     fn take_prepared(&mut self, entry: &Entry) -> Option<Prepared> {
         loop {
             let first = self.prepared.first_entry().filter(|first| first.key().0 <= entry.index)?;
@@ -108,12 +108,12 @@ impl ApplyQueue {
         self.grant_turn();
     }
 
-    /// Whether work may be spent on entries now.
+    /// Whether the pass has budget left to apply entries without checking the clock first.
     pub(super) fn has_turn(&self) -> bool {
         self.turn > 0 && self.work > 0
     }
 
-    /// Whether this pass has work left, but the caller has to check the clock and grant another turn.
+    /// Whether the pass has budget left to apply entries, but the caller must first check the clock and call `grant_turn`.
     pub(crate) fn is_turn_over(&self) -> bool {
         self.turn == 0 && self.work > 0
     }
@@ -122,7 +122,7 @@ impl ApplyQueue {
         self.turn = self.turn_max();
     }
 
-    /// Takes work that was done ahead for an entry. It is dropped if another entry takes that index.
+    /// Stores the decoded batch and key look-ups that were prefetched for an entry. They are dropped if the entry is replaced.
     pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: Prepared) {
         match self.prepared.get_mut(&index) {
             Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
@@ -222,7 +222,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
-        // The term comes first, because a new leader may have replaced the last entries.
+        // Skip logins from before the start. Terms are compared first: a new leader may have replaced the log's last entries.
         if (entry.term, entry.index) > self.queue.last_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }
@@ -253,7 +253,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Whether so many committed entries wait that this member should take no more.
+    /// Whether so many committed entries wait to be applied that this member should accept no further entries from peers.
     pub(crate) fn is_apply_lagging(&self) -> bool {
         self.queue.bytes >= UNAPPLIED_BYTES_MAX
     }

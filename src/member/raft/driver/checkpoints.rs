@@ -10,7 +10,6 @@ use super::Driver;
 /// Size of a part of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSize {
-    /// Number of entries.
     pub entries: u64,
     /// Bytes of data in the entries.
     pub bytes: usize,
@@ -29,7 +28,7 @@ pub(super) struct LogSinceCheckpoint {
     first: u64,
     /// Size of the log since the checkpoint, without the part that a checkpoint in progress covers.
     pub(super) size: LogSize,
-    /// Size and last entry of the part that a checkpoint in progress covers.
+    /// Size and last index of the part of the log that a checkpoint in progress covers.
     covered: (LogSize, Index),
 }
 
@@ -40,10 +39,10 @@ impl LogSinceCheckpoint {
 
     /// Trims the log up to `index`, a durable checkpoint. Keeps the entries from `needed` on, which the archive still needs.
     fn trim_log(&mut self, log: &mut Log<impl Disk>, index: Index, needed: Option<Index>) {
-        // The last applied entries may be missing in this member's log, if a quorum of others has them.
+        // Trim no further than the log's end: the log may lack the last applied entries, if a quorum of others has them.
         let end = index.0.min(log.last_index()) + 1;
         let former = std::mem::replace(&mut self.first, end);
-        // An archive that makes no progress keeps the log for one more checkpoint only.
+        // Entries for the archive are kept back to the previous checkpoint at most, so a stuck archive cannot fill the disk.
         log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
     }
 }
@@ -54,7 +53,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.since_checkpoint.size
     }
 
-    /// The next job of the engine. All applied entries must be published.
+    /// The storage engine's next background job, such as a checkpoint or a merge. All applied entries must be published.
     pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         assert!(!self.store().is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(
@@ -98,7 +97,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.finish_job(done).map(drop)
     }
 
-    /// Sets whether the engine merges all its files.
+    /// Starts or ends a defragmentation, in which the storage engine merges all its files.
     pub(crate) fn set_defragmenting(&mut self, is_so: bool) {
         self.state.for_jobs().set_defragmenting(is_so);
     }

@@ -10,7 +10,7 @@ use super::super::replay;
 use super::node::Node;
 use super::writes::LogWriter;
 
-/// Checks whether the leader's log contradicts what is committed or acknowledged here.
+/// Fails if the leader's log contradicts entries that this member has committed or acknowledged.
 pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal> {
     if message.term < node.raw.raft.term {
         return Ok(());
@@ -32,7 +32,7 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
             Err(Fatal::Diverged { leader, index: conflict, committed })
         }
         MessageType::MsgSnapshot => {
-            // The terms of earlier entries may be unknown here. raft-rs ignores such snapshots.
+            // Check only a snapshot at the commit index: raft-rs ignores older ones, whose terms this member may not know.
             let metadata = message.get_snapshot().get_metadata();
             let index = metadata.index;
             if index != committed || log.match_term(index, metadata.term) {
@@ -44,7 +44,7 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
     }
 }
 
-/// Whether no correct member sends `message`, or it comes too early for raft-rs.
+/// Whether `message` must be dropped, because no correct member sends it or it comes too early for raft-rs.
 pub(super) fn must_ignore(
     message: &Message,
     node: &Node,
@@ -58,24 +58,24 @@ pub(super) fn must_ignore(
     let raft = &node.raw.raft;
     let (leads, is_current) = (raft.state == StateRole::Leader, message.term == raft.term);
     match message.get_msg_type() {
-        // No correct member responds in this term yet: the leader's messages wait until its vote is durable.
+        // A leader ignores responses while its vote is not durable: it has sent no append or heartbeat in its term yet.
         MsgAppendResponse | MsgHeartbeatResponse
             if is_current && !writer.is_vote_durable((raft.term, raft.vote)) =>
         {
             leads
         }
-        // No member can acknowledge more entries than the leader has. raft-rs would try to send the entries after them.
+        // Ignore an acknowledgement beyond the leader's last entry: raft-rs would try to send the entries after it.
         MsgAppendResponse => {
             is_current && leads && !message.reject && message.index > raft.raft_log.last_index()
         }
-        // Vote requests leave only once the entries are durable. With an earlier response, raft-rs would lead too soon.
+        // A candidate requests votes only once its entries are durable. Ignore an earlier vote, or raft-rs would lead too soon.
         MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
             is_current && node.has_undurable_entries()
         }
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(applied),
-        // A proposal for an earlier term. Its sender may have proposed it again.
+        // Ignore a proposal that was forwarded for another term (in `log_term`): its sender may have proposed it again.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
-        // Checked on a leader too: with a later term, this message first makes it a follower.
+        // Ignore the order to campaign if raft-rs would panic. A leader is checked too: a later term first makes it a follower.
         MsgTimeoutNow => node.must_not_campaign(applied) || node.would_win_undurable(),
         _ => false,
     }

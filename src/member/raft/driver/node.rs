@@ -17,7 +17,7 @@ pub struct Node {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Member,
-    /// The removal is applied. The entry at this index, or one before it, contains it.
+    /// This member has applied its own removal, in the entry at this index or an earlier one.
     Removed(Index),
     /// This member has left the group: raft-rs is not used any more.
     Stopped,
@@ -35,7 +35,6 @@ pub struct Follower {
 }
 
 impl Node {
-    /// The current term of raft.
     pub fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
@@ -87,7 +86,7 @@ impl Node {
         self.stage == Stage::Stopped
     }
 
-    /// The leader's knowledge of a member. `None` on other members, and for unknown ids.
+    /// The replication progress of `member`. `None` if this member does not lead, or the id is unknown.
     pub(crate) fn follower(&self, member: MemberId) -> Option<Follower> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
@@ -117,7 +116,7 @@ impl Node {
         let raft = &self.raw.raft;
         let metadata = message.get_snapshot().get_metadata();
         let conf = metadata.get_conf_state();
-        // A snapshot with `reject` set was meant for a repair.
+        // A snapshot message with `reject` set was sent for a repair of damaged files, so raft must not install it.
         !message.reject
             && message.term >= raft.term
             && (raft.state != StateRole::Leader || message.term > raft.term)
@@ -153,7 +152,7 @@ impl Node {
         self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }
 
-    /// The other voter with the longest log, of those that `may` lead. Prefers one that responded lately.
+    /// The voter with the longest log among the other voters that `may` accepts. On a tie, prefers one that responded lately.
     pub(super) fn longest_log(&self, may: impl Fn(u64, &Progress) -> bool) -> Option<MemberId> {
         let others = self.other_voters().filter(|(id, progress)| may(*id, progress));
         others
@@ -178,18 +177,18 @@ impl Node {
         self.raw.raft.raft_log.persisted < self.raw.raft.raft_log.last_index()
     }
 
-    /// Proposes `entry`. `RawNode::propose` would copy its data.
+    /// Proposes `entry` as a `MsgPropose`, because `RawNode::propose` would copy its data.
     pub(super) fn step_proposal(&mut self, entry: Entry) -> raft::Result<()> {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.raw.raft.id;
-        // Binds the proposal to this term. raft-rs forwards `log_term` unchanged, and reads it only in other messages.
+        // Only the leader of the current term may append the proposal. `log_term` carries that term: raft-rs forwards it unread.
         message.log_term = self.raw.raft.term;
         message.set_entries(vec![entry].into());
         self.raw.raft.step(message)
     }
 
-    /// Removes unsent snapshots of a former leadership. raft-rs keeps their announcements, but the view may have changed.
+    /// Drops the snapshot messages that raft-rs queued in a former leadership: the data that they announce may have changed.
     pub(super) fn drop_former_snapshots(&mut self) {
         let raft = &mut self.raw.raft;
         let (leads, term) = (raft.state == StateRole::Leader, raft.term);
@@ -198,8 +197,8 @@ impl Node {
         });
     }
 
-    /// Reports the applied index to raft-rs, which accepts only what it knows to be committed and durable here. It learns
-    /// that late after the installation of a snapshot.
+    /// Reports the applied index to raft-rs, capped at what raft-rs knows to be committed and durable. The cap matters right
+    /// after the installation of a snapshot.
     pub(super) fn report_applied(&mut self, applied: Index) {
         let log = &self.raw.raft.raft_log;
         let applied = applied.0.min(log.committed).min(log.persisted);

@@ -28,7 +28,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Err((Unavailable::NoLeader, proposal));
         }
         let (now, term) = (self.clock.now, self.node.raw.raft.term);
-        // A leader appends its proposal itself. Another leader must understand the term in the message.
+        // A bound proposal can only be appended in the current term, so it is safe to repeat later. A leader's own proposals are
+        // bound; forwarded ones only if the cluster version makes the leader check their term.
         let is_bound = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
         self.pending.insert(id, (now, term), is_bound, proposal);

@@ -9,7 +9,7 @@ use super::super::conf_state;
 use super::node::{Node, Stage};
 use super::stall::Disks;
 
-/// This member's stage at a start, and raft's configuration. A removed member stays in its own configuration.
+/// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter.
 pub(super) fn at_start(own: MemberId, store: &Store) -> (Stage, ConfState) {
     let mut conf = conf_state::of_members(store.members());
     if !store.is_removed(own) {
@@ -48,8 +48,8 @@ impl Removal {
     /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
     pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
         let others = node.other_voters().count();
-        // One attempt in each term, as maybe no other member can lead. In a group of two, the other member must lead: only
-        // this member could inform it of the removal, and would be gone.
+        // A leader tries the transfer once in a term, since no other member may be able to lead, and then proposes its own
+        // removal. Of two voters it keeps trying: after it has left, no member could inform the remaining one of the removal.
         if others == 0 || others > 1 && self.transferred_in == node.term() {
             return false;
         }

@@ -34,17 +34,17 @@ impl Retention {
         Self { entries, catching_up: BTreeMap::new() }
     }
 
-    /// Removes followers that have all entries up to `published`. They need the window no more than others.
+    /// Stops keeping extra entries in memory for the followers that have caught up to `published` after their snapshots.
     fn update(&mut self, prs: &ProgressTracker, published: Index) {
         self.catching_up.retain(|member, index| {
             let Some(progress) = prs.get(member.0) else { return false };
             *index = Index(index.0.max(progress.matched));
-            // A follower in the state `Snapshot` stays until it has acknowledged the snapshot itself.
+            // Entries stay in memory for a follower until it has acknowledged its snapshot and caught up.
             progress.state == ProgressState::Snapshot || progress.matched < published.0
         });
     }
 
-    /// Keeps the entries after a snapshot for its receiver.
+    /// Keeps the entries after the index `snapshot` in memory, until the snapshot's receiver has caught up.
     pub(super) fn keep_after(&mut self, member: MemberId, snapshot: Index) {
         self.catching_up.insert(member, snapshot);
     }
@@ -53,7 +53,7 @@ impl Retention {
         self.catching_up.clear();
     }
 
-    /// Adds messages to the output. The announcement of a snapshot goes with the snapshot.
+    /// Adds messages to the output. A `MsgSnapshot` goes to `output.snapshots`, together with the view to send.
     pub(super) fn sort_messages<P, R>(
         &mut self,
         messages: Vec<Message>,
@@ -89,14 +89,14 @@ impl Retention {
         let window = node.raw.mut_store();
         window.shrink(not_needed.0, entries, bytes);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
-            // The followers are too slow, and will need another snapshot.
+            // Stop keeping entries for followers that catch up too slowly. They will need another snapshot.
             self.clear();
         }
     }
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// The transfer of the snapshot at `index` to `member` has ended.
+    /// Reports to raft-rs that the transfer of the snapshot at `index` to `member` has ended.
     pub fn report_snapshot(&mut self, member: MemberId, index: Index, is_installed: bool) {
         // Ignore a delayed report: the member may have acknowledged the snapshot already, and may be getting the next one.
         let progress = self.node.raw.raft.prs().get(member.0);
@@ -151,7 +151,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             !self.store().engine().has_jobs(),
             "invariant: no job uses the replaced files"
         );
-        // Step the message before the window restarts. Otherwise raft-rs would find that it has the snapshot's entries.
+        // Step the message before the in-memory log restarts, or raft-rs would find its index there and skip the snapshot.
         self.node.raw.step(message)?;
         assert!(self.node.raw.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
         self.node.raw.mut_store().restart((applied, term));

@@ -13,7 +13,7 @@ use urd_wal::WriteNumber;
 
 use super::node::Node;
 
-/// This many ticks without a write cancel one late tick, as one tick with a write in time does.
+/// A disk's count of late ticks falls by one after this many raft ticks without a write.
 const IDLE_TICKS: u32 = 10;
 
 /// The speed of a disk since the last tick.
@@ -27,9 +27,9 @@ enum Tick {
 /// How fast a disk has been lately.
 #[derive(Clone, Copy, Debug, Default)]
 struct Speed {
-    /// Late ticks minus ticks in time, from 0 to three election timeouts.
+    /// Raft ticks with an overdue write minus ticks with a timely one, kept between 0 and three election timeouts.
     late: u32,
-    /// Ticks in time since the last late one.
+    /// Raft ticks with a timely write since the last tick with an overdue one.
     in_time: u32,
     idle: u32,
     is_slow: bool,
@@ -56,7 +56,7 @@ impl Speed {
         std::mem::replace(&mut self.is_slow, is_slow) != is_slow
     }
 
-    /// Whether most writes of the last one and a half election timeouts, or more, were late.
+    /// Whether ticks with an overdue write outnumber the timely ones by one and a half election timeouts or more.
     fn is_late(&self, timeout: u32) -> bool {
         2 * self.late >= 3 * timeout
     }
@@ -79,14 +79,14 @@ struct Follower {
 pub(super) struct Speeds {
     own: Speed,
     durable: WriteNumber,
-    /// The followers in this term, if this member leads.
+    /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
     term: Term,
-    /// Members without a connection. Nothing is known of their disks.
+    /// Members without a connection. Their missing acknowledgements do not count as a slow disk.
     pub(super) unconnected: Vec<MemberId>,
     /// The log's last index at the previous tick.
     last_index: u64,
-    /// Members whose disks are slow: this member, and on the leader others.
+    /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub(super) slow: Arc<[MemberId]>,
     /// When this member last transferred leadership because of its disk: the term and the tick.
     left: Option<(Term, u64)>,
@@ -164,7 +164,7 @@ impl Speeds {
         has_changed
     }
 
-    /// Whether no write of `member` was late lately, as far as the leader knows.
+    /// Whether `member` has lately acknowledged entries in time, as far as the leader knows.
     pub(super) fn is_in_time(&self, member: u64) -> bool {
         self.followers.get(&member).is_none_or(|it| it.speed.late == 0)
     }

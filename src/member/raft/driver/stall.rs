@@ -40,7 +40,7 @@ struct OldestWrite {
     ticks: u64,
     /// The log's last index when the write had been in flight for half an election timeout.
     stuck_at: Option<Index>,
-    /// Whether a member with a working disk could lead at the last tick.
+    /// Whether the last tick found a voter with a working disk to which leadership could be transferred.
     had_successor: bool,
 }
 
@@ -56,7 +56,7 @@ impl Disks {
         u32::try_from(self.oldest_write.ticks).unwrap_or(u32::MAX)
     }
 
-    /// Members whose disks are slow: this member, and on the leader others.
+    /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub(crate) fn slow(&self) -> &Arc<[MemberId]> {
         &self.speeds.slow
     }
@@ -137,7 +137,7 @@ impl Disks {
 fn test_other_disks(node: &mut Node, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {
-        // If this proposal is dropped, the next one of a client tests the followers' disks.
+        // An error is ignored: if the empty entry is dropped, a client's next entry tests the followers' disks.
         node.step_proposal(Entry::default()).ok();
     }
 }

@@ -12,7 +12,7 @@ use urd_store::{LookUp, Outcome, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
 
-/// The work on an entry that any thread can do before it is applied.
+/// An entry's decoded batch and the look-ups of its keys, which any thread can compute before the entry is applied.
 #[derive(Debug)]
 pub struct Prepared {
     pub(crate) batch: Arc<Batch>,
@@ -38,7 +38,7 @@ impl AppliedState {
         &self.store
     }
 
-    /// Makes `own` the only member in the table.
+    /// Makes `own` the only member in the store's table of members.
     pub(super) fn force_new_cluster(&mut self, own: &Member) {
         self.has_changed = true;
         self.store.force_new_cluster(own);
@@ -90,7 +90,7 @@ impl AppliedState {
         &self.published
     }
 
-    /// The store, only for choosing and beginning jobs of the engine, which changes nothing for readers.
+    /// Mutable access to the store, only to begin the engine's background jobs. The store is not marked as changed for readers.
     pub(super) fn for_jobs(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -100,7 +100,7 @@ impl AppliedState {
         self.store.finish_job(done)
     }
 
-    /// The first entry that the observer needs in the log.
+    /// The first entry that the log must keep for the observer of applied entries, which is the archive.
     pub(super) fn needed_by_observer(&self) -> Option<Index> {
         self.observer.as_ref().and_then(|observer| observer.needed())
     }

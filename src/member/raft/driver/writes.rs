@@ -35,7 +35,7 @@ pub struct LogWriter<D: Disk> {
     /// The `Ready`s and sync markers that are not durable. Invariant: their write and `Ready` numbers never decrease.
     in_flight: VecDeque<InFlight>,
     newest: WriteNumber,
-    /// The tick of the newest write.
+    /// The raft tick at which the newest log write began.
     newest_tick: u64,
     /// The last write that is durable together with all writes before it.
     durable: WriteNumber,
@@ -164,7 +164,7 @@ impl<D: Disk> LogWriter<D> {
         (self.newest, self.newest_tick) = (write, now);
     }
 
-    /// Adds a `Ready` that is durable with the newest write. Its `messages` wait for that.
+    /// Registers a raft-rs `Ready` that becomes durable with the newest log write. `messages` are sent after that write.
     pub(super) fn push_ready(&mut self, ready: u64, has_vote: bool, messages: Vec<Message>) {
         debug_assert!(
             self.newest > self.durable,
@@ -181,7 +181,7 @@ impl<D: Disk> LogWriter<D> {
             !is_snapshot,
             "invariant: a follower needs a snapshot after a response in this term"
         );
-        // Attach the message to no later write, or newer messages would overtake it.
+        // The message must wait for no write after `write`, or newer messages would overtake it.
         let awaited = self.in_flight.iter_mut().rfind(|it| it.write <= write);
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
@@ -214,7 +214,7 @@ impl<D: Disk> LogWriter<D> {
     pub(super) async fn close(mut self, writes_commit: bool) -> Result<(), CloseError> {
         let state = self.unwritten.take().filter(|_| writes_commit);
         let state = state.map(|it| entry::encode_hard_state(&it));
-        // On a full disk the log keeps the former commit index, as after a crash.
+        // A refused append, as on a full disk, is ignored: the log keeps its former commit index, as after a crash.
         if let Some(Ok(write)) = state.map(|state| self.log.append(Some(&state), &[])) {
             let completed = write.done.await?;
             self.log.completed(completed);
@@ -226,9 +226,9 @@ impl<D: Disk> LogWriter<D> {
 /// Writes in flight that delay messages which raft-rs wants to send at once.
 #[derive(Clone, Copy)]
 pub(super) struct Barriers {
-    /// The write with the newest term or vote.
+    /// The log write in flight that has the newest term or vote. Messages that depend on either wait for it.
     pub(super) vote: Option<WriteNumber>,
-    /// A committed membership change, and the write that records its commit.
+    /// A committed membership change, and the log write in flight with its commit index. Messages that report the commit wait.
     pub(super) change: Option<(Index, WriteNumber)>,
 }
 
@@ -267,7 +267,7 @@ fn reports_commit(message: &Message, index: Index) -> bool {
         | MsgHeartbeatResponse
         | MsgRequestPreVoteResponse
         | MsgRequestVoteResponse => message.commit,
-        // The receiver's raft-rs treats the read index as committed.
+        // A read index reports a commit, because the receiver's raft-rs treats that index as committed.
         MsgReadIndexResp => message.index,
         _ => return false,
     };
