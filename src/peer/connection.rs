@@ -65,7 +65,7 @@ type Shared = Rc<RefCell<Stream>>;
 pub(super) struct Reader {
     stream: Shared,
     deframer: Deframer,
-    /// Limits the body of the next frame.
+    /// Most bytes that the body of the next frame may have.
     pub(super) body_max: usize,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Writer {
 }
 
 pub(super) fn halves(stream: Stream, body_max: usize) -> (Reader, Writer) {
-    // With Nagle's algorithm, a heartbeat may wait until the previous one is acknowledged. An error does no harm.
+    // Turn off Nagle's algorithm, which could delay a heartbeat until the previous one is acknowledged. An error does no harm.
     stream.inner().set_nodelay(true).ok();
     let stream = Rc::new(RefCell::new(stream));
     let deframer = Deframer::default();
@@ -141,7 +141,7 @@ impl Writer {
                 });
                 let written = written.await?;
                 if written == left.len() {
-                    // With TLS, encrypted bytes may still wait for the socket. Otherwise this does nothing.
+                    // Flush, since TLS may still buffer encrypted bytes. On a plain connection the flush does nothing.
                     poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_flush(context))
                         .await?;
                 }
@@ -160,7 +160,7 @@ impl Writer {
     /// both halves are dropped.
     pub(super) async fn close(&self) {
         poll_fn(|context| {
-            // The connection ends in any case.
+            // The result of the shutdown is ignored: the connection ends in any case.
             drop(Pin::new(&mut *self.stream.borrow_mut()).poll_close(context));
             Poll::Ready(())
         })
@@ -222,7 +222,7 @@ async fn encrypt(
     let name = ServerName::try_from(address.server_name().to_owned()).map_err(io::Error::other)?;
     let mut config = ClientConfig::clone(&identity.client());
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    // Boxed, since a handshake is rare and needs much memory.
+    // The TLS handshake's future is boxed, since it is large and rarely needed.
     Box::pin(within(time, late, Stream::connect(stream, Arc::new(config), name))).await
 }
 

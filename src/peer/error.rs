@@ -33,9 +33,9 @@ pub struct Refusal {
     /// The member that was to be reached; 0 for any.
     pub peer: MemberId,
     pub address: String,
-    /// The reason, in a form that code can match.
+    /// The reason for the refusal, in a form that code can match.
     pub reason: RefusalReason,
-    /// The reason, for people.
+    /// The peer's explanation of the refusal, for logs and error messages.
     pub text: String,
 }
 

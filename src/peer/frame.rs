@@ -146,7 +146,7 @@ pub(super) fn put_welcome(out: &mut Vec<u8>, understood: Range) {
     out.put_u8(understood.highest.0);
 }
 
-/// The priority of a member whose release has none.
+/// The leader priority that is assumed for a peer whose release sends none.
 pub(super) const PRIORITY_DEFAULT: u32 = 1;
 
 /// Reads the listening side's priority, which follows the versions in a WELCOME's body.
@@ -202,7 +202,7 @@ pub(super) struct Numbered {
 }
 
 impl Numbered {
-    /// Bytes before the body.
+    /// Bytes before the body of a request or a response: its number and its kind.
     pub(super) const HEAD_BYTES: usize = 9;
 
     /// The body of a successful response, or the peer's error text.
@@ -231,7 +231,7 @@ impl Numbered {
 #[derive(Debug, Default)]
 pub(super) struct Deframer {
     received: BytesMut,
-    /// The two bytes at [`HIGHEST_AT`] in the last frame. Zeros in a HELLO of the first version, and in all other frames.
+    /// The sender's highest version and its inverse, if the last frame was a HELLO. Zeros if not, or from the first release.
     highest: [u8; 2],
 }
 
@@ -240,7 +240,7 @@ impl Deframer {
         self.received.extend_from_slice(bytes);
     }
 
-    /// The bytes of the last frame's head that [`Hello::decode`] needs.
+    /// The sender's highest version and its bitwise inverse, from the last frame's head, for [`Hello::decode`].
     pub(super) fn highest(&self) -> [u8; 2] {
         self.highest
     }

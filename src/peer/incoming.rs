@@ -20,9 +20,9 @@ use super::remote::{Peers, Remote};
 use super::shared::Shared;
 use super::snapshot_reader;
 
-/// Connections to the peer port whose other side is not identified yet, or is not a member.
+/// Most connections that are accepted at a time from processes that are not members.
 const UNKNOWN_PEERS_MAX: usize = 64;
-/// Bytes of the first frame on a connection from a peer.
+/// Most bytes in the body of the first frame on a connection from a peer.
 const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Maximum size of a frame on the connection for messages without entries.
 const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
@@ -93,12 +93,12 @@ impl Shared {
                 snapshot_reader::accept(self, &peer, reader, writer).await
             }
             (Purpose::Request, peer) => respond(self, peer.as_deref(), &mut reader, &writer).await,
-            // The peer has left since the hello was checked.
+            // Close the connection: the peer was removed after its HELLO was checked.
             (_, None) => Ok(()),
         }
     }
 
-    /// Whether to accept a connection. The error is for the other side.
+    /// Checks whether to accept a connection. The error is the refusal to send to the dialling side.
     fn check_hello(&self, peers: &Peers, hello: &Hello) -> Result<(), (RefusalReason, String)> {
         let own = self.options.member;
         if self.is_stopping.get() {
@@ -110,7 +110,7 @@ impl Shared {
             let text = format!("this is a member of cluster {own}, not of {other}");
             return Err((RefusalReason::Cluster, text));
         }
-        // Before the check of `hello.to`: this member may have the URL of one that was removed as well.
+        // A removed sender is told so before `hello.to` is checked: it may be dialling another removed member's URL, now reused.
         if is_member && self.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
@@ -119,7 +119,7 @@ impl Shared {
             .map_err(|text| (RefusalReason::Version, text))?;
         if hello.to != MemberId(0) && hello.to != own {
             let text = format!("this is member {own}, not {}", hello.to);
-            // etcd's text: entrypoint scripts remove the data when they see it. As in etcd, only a known member can cause it.
+            // etcd's log text, on which entrypoint scripts delete the data. As in etcd, only a known member can cause it.
             const MISMATCH: &str = "ignored streaming request; ID mismatch";
             if peers.get(hello.from).is_some() && self.logged.is_new(MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{MISMATCH}: {text}");
@@ -149,13 +149,13 @@ impl Shared {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
         let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);
-        // If the refusal is lost, the other side dials again and gets the next one.
+        // A failed write is ignored: the peer dials again, and gets another refusal.
         writer.frame(Kind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal).await.ok();
         writer.close().await;
     }
 }
 
-/// Counts a connection until it is dropped.
+/// While it lives, counts a connection against the limit for non-members, or marks a peer's control connection as open.
 struct ConnectionGuard {
     shared: Rc<Shared>,
     is_member: bool,
@@ -183,7 +183,7 @@ impl Drop for ConnectionGuard {
         if !self.is_member {
             self.shared.non_members.set(self.shared.non_members.get() - 1);
         }
-        // A newer connection may have replaced this one.
+        // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
         if let Some(peer) = &self.control_of
             && peer.incoming_since.get() == Some(self.since)
         {
@@ -276,13 +276,13 @@ async fn respond(
     ended
 }
 
-/// Responses of one connection.
+/// The responses to a peer's requests on one connection, until they are written.
 #[derive(Default)]
 struct Responses {
-    /// Frames to write.
+    /// Encoded responses and pongs that wait to be written to the connection.
     bytes: RefCell<Vec<u8>>,
     wake: Notify,
-    /// Notified when `bytes` was emptied.
+    /// Notified when the writer takes the buffered responses, so that further requests can be read.
     taken: Notify,
     /// Requests that are being processed.
     pending: Cell<usize>,

@@ -63,7 +63,7 @@ pub(super) async fn dial(
 }
 
 impl Remote {
-    /// Starts a task for each connection.
+    /// Starts the tasks that keep the control, bulk and request connections to the peer open.
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
         let all = [Purpose::Control, Purpose::Bulk, Purpose::Request].into_iter();
         for purpose in all.filter(|it| *it == Purpose::Request || !shared.options.is_absent) {
@@ -73,7 +73,7 @@ impl Remote {
         }
     }
 
-    /// Makes a connection again whenever it ends, until the peer has left.
+    /// Keeps one connection to the peer open, and redials with backoff whenever it ends, until the peer is removed.
     async fn stay_connected(&self, shared: &Rc<Shared>, purpose: Purpose) {
         let mut retry = limits::PEER_RETRY_MIN;
         for attempt in 0.. {
@@ -105,7 +105,7 @@ impl Remote {
         }
     }
 
-    /// Whether the peer has left and nothing has to be sent to it any more.
+    /// Whether the peer was removed from the cluster, and no message waits for the connection with this purpose.
     fn may_end(&self, purpose: Purpose) -> bool {
         self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
@@ -130,7 +130,7 @@ impl Remote {
         Ok((reader, writer))
     }
 
-    /// Drops what waited for a connection that ended or could not be made, and reports that.
+    /// Drops the messages and fails the requests of a connection that ended or could not be made. Logs and reports the loss.
     fn lose_connection(&self, shared: &Shared, purpose: Purpose, ended: Option<Ended>) {
         let (text, refusal) = match ended {
             None => ("closed".to_owned(), None),
@@ -140,7 +140,7 @@ impl Remote {
         let is_refused = refusal.as_ref().is_some_and(|it| it.reason != RefusalReason::Stopping);
         match self.logged.is_new(&text) {
             true if is_refused => {
-                // The same log field as in etcd: entrypoint scripts search for it.
+                // A refusal by another cluster is logged with etcd's `error` field, because entrypoint scripts search for it.
                 let other_cluster = refusal.iter().find(|it| it.reason == RefusalReason::Cluster);
                 let error = other_cluster.map(|_| "cluster ID mismatch");
                 tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {text}");
@@ -166,7 +166,7 @@ impl Remote {
         }
     }
 
-    /// Uses a connection until it ends, or until everything is sent to a peer that leaves.
+    /// Sends and receives on a connection until it ends, or until the queue for a removed peer is empty.
     async fn serve(
         &self,
         shared: &Rc<Shared>,
@@ -176,7 +176,7 @@ impl Remote {
     ) -> Result<(), Broken> {
         if purpose == Purpose::Control {
             self.outgoing_since.set(Some(Instant::now()));
-            // etcd's text: entrypoint scripts wait for it.
+            // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
                 "remote-peer-id" = %self.id,
@@ -197,7 +197,7 @@ impl Remote {
         ended
     }
 
-    /// Takes pongs and responses.
+    /// Reads pongs and responses from an outgoing connection until it ends.
     async fn receive(&self, shared: &Shared, mut reader: Reader) -> Result<(), Broken> {
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
         loop {
@@ -226,7 +226,7 @@ impl Remote {
         writer: &Writer,
     ) -> Result<(), Broken> {
         let mut out = Vec::new();
-        // The first ping shows at once that the connection works.
+        // The first ping is due at once, to show that the new connection works.
         let mut ping_at = Instant::now();
         loop {
             self.check_version(shared)?;

@@ -16,7 +16,7 @@ pub const PING: u8 = Kind::Ping as u8;
 pub const SNAPSHOT: u8 = Kind::Header as u8;
 pub const HEAD_BYTES: usize = frame::HEAD_BYTES;
 
-/// A valid frame. On a connection some kinds are allowed at some points only; here all are allowed anywhere.
+/// A decoded, valid frame. Unlike a real connection, the probe accepts every kind of frame in any order.
 #[derive(Debug)]
 pub enum Received {
     Message(Message),
@@ -25,7 +25,7 @@ pub enum Received {
     /// The kind and body of a request or a response.
     Request(u8, Bytes),
     Ping(Bytes),
-    /// A number that distinguishes other frames.
+    /// A frame whose content is not returned: its kind as a number, or the purpose of a HELLO.
     Other(u8),
 }
 

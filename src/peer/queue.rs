@@ -49,7 +49,7 @@ impl MessageQueue {
         self.messages.take().len() as u64
     }
 
-    /// Whether everything has been written.
+    /// Whether all queued messages have been written to the connection.
     pub(super) fn is_idle(&self) -> bool {
         self.messages.borrow().is_empty() && !self.is_writing.get()
     }
@@ -67,7 +67,7 @@ type Response = Result<Bytes, RequestError>;
 pub(super) struct Requests {
     last_number: Cell<u64>,
     unsent: RefCell<VecDeque<Numbered>>,
-    /// The callers, by the numbers of their requests.
+    /// The channels on which callers wait for responses, by the numbers of their requests.
     waiting: RefCell<BTreeMap<u64, oneshot::Sender<Response>>>,
     pub(super) wake: Notify,
 }
@@ -109,7 +109,7 @@ impl Requests {
 
     pub(super) fn respond(&self, number: u64, response: Response) {
         if let Some(waiting) = self.waiting.borrow_mut().remove(&number) {
-            // The caller may have gone.
+            // An error is ignored: it only means that the caller has stopped waiting.
             waiting.send(response).ok();
         }
     }

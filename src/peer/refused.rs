@@ -21,7 +21,7 @@ pub(super) struct Logged {
 }
 
 impl Logged {
-    /// Whether to log this error.
+    /// Records an error, and returns whether to log it: not if it occurred lately, or if too many different errors did.
     pub(super) fn is_new(&self, text: &str) -> bool {
         let now = Instant::now();
         let mut texts = self.texts.borrow_mut();

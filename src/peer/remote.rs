@@ -37,7 +37,7 @@ pub(super) struct Remote {
     pub(super) priority: Cell<u32>,
     /// The peer was removed. Its connections end when everything in the queues is written.
     pub(super) is_leaving: Cell<bool>,
-    /// Wakes the tasks of connections from the peer, which may have to end.
+    /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
     left: Notify,
     pub(super) logged: Logged,
     /// Random numbers for the jitter of retries.
@@ -64,14 +64,14 @@ impl Remote {
         })
     }
 
-    /// Whether the peer's release continues a snapshot on another connection.
+    /// Whether the peer's release can resume a broken snapshot transfer on a new connection.
     pub(super) fn can_resume(&self) -> bool {
         self.understood.get().is_some_and(|range| range.highest.has(Feature::FileSnapshots))
     }
 
     /// Queues a message, or drops it if the queue is full. False if an append was dropped.
     pub(super) fn send(&self, shared: &Shared, message: Message) -> bool {
-        // An append without entries must not overtake one with entries.
+        // Even empty appends use the bulk connection, so that they cannot overtake appends with entries.
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
         let is_bulk = is_append || message.get_msg_type() == MessageType::MsgPropose;
         let queue = if is_bulk { &self.bulk } else { &self.control };

@@ -23,7 +23,7 @@ use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
 
-/// Queued messages to one peer on one connection. raft-rs has up to 256 unacknowledged appends to a peer.
+/// Most messages that are queued for one connection to a peer: far more than raft-rs leaves unacknowledged.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 
 /// This member's identity, and the limits of its connections.
@@ -33,7 +33,7 @@ pub struct Options {
     pub member: MemberId,
     /// The versions that this release understands: [`UNDERSTOOD`], except in tests.
     pub understood: Range,
-    /// `--leader-priority`.
+    /// This member's `--leader-priority`, which it sends to each peer that connects.
     pub priority: u32,
     /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
     pub is_absent: bool,
@@ -45,16 +45,16 @@ pub struct Options {
     pub silence_max: Duration,
     /// A connection ends if the peer reads nothing for this long.
     pub stall_max: Duration,
-    /// Messages in the queue of a connection.
+    /// Most messages that may be queued for one connection.
     pub queue_messages_max: usize,
-    /// Bytes in the queue of a connection.
+    /// Most bytes of messages that may be queued for one connection.
     pub queue_bytes_max: usize,
-    /// The certificates for addresses with TLS, which cannot be reached without them.
+    /// This member's TLS certificates. Without them it cannot dial peer addresses that need TLS.
     pub identity: Option<Arc<Identity>>,
 }
 
 impl Options {
-    /// The usual limits. A dead connection ends within two election timeouts.
+    /// Options with the default limits. A dead connection ends within two election timeouts.
     pub fn new(
         cluster: ClusterId,
         member: MemberId,
@@ -103,12 +103,12 @@ pub trait Handler {
 pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) handler: Rc<dyn Handler>,
-    /// The origin of the times in pings.
+    /// The instant from which the timestamps in pings are counted.
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
     /// The version that peers must understand.
     pub(super) required: Cell<Version>,
-    /// Connections from processes that are not members.
+    /// Number of open connections from processes that are not members.
     pub(super) non_members: Cell<usize>,
     pub(super) logged: Logged,
     pub(super) resumable: Resumable,

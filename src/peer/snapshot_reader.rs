@@ -53,7 +53,7 @@ impl Link {
 /// The receiving end of a transfer. If it is dropped without [`finish`](Self::finish), the transfer fails.
 pub struct SnapshotReader {
     link: Link,
-    /// Later connections of the sender. The channel is closed when another transfer begins.
+    /// New connections on which the sender resumes the transfer. The channel is closed when another transfer begins.
     links: mpsc::Receiver<Link>,
     can_resume: bool,
     traffic: Rc<RefCell<PeerTraffic>>,
@@ -77,7 +77,7 @@ impl SnapshotReader {
             match kind {
                 Kind::Chunk if self.link.next <= self.received => {
                     (self.link.next, self.owes_ack) = (self.link.next + 1, true);
-                    // The sender repeats a chunk whose acknowledgement was lost.
+                    // Return only a new chunk: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
                     if self.link.next > self.received {
                         self.received += 1;
                         return Ok(Some(body));
@@ -95,7 +95,7 @@ impl SnapshotReader {
         Ok(None)
     }
 
-    /// The next frame on the newest connection. The sender may notice first that a connection is dead.
+    /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if the old one seems alive.
     async fn frame(&mut self) -> Result<(Kind, Bytes), SnapshotError> {
         let Self { link, links, owes_ack, can_resume, received, .. } = self;
         loop {

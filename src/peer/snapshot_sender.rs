@@ -39,7 +39,7 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends a frame, on as many connections as that takes. Within `time` the receiver must respond with the kind `expected`.
+    /// Sends a frame, and again on a new connection if one breaks. The receiver must respond with `expected` within `time`.
     async fn exchange(
         &mut self,
         (kind, body): (Kind, &[u8]),
@@ -49,7 +49,7 @@ impl Sender<'_> {
         let (mut give_up, mut pause) = (None, limits::PEER_RETRY_MIN);
         loop {
             let written = self.write(kind, |out| out.extend_from_slice(body)).await;
-            // A receiver that refuses closes the connection, so its reason may wait behind a failed write.
+            // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
             let time = if written.is_ok() { time } else { limits::PEER_RETRY_MIN };
             let broken = match self.reader.frame_within(time).await {
                 Ok((Kind::Outcome, body)) if body.first().is_some_and(|code| *code != 0) => {

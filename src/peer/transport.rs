@@ -33,7 +33,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Starts without peers.
+    /// Creates the transport without peers. [`Transport::set_peers`] adds them.
     pub fn start(options: Options, handler: Rc<dyn Handler>) -> Rc<Self> {
         Rc::new(Self { shared: Shared::new(options, handler), peers: Rc::default() })
     }
@@ -73,7 +73,7 @@ impl Transport {
             }
         }
         if !unreachable.is_empty() {
-            // The handler must not be called from here.
+            // Report unreachable peers from a task: `Transport` promises never to call its handler from within its methods.
             let shared = Rc::clone(&self.shared);
             runtime::spawn_local(async move {
                 unreachable.into_iter().for_each(|peer| shared.handler.unreachable(peer));
@@ -180,7 +180,7 @@ impl Transport {
         self.shared.is_stopping.set(true);
         wait_for_flush(FLUSH_TIMEOUT / 100, || {
             let peers = self.peers.0.borrow();
-            // Without a connection, messages stay in the queue.
+            // Do not wait for a peer without a connection: its queue would not drain.
             peers.values().all(|peer| peer.outgoing_since.get().is_none() || peer.has_sent_all())
         })
         .await;

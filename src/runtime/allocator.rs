@@ -8,7 +8,7 @@ use std::ffi::{c_int, c_long};
 // Links mimalloc's library, which has the `mi_option_*` functions.
 use mimalloc as _;
 
-/// `mi_option_purge_delay`, for which the crate has no name.
+/// The number of mimalloc's option `mi_option_purge_delay`, for which the Rust crate has no constant.
 const PURGE_DELAY: c_int = 15;
 const DELAY_MILLISECONDS: c_long = 10_000;
 

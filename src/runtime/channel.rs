@@ -13,8 +13,8 @@ enum Either<U, E> {
     Epoll(E),
 }
 
-/// Makes a channel for `messages` messages between two executors of this kind. Each end moves to its executor, and is connected
-/// there.
+/// Makes a channel with a capacity of `messages` between two executors of the kind `io`. Each end moves to its executor, and is
+/// connected there.
 pub fn bounded<T: Send + 'static>(io: Io, messages: usize) -> (SendingEnd<T>, ReceivingEnd<T>) {
     match io {
         Io::Uring => {
@@ -72,7 +72,7 @@ impl<T: Send> Sender<T> {
         }
     }
 
-    /// Waits for capacity. False if the receiver has gone.
+    /// Sends `message`, and waits while the channel is full. Returns false if the receiver was dropped.
     pub async fn send(&self, message: T) -> bool {
         match &self.0 {
             Either::Uring(sender) => sender.send(message).await.is_ok(),

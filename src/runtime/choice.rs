@@ -104,7 +104,7 @@ impl Choice {
         Self { io: if obstacle.is_some() { Io::Epoll } else { Io::Uring }, obstacle }
     }
 
-    /// How to get io_uring. `None` if it is in use.
+    /// Advice for the operator on how to enable io_uring. `None` if it is in use.
     pub fn advice(&self) -> Option<String> {
         let chosen = || "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned();
         (self.io == Io::Epoll)
@@ -150,7 +150,7 @@ pub fn choice() -> &'static Choice {
 /// Makes as many rings as the executors will: some kernels count them as locked memory, together for all processes of a user.
 fn check_rings(executors: usize) -> Result<(), NoRing> {
     let ring = TrialRing::new(RING_ENTRIES)?;
-    // Each of these system calls may be forbidden separately.
+    // Probe the newest operations that glommio needs, and then enter the ring: seccomp may forbid each system call separately.
     let newest = [IoringOp::Recv, IoringOp::Openat, IoringOp::Statx];
     let is_supported = ring.supports(&newest).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => NoRing::TooOld,

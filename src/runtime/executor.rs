@@ -50,7 +50,7 @@ impl Executor {
         Self::make(choice().io, SHARD_BUFFER_BYTES)
     }
 
-    /// Makes an executor of the kind `io`, whichever the process has chosen.
+    /// Makes an executor of the kind `io`, regardless of the kind that the process has chosen.
     pub fn of(io: Io) -> io::Result<Self> {
         Self::make(io, OTHER_BUFFER_BYTES)
     }
@@ -85,9 +85,9 @@ impl Drop for Executor {
         if let Kind::Epoll(runtime, timers) = &mut self.0
             && let Some(runtime) = runtime.take()
         {
-            // Destructors of the tasks' values may spawn new tasks.
+            // Keep the executor current during the shutdown, since destructors in its tasks may spawn new tasks.
             let _entered = Entered::new(timers);
-            // Like glommio, this does not wait for blocking work.
+            // Shut down without waiting for blocking work, as glommio does.
             runtime.shutdown_background();
         }
     }
@@ -108,7 +108,7 @@ fn on_uring(buffer_bytes: usize) -> Result<Kind, NoRing> {
 fn on_epoll() -> io::Result<Kind> {
     let runtime = Builder::new_current_thread()
         .enable_io()
-        // One thread that never ends: its work stays in order, and it keeps the priority that it is given.
+        // Blocking work gets one thread that never ends, so the work stays in order and the thread keeps its priority.
         .max_blocking_threads(1)
         .thread_keep_alive(Duration::MAX)
         .thread_name("urd-blocking")

@@ -52,7 +52,7 @@ impl TrialRing {
     }
 }
 
-/// The ring that a thread's executor makes next.
+/// Which of a glommio executor's io_uring rings the thread sets up next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     Main,
@@ -77,7 +77,7 @@ fn plan(next: Next, flags: IoringSetupFlags) -> (bool, Next) {
 mod linked {
     use super::*;
 
-    /// The system call, as liburing makes it: a descriptor, or -1 and the reason in `errno`.
+    /// Calls `io_uring_setup(2)` as liburing does. Returns a descriptor, or -1 with the reason in `errno`.
     ///
     /// # Safety
     /// `params` points to parameters that nobody else uses.
@@ -91,7 +91,7 @@ mod linked {
     ///
     /// # Safety
     /// `params` points to parameters that nobody else uses.
-    // rustix marks the parameters as open to new fields. Their layout is the kernel's.
+    // The FFI lint is off: rustix marks `io_uring_params` as non-exhaustive, but its layout is the kernel's.
     #[allow(improper_ctypes_definitions)]
     #[unsafe(export_name = "__wrap___sys_io_uring_setup")]
     unsafe extern "C" fn setup(entries: c_uint, params: *mut io_uring_params) -> c_int {

@@ -37,7 +37,7 @@ impl Polled<net::TcpStream> {
                 Err(Errno::AGAIN) => ready.clear_ready(),
                 Err(error) => return Poll::Ready(Err(error.into())),
                 Ok((received, _)) => {
-                    // The socket is empty now, so the next call need not ask the kernel.
+                    // A short read has emptied the socket. Clearing its readiness spares the next call a futile `recv`.
                     if (1..buffer.len()).contains(&received) && !flags.contains(RecvFlags::PEEK) {
                         ready.clear_ready();
                     }
@@ -81,7 +81,7 @@ impl From<OwnedFd> for TcpStream {
 }
 
 impl TcpStream {
-    /// Connects, for as long as the kernel tries.
+    /// Connects to `address`, with no timeout but the kernel's.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         Ok(Self(match current() {
             Io::Uring => Stream::Uring(glommio::net::TcpStream::connect(address).await?),
@@ -176,7 +176,7 @@ impl AsyncWrite for TcpStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The kernel already has all written bytes.
+        // There is nothing to flush: writes go straight to the kernel.
         Poll::Ready(Ok(()))
     }
 

@@ -118,7 +118,7 @@ impl<T> Task<T> {
     }
 }
 
-// The output is never pinned.
+// A `Task` is `Unpin` for any `T`, because it never pins its output.
 impl<T> Unpin for Task<T> {}
 
 impl<T> Future for Task<T> {

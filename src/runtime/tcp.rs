@@ -20,7 +20,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 pub struct Sharing {
     /// `SO_REUSEPORT`: other sockets may listen on the same address, and each gets some of the connections.
     pub address: bool,
-    /// `0.0.0.0` means only IPv4, and `[::]` only IPv6.
+    /// Whether the port's other IP family is left to another listener, so that `0.0.0.0` means only IPv4 and `[::]` only IPv6.
     pub other_family: bool,
 }
 
@@ -48,10 +48,10 @@ fn listen_on(address: SocketAddr, sharing: Sharing) -> Result<TcpListener, Errno
         sockopt::set_socket_reuseport(&socket, true)?;
     }
     if address.is_ipv6() && address.ip().is_unspecified() {
-        // The default depends on the sysctl net.ipv6.bindv6only.
+        // Set `IPV6_V6ONLY` explicitly, since its default depends on the sysctl net.ipv6.bindv6only.
         sockopt::set_ipv6_v6only(&socket, sharing.other_family)?;
     }
-    // A sandbox may lack these options. Connections work without them.
+    // Errors are ignored: a sandbox may lack the keepalive options, and connections work without them.
     sockopt::set_socket_keepalive(&socket, true).ok();
     sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE).ok();
     sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL).ok();
@@ -71,7 +71,7 @@ pub fn connect_from(
 ) -> io::Result<OwnedFd> {
     let socket = socket(local)?;
     net::bind(&socket, &local)?;
-    // Linux applies the timeout for sending to `connect`, too.
+    // Limit the time of `connect` by the send timeout, which Linux applies to it.
     sockopt::set_socket_timeout(&socket, sockopt::Timeout::Send, Some(timeout))?;
     match net::connect(&socket, &remote) {
         Err(Errno::INPROGRESS) => return Err(io::ErrorKind::TimedOut.into()),

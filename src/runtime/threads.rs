@@ -21,7 +21,7 @@ const NICE_MAX: i32 = 19;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Runs work on threads. Dropping it ends them.
+/// A thread pool that starts its threads on demand. They end when the pool is dropped.
 pub struct Pool {
     name: &'static str,
     threads: usize,
@@ -48,7 +48,7 @@ struct Queue {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No thread panics while it holds the lock.
+        // Poisoning is ignored: no thread panics while it holds the lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -89,7 +89,7 @@ impl Pool {
         }
     }
 
-    /// Like [`Pool::new`], with a lower priority than shards.
+    /// A pool of up to `threads` threads on `cpus`, with a lower scheduling priority than shards.
     pub fn in_background(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
         let mut pool = Self::new(name, threads, cpus);
         pool.is_background = true;
@@ -110,7 +110,7 @@ impl Pool {
     fn enqueue(&self, work: thread::Work) -> oneshot::Receiver<Output> {
         let (sender, receiver) = oneshot::channel();
         let work: Work = Box::new(move || {
-            // The caller may have gone.
+            // An error is ignored: it only means that the caller has stopped waiting for the output.
             sender.send(work()).ok();
         });
         if self.started.get() < self.threads && !self.shared.has_idle_thread() {
@@ -129,7 +129,7 @@ impl Pool {
         let (shared, cpus) = (Arc::clone(&self.shared), self.cpus.clone());
         let is_background = self.is_background;
         let thread = thread::spawn(self.name, move || {
-            // After an error, the thread stays on the CPU of the executor that started it.
+            // If the CPU affinity cannot be set, the thread works on the CPU of the executor that started it.
             let placed = if is_background { make_background(&cpus) } else { place(&cpus) };
             placed.ok();
             while let Some(work) = shared.next() {
@@ -175,7 +175,7 @@ pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
 /// the executor that started it. After an error the thread still works.
 pub fn make_background(cpus: &[usize]) -> io::Result<()> {
     place(cpus)?;
-    // On Linux a priority belongs to a thread, not to the process.
+    // On Linux the nice value belongs to a thread, so the `_process` calls affect only the calling thread.
     let nice = getpriority_process(None)?;
     setpriority_process(None, (nice + BACKGROUND_NICE).min(NICE_MAX))?;
     Ok(())

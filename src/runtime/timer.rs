@@ -57,7 +57,7 @@ pub async fn within<T>(duration: Duration, work: impl Future<Output = T>) -> Opt
     futures_lite::future::or(async { Some(work.await) }, late).await
 }
 
-/// Completes at a time, and stays ready from then on.
+/// A future that completes at its deadline, and stays ready from then on.
 pub struct Timer(Kind);
 
 enum Kind {
@@ -66,7 +66,7 @@ enum Kind {
 }
 
 impl Timer {
-    /// Expires `duration` from now.
+    /// A timer that expires `duration` from now.
     #[inline]
     pub fn new(duration: Duration) -> Self {
         Self(match EPOLL.with_borrow(Clone::clone) {
@@ -124,9 +124,9 @@ pub(super) struct Timers {
     alarm: Polled<OwnedFd>,
     /// When the timerfd expires. It is not moved when a timer is dropped, so a timeout that is not needed costs no system call.
     rings_at: Cell<Option<Instant>>,
-    /// A timer expires within [`SOON`].
+    /// Whether a timer expires within [`SOON`], so that the timers are checked without waiting for the timerfd.
     is_due: Cell<bool>,
-    /// Waker of the task `drive`, set only while it is idle: a wake-up would end its yield before the executor polls for packets.
+    /// Waker of the task that expires timers. Unset while that task yields: a wake-up would resume it before packets are polled.
     driver: Cell<Option<Waker>>,
 }
 
@@ -154,7 +154,7 @@ impl Timers {
         id
     }
 
-    /// Makes the task `drive` run at `at`, or earlier.
+    /// Arranges that expired timers are woken at `at` or earlier, by the timerfd unless `at` is very near.
     fn schedule(&self, at: Instant) {
         if self.rings_at.get().is_some_and(|earlier| earlier <= at) {
             return;
@@ -179,7 +179,7 @@ impl Timers {
         loop {
             poll_fn(|context| self.poll_wake(context)).await;
             if self.is_due.take() {
-                // tokio continues this task after it has looked for new packets.
+                // Yield before the timers expire, so that tokio first polls for new packets.
                 tokio::task::yield_now().await;
             }
             self.expire();
@@ -191,7 +191,7 @@ impl Timers {
         let alarm = self.alarm.registration().expect("invariant: `new` has registered it");
         if let Poll::Ready(Ok(mut ready)) = alarm.poll_read_ready(context) {
             ready.clear_ready();
-            // The read fails if the timerfd was set again after it expired. `expire` sets it in any case.
+            // An error is ignored: the read fails if the timerfd was armed again after it expired, and `expire` arms it anyway.
             rustix::io::read(self.alarm.file(), &mut [0; 8]).ok();
             self.rings_at.set(None);
             return Poll::Ready(());

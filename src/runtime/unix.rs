@@ -19,7 +19,7 @@ pub fn connect_unix(path: &Path) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     connect(&socket, &SocketAddrUnix::new(path)?)?;
-    // glommio sets the flag for non-blocking calls itself, and needs blocking sockets for io_uring.
+    // Switch back to blocking mode, which glommio needs for io_uring. It passes `MSG_DONTWAIT` itself where needed.
     ioctl_fionbio(&socket, false)?;
     Ok(socket)
 }
@@ -36,7 +36,7 @@ pub struct SocketFile {
 impl Drop for SocketFile {
     fn drop(&mut self) {
         if device_and_inode(&self.path).is_ok_and(|found| found == self.device_and_inode) {
-            // If this fails, the next start replaces the file.
+            // An error is ignored: the next start replaces a leftover socket file.
             fs::remove_file(&self.path).ok();
         }
     }
@@ -51,7 +51,7 @@ fn device_and_inode(path: &Path) -> io::Result<(u64, u64)> {
 /// # Errors
 /// `AddrInUse` if another process listens there; `AlreadyExists` if the file is not a socket; and errors of the system.
 pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
-    // The lock keeps two processes that start at the same time from replacing each other's socket.
+    // Lock the socket's directory, so that two processes that start at the same time cannot replace each other's socket.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = fs::File::open(directory.unwrap_or(Path::new(".")))?;
     match flock(&directory, FlockOperation::NonBlockingLockExclusive) {

@@ -5,7 +5,7 @@
 use std::ffi::c_int;
 use std::mem::MaybeUninit;
 
-/// The kernel counts reads in blocks of 512 bytes.
+/// Blocks in a page of 4 KiB: `getrusage` counts reads in blocks of 512 bytes.
 const BLOCKS_PER_PAGE: u64 = 8;
 
 /// Counters since the start of a process or a thread.
@@ -36,7 +36,7 @@ impl Usage {
             (libc::getrusage(who, usage.as_mut_ptr()) == 0).then(|| usage.assume_init())
         }?;
         let major_faults = usage.ru_majflt.cast_unsigned();
-        // Some kernels do not count blocks.
+        // Each major fault counts as at least one page, since some kernels do not count the blocks that are read.
         let pages_read = major_faults.max(usage.ru_inblock.cast_unsigned() / BLOCKS_PER_PAGE);
         Some(Self { major_faults, pages_read })
     }
