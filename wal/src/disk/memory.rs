@@ -123,20 +123,12 @@ enum Progress {
 
 /// A change of the directory that is not durable.
 #[derive(Clone)]
-enum Change {
-    Link { name: String, inode: Inode },
-    Rename { from: String, to: String, inode: Inode },
-    Unlink { name: String, inode: Inode },
-}
-
-impl Change {
-    fn inode(&self) -> Inode {
-        match self {
-            Change::Link { inode, .. }
-            | Change::Rename { inode, .. }
-            | Change::Unlink { inode, .. } => *inode,
-        }
-    }
+struct Change {
+    inode: Inode,
+    /// The name that the file loses, when it is removed or renamed.
+    from: Option<String>,
+    /// The name that the file gets, when it is created or renamed.
+    to: Option<String>,
 }
 
 /// The most polls that an operation takes.
@@ -146,6 +138,7 @@ struct Latency {
     flush: u32,
 }
 
+#[derive(Default)]
 struct State {
     block: u32,
     files: BTreeMap<Inode, Content>,
@@ -170,23 +163,10 @@ struct State {
 impl MemoryDisk {
     /// An empty directory on a device with blocks of `block` bytes.
     pub fn new(block: u32) -> MemoryDisk {
-        let state = State {
-            block,
-            files: BTreeMap::new(),
-            names: BTreeMap::new(),
-            names_durable: BTreeMap::new(),
-            changes: Vec::new(),
-            inode_next: 1,
-            piece_next: 1,
-            operations: 0,
-            crash_at: None,
-            faults: BTreeMap::new(),
-            capacity: u64::MAX,
-            latency: Latency::default(),
-            random: Random::new(0),
-            orphan_odds: 1,
-            lies: false,
-        };
+        MemoryDisk::of(State::new(block))
+    }
+
+    fn of(state: State) -> MemoryDisk {
         MemoryDisk { state: Rc::new(RefCell::new(state)) }
     }
 
@@ -238,19 +218,15 @@ impl MemoryDisk {
     pub fn after_crash(&self, survival: Survival, seed: u64) -> MemoryDisk {
         let state = self.state.borrow();
         let mut random = Random::new(seed);
-        let disk = MemoryDisk::new(state.block);
-        {
-            let mut after = disk.state.borrow_mut();
-            after.names = surviving_names(&state, survival, &mut random);
-            after.names_durable = after.names.clone();
-            after.inode_next = state.inode_next;
-            for inode in after.names.values().copied().collect::<Vec<_>>() {
-                let content = state.files.get(&inode).cloned().unwrap_or_default();
-                let bytes = content.after_crash(survival, &mut random);
-                after.files.insert(inode, Content::settled(bytes));
-            }
+        let mut after = State { inode_next: state.inode_next, ..State::new(state.block) };
+        after.names = surviving_names(&state, survival, &mut random);
+        after.names_durable = after.names.clone();
+        for inode in after.names.values() {
+            let content = state.files.get(inode).cloned().unwrap_or_default();
+            let bytes = content.after_crash(survival, &mut random);
+            after.files.insert(*inode, Content::settled(bytes));
         }
-        disk
+        MemoryDisk::of(after)
     }
 
     /// The directory as the next process finds it after this one was killed. Completed writes are
@@ -277,19 +253,17 @@ impl MemoryDisk {
                 }
             }
         }
-        let disk = MemoryDisk::new(state.block);
-        {
-            let mut after = disk.state.borrow_mut();
-            after.files = files;
-            after.names = state.names.clone();
-            after.names_durable = state.names_durable.clone();
-            after.changes = state.changes.clone();
-            after.inode_next = state.inode_next;
-            after.piece_next = state.piece_next;
-            after.orphan_odds = if random.coin() { 4 } else { 64 };
-            after.random = random;
-        }
-        disk
+        MemoryDisk::of(State {
+            files,
+            names: state.names.clone(),
+            names_durable: state.names_durable.clone(),
+            changes: state.changes.clone(),
+            inode_next: state.inode_next,
+            piece_next: state.piece_next,
+            orphan_odds: if random.coin() { 4 } else { 64 },
+            random,
+            ..State::new(state.block)
+        })
     }
 
     /// A copy of the directory as a reader sees it now.
@@ -337,7 +311,7 @@ impl MemoryDisk {
     }
 
     /// Changes the directory. The change may survive a power cut at this very operation.
-    async fn change(&self, change: impl FnOnce(&mut State) -> io::Result<()>) -> io::Result<()> {
+    async fn change<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         self.state.borrow_mut().begin_or_fail()?;
         let result = change(&mut self.state.borrow_mut());
         alive(&self.state).await;
@@ -367,6 +341,10 @@ async fn wait(state: &Rc<RefCell<State>>, mut polls: u64) {
 }
 
 impl State {
+    fn new(block: u32) -> State {
+        State { block, capacity: u64::MAX, orphan_odds: 1, ..State::default() }
+    }
+
     /// How many polls the next flush takes.
     fn draw_flush(&mut self) -> u64 {
         match u64::from(self.latency.flush) {
@@ -379,7 +357,7 @@ impl State {
     fn forget_unnamed(&mut self) {
         let State { files, names, names_durable, changes, .. } = self;
         let mut named: Vec<Inode> = names.values().chain(names_durable.values()).copied().collect();
-        named.extend(changes.iter().map(Change::inode));
+        named.extend(changes.iter().map(|change| change.inode));
         files.retain(|inode, _| named.contains(inode));
     }
 
@@ -416,9 +394,18 @@ impl State {
         }
     }
 
-    fn bytes(&self) -> u64 {
-        let linked = self.names.values().filter_map(|inode| self.files.get(inode));
-        linked.map(|content| content.written.len() as u64).sum()
+    /// The length of a file, as readers see it.
+    fn length(&self, inode: &Inode) -> u64 {
+        self.files.get(inode).map_or(0, |content| content.written.len() as u64)
+    }
+
+    /// Fails if the files would exceed the capacity after growing by `bytes`.
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let used: u64 = self.names.values().map(|inode| self.length(inode)).sum();
+        if used + bytes > self.capacity {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full"));
+        }
+        Ok(())
     }
 
     fn not_found(name: &str) -> io::Error {
@@ -458,10 +445,6 @@ impl Content {
         }
     }
 
-    fn make_durable(&mut self, piece: Piece) {
-        Content::put(&mut self.durable, piece.offset, &piece.data);
-    }
-
     fn after_crash(mut self, survival: Survival, random: &mut Random) -> Vec<u8> {
         for piece in std::mem::take(&mut self.pieces) {
             let sectors = piece.data.len().div_ceil(SECTOR_BYTES) as u64;
@@ -493,8 +476,7 @@ fn surviving_names(
 ) -> BTreeMap<String, Inode> {
     let mut names = state.names_durable.clone();
     let mut lost = Vec::new();
-    for change in &state.changes {
-        let inode = change.inode();
+    for Change { inode, from, to } in &state.changes {
         let survives = match survival {
             Survival::None => false,
             Survival::All => true,
@@ -504,18 +486,10 @@ fn surviving_names(
             lost.push(inode);
             continue;
         }
-        match change {
-            Change::Link { name, inode } => {
-                names.insert(name.clone(), *inode);
-            }
-            Change::Rename { from, to, inode } => {
-                names.remove(from);
-                names.insert(to.clone(), *inode);
-            }
-            Change::Unlink { name, .. } => {
-                names.remove(name);
-            }
+        if let Some(from) = from {
+            names.remove(from);
         }
+        names.extend(to.clone().map(|to| (to, *inode)));
     }
     names
 }
@@ -530,13 +504,9 @@ impl ReadDisk for MemoryDisk {
     async fn list(&self) -> io::Result<Vec<Listed>> {
         alive(&self.state).await;
         let state = self.state.borrow();
-        let bytes =
-            |inode| state.files.get(inode).map_or(0, |content| content.written.len() as u64);
-        Ok(state
-            .names
-            .iter()
-            .map(|(name, inode)| Listed { name: name.clone(), bytes: bytes(inode) })
-            .collect())
+        let listed =
+            |(name, inode)| Listed { name: String::clone(name), bytes: state.length(inode) };
+        Ok(state.names.iter().map(listed).collect())
     }
 
     fn file_path(&self, _name: &str) -> Option<PathBuf> {
@@ -571,17 +541,14 @@ impl Disk for MemoryDisk {
     }
 
     async fn create(&self, name: &str) -> io::Result<MemoryFile> {
-        let mut created = None;
         let link = |state: &mut State| {
             let inode = state.inode();
-            created = Some(inode);
             state.files.insert(inode, Content::default());
             state.names.insert(name.to_owned(), inode);
-            state.changes.push(Change::Link { name: name.to_owned(), inode });
-            Ok(())
+            state.changes.push(Change { inode, from: None, to: Some(name.into()) });
+            Ok(inode)
         };
-        self.change(link).await?;
-        let inode = created.ok_or_else(|| State::not_found(name))?;
+        let inode = self.change(link).await?;
         Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::Synced })
     }
 
@@ -607,7 +574,7 @@ impl Disk for MemoryDisk {
         let rename = |state: &mut State| {
             let inode = state.names.remove(from).ok_or_else(|| State::not_found(from))?;
             state.names.insert(to.to_owned(), inode);
-            state.changes.push(Change::Rename { from: from.to_owned(), to: to.to_owned(), inode });
+            state.changes.push(Change { inode, from: Some(from.into()), to: Some(to.into()) });
             Ok(())
         };
         self.change(rename).await
@@ -616,7 +583,7 @@ impl Disk for MemoryDisk {
     async fn remove(&self, name: &str) -> io::Result<()> {
         let unlink = |state: &mut State| {
             let inode = state.names.remove(name).ok_or_else(|| State::not_found(name))?;
-            state.changes.push(Change::Unlink { name: name.to_owned(), inode });
+            state.changes.push(Change { inode, from: Some(name.into()), to: None });
             Ok(())
         };
         self.change(unlink).await
@@ -637,7 +604,7 @@ impl Disk for MemoryDisk {
 
 impl MemoryFile {
     /// Accepts a write. From here on a power cut may keep any part of it.
-    fn submit(&self, offset: u64, mut data: Vec<u8>) -> io::Result<Submitted> {
+    fn submit(&self, mut offset: u64, mut data: Vec<u8>) -> io::Result<Submitted> {
         let mut state = self.state.borrow_mut();
         let block = u64::from(state.block);
         let length = data.len() as u64;
@@ -645,7 +612,6 @@ impl MemoryFile {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a write of unaligned bytes"));
         }
         let fault = state.begin();
-        let mut offset = offset;
         match fault {
             None | Some(Fault::Drop) => {}
             Some(Fault::Fail) => return Err(io::Error::other("injected fault")),
@@ -653,10 +619,9 @@ impl MemoryFile {
             Some(Fault::Misdirect(further)) => offset += further,
         }
         let length = data.len();
-        let has = state.files.get(&self.inode).map_or(0, |content| content.written.len());
-        let grows = (offset as usize + length).saturating_sub(has) as u64;
-        if grows > 0 && state.bytes() + grows > state.capacity {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full"));
+        let grows = (offset + length as u64).saturating_sub(state.length(&self.inode));
+        if grows > 0 {
+            state.check_space(grows)?;
         }
         let number = state.piece_next;
         state.piece_next += 1;
@@ -682,7 +647,7 @@ impl MemoryFile {
         content.land(nth);
         if self.durability == Durability::EachWrite && !lies {
             let piece = content.pieces.remove(nth);
-            content.make_durable(piece);
+            Content::put(&mut content.durable, piece.offset, &piece.data);
         }
     }
 }
@@ -740,11 +705,8 @@ impl File for MemoryFile {
         wait(&self.state, polls).await;
         let mut state = self.state.borrow_mut();
         let content = state.files.entry(self.inode).or_default();
-        for piece in std::mem::take(&mut content.pieces) {
-            match meant.contains(&piece.number) {
-                true => content.make_durable(piece),
-                false => content.pieces.push(piece),
-            }
+        for piece in content.pieces.extract_if(.., |piece| meant.contains(&piece.number)) {
+            Content::put(&mut content.durable, piece.offset, &piece.data);
         }
         let bytes = bytes.min(content.written.len());
         if content.durable.len() < bytes {
@@ -757,13 +719,10 @@ impl File for MemoryFile {
         self.state.borrow_mut().begin_or_fail()?;
         alive(&self.state).await;
         let mut state = self.state.borrow_mut();
-        let has = state.files.get(&self.inode).map_or(0, |content| content.written.len());
-        let grows = bytes.saturating_sub(has as u64);
-        if state.bytes() + grows > state.capacity {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full"));
-        }
+        let has = state.length(&self.inode);
+        state.check_space(bytes.saturating_sub(has))?;
         let content = state.files.entry(self.inode).or_default();
-        Content::lengthen(&mut content.written, has + grows as usize);
+        Content::lengthen(&mut content.written, has.max(bytes) as usize);
         Ok(())
     }
 

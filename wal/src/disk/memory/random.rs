@@ -3,7 +3,7 @@
 use urd_base::random::SplitMix64;
 
 /// A seeded random generator, so that a run can be repeated.
-#[derive(Clone)]
+#[derive(Default)]
 pub(super) struct Random(SplitMix64);
 
 impl Random {
