@@ -40,8 +40,6 @@ pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
 /// The smallest and the largest logical block: what O_DIRECT may demand as alignment.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 pub(crate) const BLOCK_BYTES_MAX: u32 = 65536;
-/// Upper bound of indexes and segment ids, so that adding to them cannot overflow.
-pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 /// Bytes of the header before every frame's payload.
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
@@ -253,19 +251,13 @@ impl SegmentHeader {
         };
         if !block_is_usable(header.block) {
             let expected = format!("a power of two from {BLOCK_BYTES_MIN} to {BLOCK_BYTES_MAX}");
-            return fault(
-                segment_header::BLOCK,
-                format!("blocks of {} bytes", header.block),
-                expected,
-            );
+            let found = format!("blocks of {} bytes", header.block);
+            return fault(segment_header::BLOCK, found, expected);
         }
         if header.bytes <= data_offset(header.block) || !header.bytes.is_multiple_of(header.block) {
             let expected = "whole blocks, and space for a write".to_owned();
-            return fault(
-                segment_header::BYTES,
-                format!("a segment of {} bytes", header.bytes),
-                expected,
-            );
+            let found = format!("a segment of {} bytes", header.bytes);
+            return fault(segment_header::BYTES, found, expected);
         }
         Ok(header)
     }
@@ -284,6 +276,11 @@ pub(crate) fn data_offset(block: u32) -> u32 {
 /// Rounds up to whole blocks.
 pub(crate) fn padded(bytes: usize, block: u32) -> usize {
     bytes.next_multiple_of(block as usize)
+}
+
+/// A length or an offset within a segment, as 32 bits.
+pub(crate) fn narrow(bytes: usize) -> u32 {
+    u32::try_from(bytes).expect("invariant: a write fits a segment of < 4 GiB")
 }
 
 /// Bytes a frame takes.
@@ -449,9 +446,8 @@ impl<'a> Encoder<'a> {
         let start = self.at;
         let (_, rest) = self.buffer.split_at_mut(start);
         let (frame, _) = rest.split_at_mut(frame_bytes(length));
-        let length = u32::try_from(length).expect("invariant: a write fits a segment of < 4 GiB");
         put(frame, frame_header::PREVIOUS, &self.previous.to_le_bytes());
-        put(frame, frame_header::LENGTH, &length.to_le_bytes());
+        put(frame, frame_header::LENGTH, &narrow(length).to_le_bytes());
         put(frame, frame_header::KIND, &[kind as u8, 0, 0, 0]);
         put(frame, frame_header::SEGMENT, &self.stamp.segment.0.to_le_bytes());
         put(frame, frame_header::INDEX, &index.to_le_bytes());

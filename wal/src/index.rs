@@ -30,11 +30,6 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// An empty index whose next entry is `base + 1`.
-    pub(crate) fn new(base: u64) -> Index {
-        Index { base, entries: VecDeque::new() }
-    }
-
     pub(crate) fn first(&self) -> u64 {
         self.base + 1
     }

@@ -79,11 +79,11 @@ pub use error::{
     WriteError, is_full,
 };
 pub use format::{HARD_STATE_BYTES_MAX, Position, SegmentId};
-pub use log::check::{Checked, check};
+pub use log::check::Checked;
 pub use log::offline::Offline;
 pub use log::read::Entries;
 pub use log::{Log, Recovered, Waiting, Write};
-pub use options::{Options, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+pub use options::Options;
 pub use segment::{Prepare, Prepared};
 pub use writer::{Completed, ENTRY_BYTES, Entry, WriteNumber};
 

@@ -33,7 +33,7 @@ use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
 /// Payload size up to which an entry may use the space reserved for hard states, so that a new leader can append its empty entry.
 /// The caller checks other entries with [`Log::has_space`], which leaves that space out.
-pub const KEPT_ENTRY_BYTES: usize = 16;
+const KEPT_ENTRY_BYTES: usize = 16;
 /// Segments kept ready besides the one in use.
 const READY_MAX: usize = 1;
 
@@ -242,21 +242,18 @@ impl<D: Disk> Log<D> {
     /// Makes the first segment after the log is opened. It is small: it is filled quickly, and a process that keeps crashing does
     /// not fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and vote.
     async fn make_first(&mut self) -> Result<Ready<D::File>, OpenError> {
-        let block = self.disk.block_bytes();
-        let least = options::segment_bytes_min(block);
-        let sizes = [options::OPENING_BYTES.min(self.options.segment_bytes), least];
-        let mut full = None;
-        for bytes in sizes {
-            let header = SegmentHeader { bytes, ..self.next_header() };
-            match segment::make(&self.disk, header, None).await {
-                Ok(ready) => return Ok(ready),
-                Err(error) if error.is_full() => full = Some(error),
-                Err(error) => return Err(error.into()),
-            }
+        let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
+        let header = SegmentHeader { bytes, ..self.next_header() };
+        match segment::make(&self.disk, header, None).await {
+            Err(error) if error.is_full() => {}
+            made => return Ok(made?),
         }
-        let FileError { file, source, .. } =
-            full.expect("invariant: the loop ends with a return or a full disk");
-        Err(OpenError::Full { file, bytes: least, source })
+        let bytes = options::segment_bytes_min(self.disk.block_bytes());
+        let header = SegmentHeader { bytes, ..self.next_header() };
+        segment::make(&self.disk, header, None).await.map_err(|error| match error.is_full() {
+            true => OpenError::Full { file: error.file, bytes, source: error.source },
+            false => error.into(),
+        })
     }
 
     /// The header of the next segment to make. Uses up an id even if making the segment fails.
@@ -632,9 +629,8 @@ impl<D: Disk> Log<D> {
             self.hard_state = Some(state.to_vec());
         }
         // The first write of a segment carries the hard state, so that earlier segments can go.
-        let carried = if start.is_some() { self.hard_state.take() } else { None };
-        let batch =
-            Batch { start, hard_state: carried.as_deref().or(hard_state), restart, entries };
+        let hard_state = if start.is_some() { self.hard_state.as_deref() } else { hard_state };
+        let batch = Batch { start, hard_state, restart, entries };
         let tail = self.tail();
         let seat = Seat {
             at: tail.end_position(),
@@ -656,9 +652,6 @@ impl<D: Disk> Log<D> {
         self.chain = batch.encode(buffer.as_mut(), seat, |nth, location| {
             assert!(index.put(nth, location), "invariant: the entries have been checked");
         });
-        if carried.is_some() {
-            self.hard_state = carried;
-        }
         let last = entries.last().map(|entry| entry.index);
         self.last_written = last.or(restart).unwrap_or(self.last_written);
         if let Some(last) = last.or(restart) {
@@ -675,7 +668,7 @@ impl<D: Disk> Log<D> {
 
     fn advance(&mut self, bytes: usize, last: Option<u64>) {
         let tail = self.tail_mut();
-        tail.end += u32::try_from(bytes).expect("invariant: a write fits a segment of < 4 GiB");
+        tail.end += format::narrow(bytes);
         tail.highest = tail.highest.max(last.unwrap_or(0));
         self.check_invariants();
     }

@@ -4,8 +4,8 @@ use crate::error::OpenError;
 use crate::format::{self, SegmentHeader, SegmentId};
 
 /// Bounds of [`Options::segment_bytes`].
-pub const SEGMENT_BYTES_MIN: u32 = 16 << 10;
-pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
+const SEGMENT_BYTES_MIN: u32 = 16 << 10;
+const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 /// Every segment has at least this many blocks, so that half of it holds an entry.
 const SEGMENT_BLOCKS_MIN: u32 = 16;
 /// Size of the first segment of an opening, unless segments are smaller anyway.
@@ -22,11 +22,9 @@ pub struct Options {
 }
 
 impl Options {
-    /// Default size of a segment, 64 MiB: at 40 MB/s a new segment every second and a half.
-    pub const SEGMENT_BYTES_DEFAULT: u32 = 64 << 20;
-
+    /// Options with segments of the default size, 64 MiB: at 40 MB/s a new segment every second and a half.
     pub fn new(salt: u64) -> Options {
-        Options { segment_bytes: Options::SEGMENT_BYTES_DEFAULT, salt }
+        Options { segment_bytes: urd_base::limits::SEGMENT_BYTES, salt }
     }
 
     pub(crate) fn check(&self, block: u32) -> Result<(), OpenError> {

@@ -20,6 +20,8 @@
 //! The bytes are untrusted: no slice is indexed here.
 #![deny(clippy::indexing_slicing)]
 
+use urd_base::limits::NUMBER_MAX;
+
 use crate::disk::{Disk, File, Listed, ReadDisk};
 use crate::error::{Damage, FileError, LostEnd, OpenError, failed};
 use crate::format::{self, HeaderFault, Position, SegmentHeader, SegmentId};
@@ -79,16 +81,8 @@ impl Scan {
         let Some(link) = segment.link else {
             return if segment.marker_after.is_some() { Next::Headless } else { Next::Absent };
         };
-        match self.chain.last_mut() {
-            None => Next::Follows,
-            Some(last) => {
-                if last.end_at(link) {
-                    Next::Follows
-                } else {
-                    Next::Astray
-                }
-            }
-        }
+        let follows = self.chain.last_mut().is_none_or(|last| last.end_at(link));
+        if follows { Next::Follows } else { Next::Astray }
     }
 
     /// Applies the events of the chain's last segment, once its end is known.
@@ -98,7 +92,7 @@ impl Scan {
             return;
         };
         if let (Some(link), true) = (segment.link, first) {
-            self.index = Index::new(link.last);
+            self.index.restart(link.last);
         }
         for event in std::mem::take(&mut segment.events) {
             match event {
@@ -273,8 +267,7 @@ pub(crate) fn case(scan: &Scan) -> (Case, Option<SyncMarker>) {
 /// Reads all files. Fails at once on what no crash can explain: an unreadable file, or a segment
 /// without a valid header, because that is durable before the first frame.
 pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
-    let listed = disk.list().await;
-    let mut listed = listed.map_err(failed(disk, "list", ""))?;
+    let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
     let mut scan = Scan::default();
     // The names of segments sort as their ids do.
@@ -421,7 +414,10 @@ fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Dam
 ///
 /// Returns the id of the next segment.
 pub(crate) async fn repair<D: Disk>(disk: &D, scan: &Scan) -> Result<SegmentId, OpenError> {
-    let id_next = id_after(scan.id_max)?;
+    // Ids come from file names, which can be anything: reject one that could overflow.
+    if scan.id_max.0 > NUMBER_MAX {
+        return Err(OpenError::Unusable(format!("segment {}: id out of range", scan.id_max)));
+    }
     let durable = scan.chain.iter().filter_map(|segment| segment.marker_in_run).max();
     let durable = durable.map_or(SegmentId(0), |marker| marker.durable.segment);
     for segment in scan.chain.iter().filter(|segment| segment.id() >= durable) {
@@ -433,7 +429,7 @@ pub(crate) async fn repair<D: Disk>(disk: &D, scan: &Scan) -> Result<SegmentId, 
     for name in &scan.unused {
         disk.remove(name).await.map_err(failed(disk, "remove", name))?;
     }
-    Ok(id_next)
+    Ok(SegmentId(scan.id_max.0 + 1))
 }
 
 /// Syncs a file.
@@ -442,12 +438,4 @@ async fn settle<D: Disk>(disk: &D, name: &str) -> Result<(), FileError> {
     let synced = file.sync().await;
     let closed = file.close().await;
     synced.and(closed).map_err(failed(disk, "sync", name))
-}
-
-/// The id after `id`. Ids come from file names, which can be anything.
-fn id_after(id: SegmentId) -> Result<SegmentId, OpenError> {
-    if id.0 > format::NUMBER_MAX {
-        return Err(OpenError::Unusable(format!("segment {id}: id out of range")));
-    }
-    Ok(SegmentId(id.0 + 1))
 }

@@ -5,11 +5,14 @@
 
 use std::io;
 
+use urd_base::limits::NUMBER_MAX;
+
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, FileError, failed};
-use crate::format::{self, Frame, Kind, Position, SegmentHeader, SegmentId, WriteHead};
+use crate::format::{self, Frame, Kind, Position, SegmentHeader, WriteHead};
 use crate::scan::{head_at, inner_frames};
-use crate::segment::{Name, segment_name};
+use crate::segment::Name;
+pub use crate::segment::segment_name as file_name;
 
 /// The result of sound writes that follow each other. At one time the log had these entries, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,7 +119,7 @@ fn frames<'a>(bytes: &'a [u8], header: &SegmentHeader, head: WriteHead) -> Optio
     let first = Frame::decode(whole, header.salt).ok()?;
     let rest = inner_frames(whole, &first, header).ok()?.into_iter().map(|(_, frame)| frame);
     let all: Vec<_> = std::iter::once(first).chain(rest).collect();
-    all.iter().all(|frame| frame.index <= format::NUMBER_MAX).then_some(all)
+    all.iter().all(|frame| frame.index <= NUMBER_MAX).then_some(all)
 }
 
 /// Removes all files of a log, durably.
@@ -126,11 +129,6 @@ pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
         disk.remove(&file.name).await.map_err(failed(disk, "remove", &file.name))?;
     }
     disk.sync_directory().await.map_err(failed(disk, "sync", ""))
-}
-
-/// The name of a segment's file.
-pub fn file_name(segment: SegmentId) -> String {
-    segment_name(segment)
 }
 
 /// Verifies a segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts). `read` appends the next bytes of

@@ -11,11 +11,12 @@
 #![deny(clippy::indexing_slicing)]
 
 use std::fmt;
-use std::ops::Range;
+
+use urd_base::limits::NUMBER_MAX;
 
 use crate::format::{
-    self, Fault, Frame, HARD_STATE_BYTES_MAX, Kind, NUMBER_MAX, Position, SegmentHeader, SegmentId,
-    Start, WriteHead,
+    self, Fault, Frame, HARD_STATE_BYTES_MAX, Kind, Position, SegmentHeader, SegmentId, Start,
+    WriteHead,
 };
 
 /// The contents of a segment at the offset of its next write.
@@ -163,17 +164,13 @@ pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
         marker_after: None,
         highest: 0,
     };
-    loop {
+    (scan.place, scan.fault) = loop {
         let rest = bytes.get(scan.end() as usize..).unwrap_or_default();
         match next_write(rest, &scan) {
             Ok(write) => scan.accept(write),
-            Err((place, fault)) => {
-                scan.place = place;
-                scan.fault = fault;
-                break;
-            }
+            Err(end) => break end,
         }
-    }
+    };
     scan.find_later_marker(bytes);
     scan
 }
@@ -190,17 +187,13 @@ struct Write {
 impl SegmentScan {
     fn accept(&mut self, write: Write) {
         let at = self.end_position();
-        if self.run.is_empty() {
-            self.link = write.link;
-        }
+        self.link = self.link.or(write.link);
         self.marker_in_run =
             self.marker_in_run.max(Some(SyncMarker { durable: write.head.durable, at }));
         self.events.extend(write.events);
         let padded = format::padded(write.head.bytes as usize, self.header.block);
-        let padded =
-            u32::try_from(padded).expect("invariant: a write lies in a segment of < 4 GiB");
         self.run.push(Followed {
-            end: at.offset + padded,
+            end: at.offset + format::narrow(padded),
             crc: write.crc,
             last: write.last,
             events: self.events.len(),
@@ -209,16 +202,12 @@ impl SegmentScan {
 
     /// Searches every block after the run for heads of writes of this segment.
     fn find_later_marker(&mut self, bytes: &[u8]) {
-        let mut offset = self.end();
-        while let Some(block) = bytes.get(offset as usize..).filter(|rest| !rest.is_empty()) {
+        for offset in (self.end()..self.header.bytes).step_by(self.header.block as usize) {
+            let block = bytes.get(offset as usize..).unwrap_or_default();
             if let Some(head) = head_at(block, &self.header) {
                 let at = Position { segment: self.id(), offset };
                 let marker = SyncMarker { durable: head.durable, at };
                 self.marker_after = self.marker_after.max(Some(marker));
-            }
-            match offset.checked_add(self.header.block) {
-                Some(next) => offset = next,
-                None => break,
             }
         }
     }
@@ -259,8 +248,7 @@ fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
         .get(..head.bytes as usize)
         .ok_or_else(|| torn(Fault::Short { need: head.bytes as usize, have: rest.len() }))?;
     let frames = inner_frames(whole, &frame, header)?;
-    let at = Position { segment: header.id, offset: run.end() };
-    if head.durable > at {
+    if head.durable > run.end_position() {
         return Err(contradiction(Fault::Structure("a write whose sync marker is after it")));
     }
     interpret(run, &frame, head, &frames)
@@ -346,8 +334,9 @@ fn interpret(
                     return Err(contradiction(Fault::Index { found: frame.index, last }));
                 }
                 last = frame.index;
-                let offset = run.end() as usize + at;
-                events.push(entry(frame, offset).map_err(contradiction)?);
+                let offset = format::narrow(run.end() as usize + at);
+                let bytes = format::narrow(frame.payload.len());
+                events.push(Event::Entry { index: last, offset, bytes });
             }
         }
     }
@@ -356,19 +345,4 @@ fn interpret(
     }
     let crc = frames.last().map_or(head.crc, |(_, frame)| frame.crc);
     Ok(Write { link, events, head: write, crc, last })
-}
-
-fn entry(frame: &Frame<'_>, offset: usize) -> Result<Event, Fault> {
-    let narrow = |n| u32::try_from(n).map_err(|_| Fault::Structure("an entry beyond 4 GiB"));
-    Ok(Event::Entry {
-        index: frame.index,
-        offset: narrow(offset)?,
-        bytes: narrow(frame.payload.len())?,
-    })
-}
-
-/// The part of a segment file that holds the frame of an entry.
-pub(crate) fn frame_range(offset: u32, payload_bytes: u32) -> Range<u64> {
-    let start = u64::from(offset);
-    start..start + format::FRAME_HEADER_BYTES as u64 + u64::from(payload_bytes)
 }

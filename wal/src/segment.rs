@@ -74,16 +74,12 @@ fn parse_id(digits: &str) -> Option<SegmentId> {
     (id.to_string() == digits && id.0 != 0).then_some(id)
 }
 
-pub(crate) fn segment_name(id: SegmentId) -> String {
+pub fn segment_name(id: SegmentId) -> String {
     format!("{id}{SEGMENT_SUFFIX}")
 }
 
 pub(crate) fn spare_name(id: SegmentId) -> String {
     format!("{id}{SPARE_SUFFIX}")
-}
-
-fn fill_name(id: SegmentId) -> String {
-    format!("{id}{FILL_SUFFIX}")
 }
 
 /// A segment with a durable header and without frames.
@@ -123,7 +119,11 @@ async fn begin<D: Disk>(
     header: SegmentHeader,
 ) -> Step<Ready<D::File>> {
     let file = disk.open(name).await.map_err(failed(disk, "open", name))?;
-    write_header(disk, name, &file, header).await?;
+    let mut block = disk.buffer(format::data_offset(header.block) as usize);
+    let (record, rest) = block.as_mut().split_at_mut(format::SEGMENT_HEADER_BYTES);
+    record.copy_from_slice(&header.encode());
+    rest.fill(0);
+    write_all(disk, name, &file, 0, block).await?;
     disk.rename(name, segment).await.map_err(failed(disk, "rename", name))?;
     disk.sync_directory().await.map_err(failed(disk, "sync the directory of", segment))?;
     Ok(Ready { header, file: Rc::new(file) })
@@ -132,7 +132,7 @@ async fn begin<D: Disk>(
 /// Creates a file of zeros and returns its name. On failure the file is removed, so that it does
 /// not keep a full disk full.
 async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
-    let name = fill_name(header.id);
+    let name = format!("{}{FILL_SUFFIX}", header.id);
     let filled = fill_file(disk, &name, header).await;
     if filled.is_err() {
         // The first error is the cause. The next opening removes the file.
@@ -143,39 +143,18 @@ async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
 
 async fn fill_file<D: Disk>(disk: &D, name: &str, header: SegmentHeader) -> Step<()> {
     let file = disk.create(name).await.map_err(failed(disk, "create", name))?;
-    let filled = fill_zeros(disk, name, &file, header).await;
+    let filled = fill_zeros(disk, name, &file, header.bytes).await;
     let closed = file.close().await.map_err(failed(disk, "close", name));
     filled.and(closed)
 }
 
-async fn fill_zeros<D: Disk>(
-    disk: &D,
-    name: &str,
-    file: &D::File,
-    header: SegmentHeader,
-) -> Step<()> {
-    let mut offset = 0;
-    while offset < header.bytes {
-        let bytes = FILL_CHUNK_BYTES.min(header.bytes - offset);
-        let mut zeros = disk.buffer(bytes as usize);
+async fn fill_zeros<D: Disk>(disk: &D, name: &str, file: &D::File, bytes: u32) -> Step<()> {
+    for offset in (0..bytes).step_by(FILL_CHUNK_BYTES as usize) {
+        let mut zeros = disk.buffer(FILL_CHUNK_BYTES.min(bytes - offset) as usize);
         zeros.as_mut().fill(0);
         write_all(disk, name, file, u64::from(offset), zeros).await?;
-        offset += bytes;
     }
     file.sync().await.map_err(failed(disk, "sync", name))
-}
-
-async fn write_header<D: Disk>(
-    disk: &D,
-    name: &str,
-    file: &D::File,
-    header: SegmentHeader,
-) -> Step<()> {
-    let mut block = disk.buffer(format::data_offset(header.block) as usize);
-    let (record, rest) = block.as_mut().split_at_mut(format::SEGMENT_HEADER_BYTES);
-    record.copy_from_slice(&header.encode());
-    rest.fill(0);
-    write_all(disk, name, file, 0, block).await
 }
 
 /// Writes the whole buffer. A short write is reported as a full disk.
@@ -210,8 +189,7 @@ pub(crate) async fn retire<D: Disk>(disk: &D, id: SegmentId, keep: Keep) -> Step
         Err(error) if error.kind() == io::ErrorKind::NotFound => Keep::No,
         Err(error) => return Err(failed(disk, "retire", &name)(error)),
     };
-    let synced = disk.sync_directory().await;
-    synced.map_err(failed(disk, "sync the directory of", &name))?;
+    disk.sync_directory().await.map_err(failed(disk, "sync the directory of", &name))?;
     Ok(kept)
 }
 

@@ -6,20 +6,13 @@
 //! at the first hole.
 
 use std::collections::VecDeque;
-use std::fmt;
 
-use crate::format::{self, Encoder, Kind, Position, Stamp, Start, WriteHead};
+use crate::format::{self, Encoder, Kind, Position, Stamp, Start, WriteHead, narrow};
 use crate::index::Location;
 
 /// Numbers the writes since the log was opened. 0 is the write that opening makes, durable before any other starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteNumber(pub u64);
-
-impl fmt::Display for WriteNumber {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// Bytes that an entry takes in the log besides its payload.
 pub const ENTRY_BYTES: usize = format::FRAME_HEADER_BYTES;
@@ -87,8 +80,7 @@ impl Batch<'_> {
         mut place: impl FnMut(u64, Location),
     ) -> u32 {
         let stamp = Stamp { segment: seat.at.segment, salt: seat.salt };
-        let bytes =
-            u32::try_from(self.bytes()).expect("invariant: a write fits a segment of < 4 GiB");
+        let bytes = narrow(self.bytes());
         let head = WriteHead { durable: seat.durable, bytes };
         let mut encoder = Encoder::new(buffer, stamp, seat.previous);
         encoder.frame(Kind::Write, seat.last, [&head.encode(), &[]]);
@@ -103,7 +95,8 @@ impl Batch<'_> {
         }
         for entry in self.entries {
             let offset = encoder.frame(Kind::Entry, entry.index, entry.payload);
-            place(entry.index, locate(seat.at, offset, entry.payload_bytes()));
+            let (offset, bytes) = (seat.at.offset + narrow(offset), narrow(entry.payload_bytes()));
+            place(entry.index, Location { segment: seat.at.segment, offset, bytes });
         }
         assert_eq!(
             encoder.bytes(),
@@ -112,12 +105,6 @@ impl Batch<'_> {
         );
         encoder.finish()
     }
-}
-
-/// The location of the frame at `offset` in the write at `at`.
-fn locate(at: Position, offset: usize, bytes: usize) -> Location {
-    let narrow = |n: usize| u32::try_from(n).expect("invariant: a write fits a segment of < 4 GiB");
-    Location { segment: at.segment, offset: at.offset + narrow(offset), bytes: narrow(bytes) }
 }
 
 /// A durable write. Comes from the write's future; pass it to

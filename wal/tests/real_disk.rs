@@ -11,7 +11,7 @@ use std::process::Command;
 use glommio::{LocalExecutor, executor, spawn_local};
 use rustix::fs::OFlags;
 use urd_wal::disk::real::{RealDisk, Threads};
-use urd_wal::{AppendError, Checked, Entry, Log, Options, Recovered, Waiting, check};
+use urd_wal::{AppendError, Checked, Entry, Log, Offline, Options, Recovered, Waiting};
 
 use ignore::{has_loop_devices, ignore};
 
@@ -116,7 +116,7 @@ async fn exercise(path: &Path, calls: Calls) -> Recovered {
     log.check().await.expect("sound");
     log.close().await.expect("closes");
     let disk = RealDisk::open(path, calls).await.expect("opens the directory");
-    let Checked { last, .. } = check(&disk).await.expect("sound");
+    let Checked { last, .. } = Offline::open(disk).await.expect("sound").checked();
     assert_eq!(last, 599);
 
     let (mut log, again) = open(path, calls).await;

@@ -32,10 +32,9 @@ impl Mapped {
         let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
         let map = map(&file, range.start, length)?;
         match map.advise(Advice::PopulateRead) {
-            Ok(()) => {}
             // Linux before 5.14 does not know this advice.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
-            Err(error) => return Err(error),
+            advised => advised?,
         }
         Ok(Mapped(Some(map)))
     }

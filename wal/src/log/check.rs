@@ -1,10 +1,10 @@
 //! The full check: reads everything on the disk again and compares it with memory.
 //!
-//! Tests end with it, and tools run [`check`] on a closed log.
+//! Tests end with it, and tools check a closed log with [`Offline`](crate::Offline).
 
 use super::Log;
-use crate::disk::{Disk, ReadDisk};
-use crate::error::{CheckError, OpenError};
+use crate::disk::Disk;
+use crate::error::CheckError;
 use crate::format::Position;
 use crate::index::Index;
 use crate::recover::{self, Scan};
@@ -17,11 +17,6 @@ pub struct Checked {
     pub writes: u64,
     pub first: u64,
     pub last: u64,
-}
-
-/// Verifies a closed log and changes nothing.
-pub async fn check<D: ReadDisk>(disk: &D) -> Result<Checked, OpenError> {
-    Ok(checked(&recover::examine(disk).await?.0))
 }
 
 pub(super) fn checked(scan: &Scan) -> Checked {

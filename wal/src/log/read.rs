@@ -3,9 +3,9 @@
 use super::Log;
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, ReadError, failed};
-use crate::format::{Frame, Kind, Position, SegmentHeader};
+use crate::format::{Frame, Kind, Position, SegmentHeader, frame_bytes};
 use crate::index::{Index, Location};
-use crate::{scan, segment};
+use crate::segment;
 
 /// The entries of an open log or of an [`Offline`](crate::Offline) one.
 pub struct Entries<'a, D> {
@@ -110,17 +110,16 @@ impl<D: ReadDisk> Entries<'_, D> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else {
             return Ok(());
         };
-        let start = scan::frame_range(first.offset, first.bytes).start;
-        let end = scan::frame_range(last.offset, last.bytes).end;
+        let start = u64::from(first.offset);
+        let end = u64::from(last.offset) + frame_bytes(last.bytes as usize) as u64;
         let segment = self.segments.iter().find(|segment| segment.id == first.segment);
         let segment = segment.expect("invariant: an indexed entry is in a segment of the log");
-        let salt = segment.salt;
         let name = segment::segment_name(first.segment);
         let map = self.disk.map(&name, start..end).map_err(failed(self.disk, "read", &name))?;
         for (index, location) in (lo..).zip(run) {
             let at = u64::from(location.offset) - start;
             let rest = map.as_ref().get(at as usize..).unwrap_or_default();
-            let payload = self.verify(index, location, salt, rest)?;
+            let payload = self.verify(index, location, segment.salt, rest)?;
             entries.push((index, payload.to_vec()));
         }
         Ok(())
@@ -142,18 +141,11 @@ impl<D: ReadDisk> Entries<'_, D> {
             expected: format!("entry {index} of {} bytes", location.bytes),
         };
         let frame = Frame::decode(bytes, salt).map_err(|fault| damage(fault.to_string()))?;
-        let same = frame.kind == Kind::Entry
-            && frame.index == index
-            && frame.segment == location.segment
-            && frame.payload.len() == location.bytes as usize;
-        if !same {
-            return Err(damage(format!(
-                "{:?} {} of {} bytes",
-                frame.kind,
-                frame.index,
-                frame.payload.len()
-            )));
+        let Frame { kind, segment, payload, .. } = frame;
+        let expected = (Kind::Entry, index, location.segment, location.bytes as usize);
+        if (kind, frame.index, segment, payload.len()) != expected {
+            return Err(damage(format!("{kind:?} {} of {} bytes", frame.index, payload.len())));
         }
-        Ok(frame.payload)
+        Ok(payload)
     }
 }
