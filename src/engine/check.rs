@@ -3,7 +3,7 @@
 //! Every file is read in its order. The index and the history are compared by the sum of a hash of each change, so neither is
 //! searched.
 
-use std::hash::Hasher;
+use std::hash::{Hash, Hasher};
 
 use crate::blob::{Blob, Checked, PAGE_BYTES};
 use crate::change::ChangeId;
@@ -18,10 +18,7 @@ const SMALL_TABLES_BYTES: usize = 32 << 20;
 /// Hashes a change, to compare index and history. `previous` is the version that it replaces, unless that is compacted.
 fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
-    std::hash::Hash::hash(
-        &(entry.key, entry.id, entry.is_live, entry.payload, previous),
-        &mut hasher,
-    );
+    (entry.key, entry.id, entry.is_live, entry.payload, previous).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -140,10 +137,8 @@ fn check_part(
         // The index need not have a deletion at the compacted revision.
         if is_live || id.revision + 1 != compacted_before {
             let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
-            *sum = sum.wrapping_sub(hash(
-                &entry,
-                change.previous.filter(|_| id.revision >= compacted_before),
-            ));
+            let previous = change.previous.filter(|_| id.revision >= compacted_before);
+            *sum = sum.wrapping_sub(hash(&entry, previous));
         }
     }
     if dead + part.kept() != records.len() as u64 || dead_bytes != part.dead_bytes() {

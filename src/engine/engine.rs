@@ -58,7 +58,8 @@ impl Engine {
 
     /// An engine with `data`. `next_file` is the number of the first file that it writes.
     pub(crate) fn of(data: Reader, next_file: u64) -> Self {
-        let mut engine = Self { data, plan: Plan::new(next_file), ..Self::default() };
+        let mut engine = Self { data, ..Self::default() };
+        engine.plan.next_file = next_file;
         engine.count_files();
         engine.publish();
         engine
@@ -89,10 +90,8 @@ impl Engine {
         head: &[u8],
         value: &[u8],
     ) {
-        self.append(
-            place,
-            &Change { id, key, is_live: true, previous: place.previous, head, value },
-        );
+        let previous = place.previous;
+        self.append(place, &Change { id, key, is_live: true, previous, head, value });
     }
 
     /// Adds a deletion of the key of `place`, which need not be live.

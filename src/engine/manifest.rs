@@ -48,13 +48,8 @@ impl Manifest {
             Some(Listed { role, id: blob.file()?, marks: marks.clone() })
         });
         let History { compacted_before, kept_bytes, .. } = data.history;
-        Self {
-            files: files.collect(),
-            number: 1,
-            compacted_before,
-            kept_bytes,
-            table_bytes: data.table_bytes,
-        }
+        let (files, table_bytes) = (files.collect(), data.table_bytes);
+        Self { files, number: 1, compacted_before, kept_bytes, table_bytes }
     }
 
     /// Adds the newest file of a role.
@@ -101,13 +96,8 @@ impl Manifest {
             .ok_or_else(|| blob.damage(0, "the list of files is invalid"))
     }
 
-    /// The data in `blobs`, which are the listed files. `own` is the manifest's file.
-    pub(crate) fn assemble(&self, own: &Blob, blobs: Vec<Blob>) -> Checked<Reader> {
-        self.assemble_what_opens(own, blobs, Err)
-    }
-
-    /// Builds a reader from `blobs`, the listed files. Leaves a damaged file out if `on_damage` returns `Ok`.
-    pub(crate) fn assemble_what_opens(
+    /// Builds a reader from `blobs`, the files that the manifest `own` lists. Skips a damaged file if `on_damage` returns `Ok`.
+    pub(crate) fn assemble(
         &self,
         own: &Blob,
         blobs: Vec<Blob>,

@@ -22,10 +22,8 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
         // The files may belong to a lost manifest. They stay until the next checkpoint, so that the owner can notice the loss.
         for file in disk.list().await.map_err(&io)? {
             if let Some((role, number)) = parse(&file.name) {
-                engine
-                    .plan
-                    .obsolete
-                    .push((role, FileId { number, bytes: file.bytes, fingerprint: 0 }));
+                let id = FileId { number, bytes: file.bytes, fingerprint: 0 };
+                engine.plan.obsolete.push((role, id));
                 engine.plan.next_file = engine.plan.next_file.max(number + 1);
             }
         }
@@ -51,7 +49,7 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
     let blobs = blobs.into_iter().collect::<Checked<_>>()?;
     let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
-    let mut engine = Engine::of(manifest.assemble(&own, blobs)?, next_file);
+    let mut engine = Engine::of(manifest.assemble(&own, blobs, Err)?, next_file);
     engine.plan.checkpoint = manifest.number;
     // A run without entries is not used, but must stay until no manifest lists it.
     let used: BTreeSet<u64> = engine.blobs().filter_map(Blob::file).map(|it| it.number).collect();

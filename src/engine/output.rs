@@ -21,12 +21,9 @@ pub(crate) enum Role {
 impl Role {
     pub(crate) const ALL: [Self; 3] = [Self::History, Self::Keys, Self::Tables];
 
-    pub(crate) fn suffix(self) -> &'static str {
-        ["history", "keys", "tables"][self as usize]
-    }
-
     pub(crate) fn file_name(self, number: u64) -> String {
-        format!("{number:016x}.{}", self.suffix())
+        let suffix = ["history", "keys", "tables"][self as usize];
+        format!("{number:016x}.{suffix}")
     }
 }
 

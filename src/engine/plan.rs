@@ -61,10 +61,6 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn new(next_file: u64) -> Self {
-        Self { next_file, ..Self::default() }
-    }
-
     pub(crate) fn obsolete_bytes(&self) -> u64 {
         self.obsolete.iter().map(|(_, file)| file.bytes).sum()
     }

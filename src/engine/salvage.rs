@@ -50,7 +50,7 @@ impl Salvage {
                 Err(damage) => lost = lost.or(Some(damage)),
             }
         }
-        let data = manifest.assemble_what_opens(&own, kept, |damage| {
+        let data = manifest.assemble(&own, kept, |damage| {
             lost.get_or_insert(damage);
             Ok(())
         });

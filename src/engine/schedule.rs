@@ -36,8 +36,6 @@ pub struct Wanted {
 pub struct Finished {
     /// The changes that a compaction has removed.
     pub removed: u64,
-    /// Bytes of new files.
-    pub written: u64,
 }
 
 impl Reader {
@@ -73,12 +71,8 @@ impl Reader {
         // A lower bound of the entries that the merge keeps: it assumes that all garbage of the index is in the inputs.
         let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
-        Output::new(
-            role,
-            number,
-            Source::Merge(Box::new(Merge::new(inputs, folded, runs.start > 0))),
-            estimate,
-        )
+        let merge = Merge::new(inputs, folded, runs.start > 0);
+        Output::new(role, number, Source::Merge(Box::new(merge)), estimate)
     }
 
     /// The entries that an index would have after a merge of all its runs.
@@ -243,7 +237,6 @@ impl Engine {
         let mut finished = Finished::default();
         self.plan.is_settled = false;
         for (output, blob) in files {
-            finished.written += blob.size();
             if result.is_err() || job.is_stale && output.role != Role::Tables {
                 self.plan.retire(output.role, &blob);
             } else {

@@ -69,10 +69,8 @@ impl Export {
 
     /// Sets a smaller size of chunks. They have at least a page.
     pub fn in_chunks_of(self, bytes: usize) -> Self {
-        Self {
-            data_bytes: bytes.clamp(PAGE_BYTES, self.data_bytes).next_multiple_of(PAGE_BYTES),
-            ..self
-        }
+        let data_bytes = bytes.clamp(PAGE_BYTES, self.data_bytes).next_multiple_of(PAGE_BYTES);
+        Self { data_bytes, ..self }
     }
 
     /// About how many bytes there will be.
@@ -140,12 +138,8 @@ impl<D: Disk> Import<D> {
     }
 
     pub async fn begin(disk: D) -> Result<Self, Failure> {
-        Ok(Self {
-            staging: Staging::begin(disk).await?,
-            file: None,
-            last: None,
-            manifest: Vec::new(),
-        })
+        let staging = Staging::begin(disk).await?;
+        Ok(Self { staging, file: None, last: None, manifest: Vec::new() })
     }
 
     /// Writes the next chunk, and flushes it. After an error the files are removed.

@@ -30,7 +30,7 @@ impl Index {
         let mut sum = Sum { until, budget, done: count.done, sum: count.sum };
         for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
             if !sum.add_run(run, bounds) {
-                let is_complete = sum.done > run.root();
+                let is_complete = sum.done > run.footer.root;
                 let (runs, done) = if is_complete { (number + 1, 0) } else { (number, sum.done) };
                 *count = Count { runs, done, sum: sum.sum };
                 return None;

@@ -94,10 +94,8 @@ impl Builder {
                 first.key = &first.key[..common.map_or(0, |common| common + 1)];
                 first.id = ChangeId::MAX;
             }
-            own.node
-                .entry(own.node.len() - 1)
-                .key
-                .clone_into(self.last_key.get_or_insert_default());
+            let last = own.node.entry(own.node.len() - 1);
+            last.key.clone_into(self.last_key.get_or_insert_default());
         }
         let total = &mut parent.sums;
         total.through += sums.through;
@@ -106,9 +104,8 @@ impl Builder {
         let mut payload = Vec::with_capacity(32);
         let through = total.through.cast_unsigned();
         put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);
-        parent
-            .node
-            .push(&Entry { is_live: false, was_live: false, payload: &payload, ..first }, None);
+        let separator = Entry { is_live: false, was_live: false, payload: &payload, ..first };
+        parent.node.push(&separator, None);
         self.footer.end += own.node.bytes() as u64;
         own.node.finish(level > 0, out);
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {

@@ -40,11 +40,10 @@ impl<'a> RunCursor<'a> {
 
     /// Moves to the newest entry of the last key before `key`, or of the last key of all.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) {
-        self.entry = if let Some(run) = self.run {
-            run.last_before(key)
-        } else {
-            let before = key.map_or(self.leaf.len(), |key| self.leaf.before(key, ChangeId::MAX));
-            before.checked_sub(1).map(|index| self.leaf.entry(index))
+        let before = |node: &Node<'_>| key.map_or(node.len(), |it| node.before(it, ChangeId::MAX));
+        self.entry = match self.run {
+            Some(run) => run.last_where(before),
+            None => before(&self.leaf).checked_sub(1).map(|index| self.leaf.entry(index)),
         };
         if let Some(last) = self.entry {
             self.seek(last.key, ChangeId::MAX);

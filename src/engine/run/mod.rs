@@ -34,7 +34,7 @@ pub(crate) struct Footer {
     pub(crate) newest: u64,
     /// Of the changes before this revision, the run has only the newest of each key.
     pub(crate) folded: u64,
-    root: u64,
+    pub(crate) root: u64,
     /// Levels of branches.
     height: u64,
     /// The end of the nodes.
@@ -116,10 +116,6 @@ impl Run {
         self.footer.entries == 0
     }
 
-    pub(crate) fn root(&self) -> u64 {
-        self.footer.root
-    }
-
     fn end(&self) -> usize {
         self.footer.end as usize
     }
@@ -166,11 +162,6 @@ impl Run {
         let block = self.filter_block(hash);
         self.footer.filter_bytes == 0
             || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
-    }
-
-    /// The last entry before `key`, or the last one of all.
-    pub(crate) fn last_before(&self, key: Option<&[u8]>) -> Option<Entry<'_>> {
-        self.last_where(|node| key.map_or(node.len(), |key| node.before(key, ChangeId::MAX)))
     }
 
     /// The last entry that `count` accepts. `count` returns how many leading cells of a node it accepts.
