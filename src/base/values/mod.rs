@@ -33,29 +33,22 @@ pub fn unsigned(text: &str) -> Result<u64, String> {
 
 /// Parses a number that may have a sign.
 pub fn integer(text: &str) -> Result<i64, String> {
-    let out_of_range = || "value out of range".to_owned();
-    match text.strip_prefix('-') {
-        Some(digits) => 0i64.checked_sub_unsigned(number(digits, text)?).ok_or_else(out_of_range),
-        None => {
-            let digits = text.strip_prefix('+').unwrap_or(text);
-            i64::try_from(number(digits, text)?).map_err(|_| out_of_range())
-        }
-    }
+    let value = match text.strip_prefix('-') {
+        Some(digits) => 0i64.checked_sub_unsigned(number(digits, text)?),
+        None => i64::try_from(number(text.strip_prefix('+').unwrap_or(text), text)?).ok(),
+    };
+    value.ok_or_else(|| "value out of range".to_owned())
 }
 
 /// Parses `digits`, which is `whole` without its sign. Errors are about `whole`.
 fn number(digits: &str, whole: &str) -> Result<u64, String> {
     let lower = digits.to_ascii_lowercase();
-    let (digits, radix) = if let Some(digits) = lower.strip_prefix("0x") {
-        (digits, 16)
-    } else if let Some(digits) = lower.strip_prefix("0b") {
-        (digits, 2)
-    } else if let Some(digits) = lower.strip_prefix("0o") {
-        (digits, 8)
-    } else if lower.len() > 1 && lower.starts_with('0') {
-        (&lower[1..], 8)
-    } else {
-        (lower.as_str(), 10)
+    let (digits, radix) = match lower.as_bytes() {
+        [b'0', b'x', ..] => (&lower[2..], 16),
+        [b'0', b'b', ..] => (&lower[2..], 2),
+        [b'0', b'o', ..] => (&lower[2..], 8),
+        [b'0', _, ..] => (&lower[1..], 8),
+        _ => (lower.as_str(), 10),
     };
     // A `_` may follow a prefix, but a decimal number cannot begin with one.
     let first = if radix == 10 { digits } else { digits.strip_prefix('_').unwrap_or(digits) };
@@ -103,15 +96,12 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
 }
 
 fn go_nanoseconds(text: &str) -> Option<i64> {
-    let (negative, rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
+    let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Some(0);
     }
     let total = sum(rest, unit_nanoseconds).filter(|_| !rest.is_empty())?;
-    Some(if negative { -total } else { total })
+    Some(if text.starts_with('-') { -total } else { total })
 }
 
 fn unit_nanoseconds(unit: &str) -> Option<i64> {
