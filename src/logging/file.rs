@@ -64,9 +64,8 @@ impl LogFile {
 
     /// Opens the file at the path if it is not the open one. Returns the size of the open file.
     fn reopen_if_moved(&mut self) -> u64 {
-        let size = |metadata: &Metadata| metadata.len();
         match fs::metadata(&self.path) {
-            Ok(metadata) if identify(&metadata) == self.id => return size(&metadata),
+            Ok(metadata) if identify(&metadata) == self.id => return metadata.len(),
             // Without permission for the directory, keep writing to the open file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => {}
             _ => {
@@ -75,7 +74,7 @@ impl LogFile {
                 }
             }
         }
-        self.file.metadata().as_ref().map_or(0, size)
+        self.file.metadata().as_ref().map_or(0, Metadata::len)
     }
 
     /// Renames the file and creates a new one with the same owner and permissions. A private file does not
@@ -250,13 +249,11 @@ fn compress(path: &Path) -> io::Result<()> {
         io::copy(&mut from, &mut encoder)?;
         encoder.finish()
     };
-    match copy() {
-        Ok(_) => fs::remove_file(path),
-        Err(error) => {
-            fs::remove_file(&compressed).ok();
-            Err(error)
-        }
+    if let Err(error) = copy() {
+        fs::remove_file(&compressed).ok();
+        return Err(error);
     }
+    fs::remove_file(path)
 }
 
 #[cfg(test)]

@@ -122,33 +122,23 @@ impl Fields {
         let mut time = String::new();
         let written = SystemTime.format_time(&mut Writer::new(&mut time));
         written.expect("invariant: writing to a string does not fail");
-        let mut line = String::with_capacity(128 + self.message.len() + self.json.len());
+        let json = &self.json;
         match self.format {
             Format::Json => {
-                line.push_str(&format!("{{\"level\":\"{level}\",\"ts\":\"{time}\""));
-                if let Some(caller) = caller {
-                    line.push_str(&format!(",\"caller\":{}", quoted(caller)));
-                }
-                line.push_str(&format!(",\"msg\":{}", quoted(&self.message)));
-                if !self.json.is_empty() {
-                    line.push(',');
-                    line.push_str(&self.json);
-                }
-                line.push_str("}\n");
+                let caller =
+                    caller.map(|it| format!(r#","caller":{}"#, quoted(it))).unwrap_or_default();
+                let (message, comma) =
+                    (quoted(&self.message), if json.is_empty() { "" } else { "," });
+                format!(
+                    "{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{comma}{json}}}\n"
+                )
             }
             Format::Console => {
-                line.push_str(&format!("{time}\t{level}"));
-                if let Some(caller) = caller {
-                    line.push_str(&format!("\t{caller}"));
-                }
-                line.push_str(&format!("\t{}", one_line(&self.message)));
-                if !self.json.is_empty() {
-                    line.push_str(&format!("\t{{{}}}", self.json));
-                }
-                line.push('\n');
+                let caller = caller.map(|caller| format!("\t{caller}")).unwrap_or_default();
+                let fields = if json.is_empty() { String::new() } else { format!("\t{{{json}}}") };
+                format!("{time}\t{level}{caller}\t{}{fields}\n", one_line(&self.message))
             }
         }
-        line
     }
 }
 

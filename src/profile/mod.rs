@@ -5,7 +5,6 @@
 //! recording. Without a recording, nothing is set up.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -62,10 +61,7 @@ pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     // Dropping the future drops this sender, which wakes the thread.
     let (_caller, caller_is_gone) = mpsc::channel::<()>();
     let thread = urd_base::thread::spawn("urd-profile", move || {
-        let wait = || match caller_is_gone.recv_timeout(duration) {
-            Err(RecvTimeoutError::Timeout) => true,
-            Ok(()) | Err(RecvTimeoutError::Disconnected) => false,
-        };
+        let wait = || caller_is_gone.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
         let recorded = record_here(wait);
         IS_RECORDING.store(false, Ordering::Relaxed);
         // Fails if the future was dropped.
@@ -175,14 +171,11 @@ impl Tables {
 
     fn function(&mut self, name: &str, file: &str) -> u64 {
         let (name, filename) = (self.string(name), self.string(file));
-        match self.functions.entry((name, filename)) {
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(place) => {
-                let id = self.function.len() as u64 + 1;
-                self.function.push(Function { id, name, filename });
-                *place.insert(id)
-            }
-        }
+        *self.functions.entry((name, filename)).or_insert_with(|| {
+            let id = self.function.len() as u64 + 1;
+            self.function.push(Function { id, name, filename });
+            id
+        })
     }
 
     /// The locations of a stack, innermost first.

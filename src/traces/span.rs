@@ -92,9 +92,11 @@ impl Span {
         }
     }
 
-    /// Exports the span of a stream's request.
-    fn end_request(&self, operation: Operation, start: Instant) {
-        self.exporter.export(vec![self.child(self.id, operation, (start, Instant::now()))]);
+    /// Exports the span of a stream's oldest request without a response, if there is one.
+    fn end_request(&mut self) {
+        if let Some((operation, start)) = self.waiting.pop_front() {
+            self.exporter.export(vec![self.child(self.id, operation, (start, Instant::now()))]);
+        }
     }
 
     fn call(&self, end: Instant, status: &Status) -> otlp::Span {
@@ -120,18 +122,10 @@ impl Span {
 
     fn requested(&mut self, message: &Bytes) {
         let Some(operation) = operation::of(self.method, message) else { return };
-        if self.waiting.len() == WAITING_MAX
-            && let Some((operation, start)) = self.waiting.pop_front()
-        {
-            self.end_request(operation, start);
+        if self.waiting.len() == WAITING_MAX {
+            self.end_request();
         }
         self.waiting.push_back((operation, Instant::now()));
-    }
-
-    fn responded(&mut self) {
-        if let Some((operation, start)) = self.waiting.pop_front() {
-            self.end_request(operation, start);
-        }
     }
 }
 
@@ -142,7 +136,7 @@ impl Observer for Span {
                 self.written = Some((*stages, published))
             }
             Step::Requested(message) => self.requested(message),
-            Step::Sent(_) => self.responded(),
+            Step::Sent(_) => self.end_request(),
             _ => {}
         }
     }
@@ -154,17 +148,14 @@ impl Observer for Span {
             End::Status(status) => status.clone(),
             End::Dropped => Status::new(Code::Cancelled, ""),
         };
-        while let Some((operation, start)) = self.waiting.pop_front() {
-            self.end_request(operation, start);
+        while !self.waiting.is_empty() {
+            self.end_request();
         }
         let mut spans = vec![self.call(now, &status)];
-        let operation = if self.method.streams_requests() {
-            None
-        } else {
-            operation::of(self.method, &self.message)
-        };
         let mut parent = self.id;
-        if let Some(operation) = operation {
+        if !self.method.streams_requests()
+            && let Some(operation) = operation::of(self.method, &self.message)
+        {
             let span = self.child(self.id, operation, (self.begun.1, now));
             parent = span.span_id.as_slice().try_into().unwrap_or(self.id);
             spans.push(span);
