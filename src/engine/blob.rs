@@ -12,18 +12,18 @@ use crate::numbers::Input;
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"urdf";
-/// The length of the body, the fingerprint, and [`MAGIC`].
+/// Size of a file's trailer: the length of the body, the checksum of the page checksums, and [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
 /// Sequential readers request this much from the disk at a time.
 const READ_AHEAD_BYTES: usize = 2 << 20;
 
 pub(crate) type Checked<T> = Result<T, Box<Damage>>;
 
-/// The number of pages that reads may still verify although they were verified before.
+/// Remaining budget, in pages, for verifying the checksums of pages that were verified before.
 static RECHECKS: AtomicI64 = AtomicI64::new(0);
 
 /// Lets the next reads verify this many pages again: a page can change, for example when the kernel reads it from the disk again.
-/// Verifying at every read would double the cost of a look-up under full load, so the owner sets an allowance at intervals.
+/// Verifying at every read would double the cost of a look-up under full load, so the caller renews this budget at intervals.
 pub fn allow_rechecks(pages: u32) {
     RECHECKS.store(pages.into(), Relaxed);
 }
@@ -74,7 +74,7 @@ struct Origin {
 }
 
 impl Blob {
-    /// A body without a file.
+    /// A blob that exists only in the heap, without checksums.
     pub(crate) fn in_memory(body: Vec<u8>) -> Self {
         Self { body_bytes: body.len(), storage: Storage::Heap(body), file: None }
     }
@@ -96,7 +96,7 @@ impl Blob {
         Ok(blob)
     }
 
-    /// Turns off the checksums of pages, for a reader that has other checksums and has to read beside damage.
+    /// Turns off the page checksums, so that a reader with its own checksums can read the intact parts of a damaged page.
     pub(crate) fn trusted(mut self) -> Self {
         self.file.iter_mut().for_each(|file| file.is_trusted = true);
         self
@@ -110,7 +110,7 @@ impl Blob {
         self.body_bytes
     }
 
-    /// Bytes in the heap or on the disk.
+    /// The blob's size in the heap or on the disk, with any checksums and trailer.
     pub(crate) fn size(&self) -> u64 {
         self.all().len() as u64
     }
@@ -205,7 +205,7 @@ impl Blob {
     /// Requests bytes from the disk, without waiting for them.
     pub(crate) fn request(&self, range: Range<usize>) {
         if let Storage::Mapped(map) = &self.storage {
-            // The kernel reads only a limited amount for one request.
+            // Request 128 KiB at a time: the kernel limits how much it reads for one `madvise`.
             let step = 128 << 10;
             for begin in range.clone().step_by(step) {
                 map.advise(Advice::WillNeed, begin..range.end.min(begin + step));
@@ -251,7 +251,7 @@ fn file_bytes(body_bytes: usize) -> usize {
     (body_bytes + 4 * body_bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES).next_multiple_of(PAGE_BYTES)
 }
 
-/// Turns a body into a file, in pieces of whole pages.
+/// Checksums the pages of a new file as they are produced, and appends the checksums and the trailer at the end.
 #[derive(Default)]
 pub(crate) struct Sealer {
     checksums: Vec<u8>,
@@ -272,7 +272,7 @@ impl Sealer {
         std::mem::replace(body, rest)
     }
 
-    /// Appends the rest of the file to the last bytes of its body.
+    /// Completes the file: appends the page checksums, the padding and the trailer to `last`, the end of the body.
     pub(crate) fn finish(&mut self, mut last: Vec<u8>) -> Vec<u8> {
         let before = self.offset as usize;
         self.add(&last);

@@ -1,6 +1,6 @@
 //! The ids of changes.
 
-/// Change number `sub` of a revision.
+/// Identifies a change by its revision and its position within that revision, like etcd's main and sub revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChangeId {
     pub revision: u64,
@@ -15,7 +15,7 @@ impl ChangeId {
         Self { revision, sub: 0 }
     }
 
-    /// No change of this revision is later.
+    /// The highest possible id within `revision`.
     pub const fn last_of(revision: u64) -> Self {
         Self { revision, sub: u32::MAX }
     }

@@ -40,10 +40,7 @@ impl Reader {
         self.blobs().flat_map(pages).map(|damage| *damage).take(most).collect()
     }
 
-    /// Verifies the pages of the tables, unless they are large. So a start reports damage there as an error.
-    ///
-    /// # Errors
-    /// The first damage.
+    /// Verifies the checksums of the tables' files, unless they are large, so that a start can report damage as an error.
     pub fn verify_small_tables(&self) -> Result<(), Box<Damage>> {
         let mut blobs = self.tables.runs.iter().map(|run| &run.blob);
         if blobs.clone().map(Blob::len).sum::<usize>() > SMALL_TABLES_BYTES {
@@ -52,10 +49,7 @@ impl Reader {
         blobs.try_for_each(|blob| blob.get(0..blob.len()).map(drop))
     }
 
-    /// Checks all files, and that the index agrees with the history. No change may be unpublished.
-    ///
-    /// # Errors
-    /// The first damage.
+    /// Checks all files, and that the index agrees with the history. Returns the first damage. All changes must be published.
     pub fn check(&self) -> Result<(), Box<Damage>> {
         if let Some(damage) = self.damaged_pages(1).pop() {
             return Err(Box::new(damage));
@@ -114,7 +108,7 @@ fn chains<'a>(
     Ok(())
 }
 
-/// Subtracts the hashes of a segment's changes from `sum`, and adds their cost to `kept_bytes`.
+/// Subtracts the hashes of a segment's changes from `sum`, and adds their sizes to `kept_bytes`.
 fn check_part(
     part: &Part,
     compacted_before: u64,
@@ -134,7 +128,7 @@ fn check_part(
         }
         *kept_bytes += cost(record.len(), change.key.len());
         let (key, id, is_live) = (change.key, change.id, change.is_live);
-        // The index need not have a deletion at the compacted revision.
+        // Leave out a deletion at the compacted revision: the history keeps it, but the index may have dropped it.
         if is_live || id.revision + 1 != compacted_before {
             let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
             let previous = change.previous.filter(|_| id.revision >= compacted_before);

@@ -17,7 +17,7 @@ pub struct Damage {
 
 /// The process's reaction to damage in its files.
 pub struct Observer {
-    /// Called when an export has failed because of damage.
+    /// Called when the export of a snapshot has failed because a file is damaged.
     pub found: fn(&Damage),
     /// Called when a read finds damage and cannot return an error.
     pub stuck: fn(&Damage) -> !,

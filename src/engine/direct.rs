@@ -66,7 +66,7 @@ struct Event {
     unused: i64,
 }
 
-/// Invariant: no read is in flight between calls.
+/// A context of the kernel's AIO, with a buffer for its reads. Invariant: no read is in flight between calls.
 struct Queue {
     context: libc::c_ulong,
     buffer: MmapMut,
@@ -98,8 +98,8 @@ impl Queue {
         let mut requests: Vec<ControlBlock> = requests.collect();
         let pointers: Vec<*mut ControlBlock> =
             requests.iter_mut().map(std::ptr::from_mut).collect();
-        // SAFETY: each request names a part of `buffer` that no other one does. Nothing reads or frees it before the loop below
-        // has seen all events.
+        // SAFETY: each request reads into its own part of `buffer`. Nothing reads or frees the buffer until this function has
+        // received all completions.
         let accepted = unsafe {
             libc::syscall(libc::SYS_io_submit, self.context, pointers.len(), pointers.as_ptr())
         };

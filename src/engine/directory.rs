@@ -17,10 +17,10 @@ use crate::output::{Output, Role};
 
 /// The name of the manifest.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
-/// Bytes that are made, written and flushed at a time. A write to the log waits for no more than these. The page cache can keep
-/// an aligned write of this size as one huge page, which spares a look-up most of its misses in the TLB.
+/// Bytes of a new file that are written and flushed at a time, which bounds the delay of a log write. The page cache can keep an
+/// aligned write of this size as one huge page, which spares a look-up most of its TLB misses.
 const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
-/// Steps that a thread makes before it returns to the job. They read some 32 MiB.
+/// Steps of writing a file between two checks whether the job is canceled. So many steps read about 32 MiB.
 const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
 
 #[derive(Debug, Error)]
@@ -35,7 +35,7 @@ pub enum Failure {
     /// A later release has written the file.
     #[error("{file}: checkpoint format {found}, this binary reads format {FORMAT}: {NEWER}")]
     Newer { file: String, found: u32 },
-    /// A stream is damaged or incomplete.
+    /// A received snapshot is damaged or incomplete.
     #[error("the incoming data are refused: {0}")]
     Refused(String),
     #[error("the job was canceled")]
@@ -57,7 +57,7 @@ impl Failure {
     }
 }
 
-/// The role and the number in the name of a run or a segment.
+/// Parses the name of a data file into its kind (history, keys or tables) and its number.
 pub(crate) fn parse(name: &str) -> Option<(Role, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
@@ -68,7 +68,7 @@ pub(crate) fn file_number(name: &str) -> Option<u64> {
     parse(name).map(|(_, number)| number)
 }
 
-/// Whether the checkpoint is a tree, as releases before the engine have written it. [`open`](crate::open()) does not read that.
+/// Whether the checkpoint file has the B-tree format of earlier releases, which [`open`](crate::open()) does not read.
 pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     let io = Failure::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io)?;
@@ -78,11 +78,11 @@ pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     };
     let beginning =
         disk.map(CHECKPOINT_FILE, 0..file.bytes.min(2 * PAGE_BYTES as u64)).map_err(&io)?;
-    // A tree has two meta pages, of which one or both may be empty or torn. A manifest is never incomplete.
+    // Look at both meta pages of the old tree format: either may be empty or torn. A manifest is never incomplete.
     let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
     let is_old = |page: &&[u8]| manifest::format(page).is_some_and(|format| format < FORMAT);
     let has_files = listed.iter().any(|file| file_number(&file.name).is_some());
-    // A manifest whose format is damaged must not pass for a tree: its files would be deleted.
+    // Look for a manifest's trailer: if a manifest with a damaged format number passed for a tree, its files would be deleted.
     let last = disk.map(CHECKPOINT_FILE, file.bytes.saturating_sub(64)..file.bytes).map_err(&io)?;
     if has_files && crate::blob::body_bytes(last.as_ref()).is_some() {
         return Ok(false);
@@ -91,7 +91,7 @@ pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     Ok(pages.iter().any(is_old) || !is_later && !has_files)
 }
 
-/// A manifest with its file, and each file that it lists.
+/// The manifest's file, its decoded contents, and the result of opening each file that it lists.
 pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
 
 /// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
@@ -104,7 +104,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let Some(own) = load(name)? else { return Ok(None) };
     let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
     let own = Blob::of_file(disk.path(name), 0, own);
-    // Damage may have changed the format number. A later format with this trailer also has the same page checksums.
+    // Report a newer format unless the first page's checksum is wrong: damage may have changed the format number. Later formats
+    // with the same trailer keep the page checksums.
     if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
     {
         return Err(Failure::Newer { file: disk.path(name), found });
@@ -148,7 +149,7 @@ pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
     absent(disk, name, disk.remove(name).await)
 }
 
-/// Removes a run or a segment, if it exists, while the log is being written.
+/// Removes a data file, if it exists. Its blocks are freed gradually, so that writes to the log do not stall.
 pub(crate) async fn retire<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
     absent(disk, name, disk.remove_gradually(name).await)
 }
@@ -190,7 +191,7 @@ async fn fill<D: Disk>(
     is_canceled: &AtomicBool,
 ) -> Result<Output, Failure> {
     let io = Failure::of(disk, "write", name);
-    // A file that cannot fit should not take the last free space from the log.
+    // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
     let reserved = output.estimate / PAGE_BYTES as u64 * PAGE_BYTES as u64;
     if reserved > PIECE_BYTES as u64 {
         file.allocate(reserved).await.map_err(&io)?;
@@ -202,7 +203,7 @@ async fn fill<D: Disk>(
             return Err(Failure::Canceled);
         }
         let shared = Arc::clone(&shared);
-        // The disk's thread makes the pieces.
+        // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
         let pieces = std::iter::from_fn(move || {
             let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
             let piece = state.as_mut().ok()?.next_piece(PIECE_BYTES);
@@ -220,7 +221,7 @@ async fn fill<D: Disk>(
     Ok(output)
 }
 
-/// Writes a manifest under another name, and makes it and the names of its files durable.
+/// Writes a manifest under a temporary name, and syncs both the file and the directory.
 pub(crate) async fn write_draft<D: Disk>(
     disk: &D,
     name: &str,
@@ -243,13 +244,13 @@ pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result
     disk.sync_directory().await.map_err(&io)
 }
 
-/// Makes the file `draft` the checkpoint, durably, and removes the files of the engine. It is for going back to a tree.
+/// Goes back to the tree format of earlier releases: makes `draft` the checkpoint, durably, and removes the engine's files.
 pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), Failure> {
     commit(disk, draft, CHECKPOINT_FILE).await?;
     remove_files(disk).await
 }
 
-/// Removes all runs and segments. No manifest may list them.
+/// Removes all index and history files. The caller must ensure that no manifest lists them.
 pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), Failure> {
     remove_if(disk, |name| file_number(name).is_some()).await
 }

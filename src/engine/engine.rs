@@ -11,12 +11,12 @@ use crate::plan::Plan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
 
-/// The revision up to which merges fold the tables' entries: tables keep only the newest entry of each key.
+/// The compaction revision for the unversioned tables: their merges keep only the newest entry of each key.
 pub(crate) const ALL_FOLDED: u64 = u64::MAX;
-/// About the bytes that an entry takes in a run besides its key and payload.
+/// Approximate size of an index entry without its key and payload.
 const ENTRY_BYTES: usize = 14;
 
-/// The only writer. It reads its own changes at once; others see them after [`Engine::publish`].
+/// The store's only writer. It reads its own changes at once; readers see them after [`Engine::publish`].
 #[derive(Default)]
 pub struct Engine {
     pub(crate) data: Reader,
@@ -32,7 +32,7 @@ pub struct InsertionPoint {
     position: usize,
     /// The key's newest change, if it is live.
     previous: Option<ChangeId>,
-    /// The engine's last change when this place was found.
+    /// The engine's last change at the time of the look-up, to detect a stale insertion point.
     after: Option<ChangeId>,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Debug for Engine {
 }
 
 impl Engine {
-    /// An engine without data. Its jobs need an empty directory.
+    /// An empty engine. Its checkpoints must go to an empty directory.
     pub fn new() -> Self {
         Self::default()
     }
@@ -65,12 +65,12 @@ impl Engine {
         engine
     }
 
-    /// Speeds up the look-ups of these keys, until the next call or publication. `found` may be from any snapshot.
+    /// Caches the look-up results in `found`, which may come from any snapshot, until the next call or [`Engine::publish`].
     pub fn adopt(&mut self, found: Found) {
         self.data.keys.adopt(found, self.data.history.compacted_before);
     }
 
-    /// Finds the place of a key's next change, and its newest version if it is live.
+    /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
     #[inline]
     pub fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Entry<'_>>) {
         let (entry, position) = self.data.keys.find(key, ChangeId::MAX);
@@ -94,7 +94,7 @@ impl Engine {
         self.append(place, &Change { id, key, is_live: true, previous, head, value });
     }
 
-    /// Adds a deletion of the key of `place`, which need not be live.
+    /// Adds a deletion of `key`, which need not exist. `place` comes from [`Engine::place`].
     pub fn delete(&mut self, place: InsertionPoint, id: ChangeId, key: &[u8]) {
         let previous = place.previous;
         self.append(place, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
@@ -125,12 +125,12 @@ impl Engine {
         self.count_files();
     }
 
-    /// Inserts or replaces a record of the tables.
+    /// Inserts or replaces a record of the unversioned tables.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.set(key, Some(value));
     }
 
-    /// Removes a record of the tables. False if there is none.
+    /// Removes a record of the unversioned tables. Returns false if there is none.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.set(key, None)
     }
@@ -187,7 +187,7 @@ impl Engine {
         }
     }
 
-    /// Puts all pending changes into runs and segments.
+    /// Moves all buffered changes into immutable index runs and history segments, in memory.
     pub(crate) fn seal(&mut self) {
         let Reader { keys, tables, history, .. } = &mut self.data;
         keys.seal(&mut self.key_merges, history.compacted_before);
@@ -233,7 +233,7 @@ impl Engine {
         }
     }
 
-    /// Updates the sizes after a change of the list of files.
+    /// Recomputes the number of files and their total size.
     pub(crate) fn count_files(&mut self) {
         let files = self.data.blobs().filter_map(|blob| blob.file());
         (self.plan.files, self.plan.file_bytes) =

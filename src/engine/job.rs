@@ -25,11 +25,11 @@ use crate::output::{Output, Role};
 pub enum Kind {
     /// Makes all changes durable, and frees their memory.
     Checkpoint,
-    /// Marks the changes that a compaction has made dead. It writes no file.
+    /// Marks the changes that are superseded at the compacted revision as dead. Writes no file.
     Compaction,
-    /// Merges runs.
+    /// Merges several index files into one.
     Merge,
-    /// Copies the live records of segments.
+    /// Copies the live records of history files into a new file, to free the space of compacted records.
     Rewrite,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum Work {
     Output(Output),
 }
 
-/// A job that [`Engine::finish`](crate::Engine::finish) must get back.
+/// Background work of the engine. Run it, and pass the result to [`Engine::finish`](crate::Engine::finish).
 #[must_use]
 pub struct Job {
     pub(crate) kind: Kind,

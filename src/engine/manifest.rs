@@ -24,22 +24,22 @@ pub(crate) struct Listed {
 
 #[derive(Clone, Default)]
 pub(crate) struct Manifest {
-    /// The files of each role, the oldest first.
+    /// The checkpoint's files, grouped by kind (history, keys, tables), the oldest first in each group.
     pub(crate) files: Vec<Listed>,
-    /// Counts the checkpoints of a directory.
+    /// The checkpoint's sequence number within its directory.
     pub(crate) number: u64,
     compacted_before: u64,
     kept_bytes: u64,
     table_bytes: u64,
 }
 
-/// The format that a file of the manifest's name claims to have.
+/// The format version in the first bytes of a checkpoint file. `None` without the magic bytes.
 pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
     Input(beginning.strip_prefix(&MAGIC)?).u32()
 }
 
 impl Manifest {
-    /// A manifest with the counters of `data`, and those of its runs and segments that are in files.
+    /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out.
     pub(crate) fn of(data: &Reader) -> Self {
         let segments = data.history.parts().map(|it| (Role::History, &it.segment.blob, &it.marks));
         let keys = data.keys.runs.iter().map(|run| (Role::Keys, &run.blob, &None));
@@ -52,13 +52,12 @@ impl Manifest {
         Self { files, number: 1, compacted_before, kept_bytes, table_bytes }
     }
 
-    /// Adds the newest file of a role.
+    /// Lists a file as the newest one of its `role`.
     pub(crate) fn add(&mut self, role: Role, id: FileId) {
         let position = self.files.partition_point(|listed| listed.role <= role);
         self.files.insert(position, Listed { role, id, marks: None });
     }
 
-    /// The bytes of the file.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
         let count = self.files.len() as u64;
@@ -90,7 +89,7 @@ impl Manifest {
             let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
             is_sound.then_some(Self { files, number, compacted_before, kept_bytes, table_bytes })
         };
-        // The comparison covers the padding and the fingerprint, too.
+        // Encode the manifest again and compare the bytes, to verify the padding and the trailer, which no page checksum covers.
         decode()
             .filter(|manifest| manifest.encode() == blob.all())
             .ok_or_else(|| blob.damage(0, "the list of files is invalid"))

@@ -9,17 +9,17 @@ use std::sync::{LazyLock, OnceLock, mpsc};
 
 use memmap2::{Advice, Mmap};
 
-/// A file that was opened with `O_DIRECT`, and whole pages of it.
+/// A read request: a file that was opened with `O_DIRECT`, and a page-aligned byte range.
 pub(crate) type Read<'a> = (&'a File, Range<usize>);
 
-/// Mappings from this length on are removed by another thread.
+/// Mappings of at least this size are unmapped on a background thread.
 const LARGE_BYTES: usize = 1 << 20;
 
 /// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file can block for up to a second.
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
     let thread = std::thread::Builder::new().name("urd-unmap".to_owned());
-    // Without the thread, sending fails and drops the mapping at once.
+    // If the thread cannot start, sending to it fails, and each sender drops its mapping itself.
     thread.spawn(move || mappings.into_iter().for_each(drop)).ok();
     sender
 });
@@ -36,9 +36,9 @@ impl Map {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         urd_wal::disk::gradual::protect(&file);
-        // SAFETY: the bytes must not change, and the file must not shrink. The engine maps only complete files, never writes
-        // them again, and shortens none that is protected. Its owner locks the directory. If another process writes regardless,
-        // a checksum fails: the bytes are read as `u8`, which has no invalid values.
+        // SAFETY: the bytes must not change, and the file must not shrink. The engine maps only complete files, never writes them
+        // again, and shortens none that a reader has locked. The server locks the directory. If another process writes
+        // regardless, a checksum fails: the bytes are read as `u8`, which has no invalid values.
         let map = unsafe { Mmap::map(&file) };
         let of = |map| Self { map: Some(map), path: path.to_owned(), direct: OnceLock::new() };
         map.map(of).map_err(|error| match error.kind() {
@@ -82,7 +82,7 @@ impl Map {
 
 impl Drop for Map {
     fn drop(&mut self) {
-        // The mapping must be the last reference to a deleted file.
+        // Close the descriptor first: the last reference to a deleted file frees its blocks, which is the unmap thread's work.
         self.direct.take();
         if let Some(map) = self.map.take().filter(|map| map.len() >= LARGE_BYTES) {
             UNMAPPER.send(map).ok();
@@ -96,13 +96,13 @@ impl Drop for Map {
 pub(crate) fn load_ahead(bytes: &[u8], lines: usize) {
     for byte in bytes.iter().step_by(64).take(lines) {
         let address = std::ptr::from_ref(byte);
-        // SAFETY: every such CPU has this instruction. It is a hint that changes nothing, and does not fault.
+        // SAFETY: every x86-64 CPU has the prefetch instruction. It is a hint that changes nothing, and does not fault.
         #[cfg(target_arch = "x86_64")]
         unsafe {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
             _mm_prefetch::<_MM_HINT_T0>(address.cast());
         }
-        // SAFETY: every such CPU has this instruction. It is a hint that changes nothing, and does not fault.
+        // SAFETY: every AArch64 CPU has the prefetch instruction. It is a hint that changes nothing, and does not fault.
         #[cfg(target_arch = "aarch64")]
         unsafe {
             std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly));

@@ -19,7 +19,7 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
     disk.sync_directory().await.map_err(&io)?;
     let mut engine = read(disk).await?;
     if engine.plan.checkpoint == 0 {
-        // The files may belong to a lost manifest. They stay until the next checkpoint, so that the owner can notice the loss.
+        // Without a manifest, keep any data files until the next checkpoint, so that the caller can notice a lost manifest.
         for file in disk.list().await.map_err(&io)? {
             if let Some((role, number)) = parse(&file.name) {
                 let id = FileId { number, bytes: file.bytes, fingerprint: 0 };
@@ -51,7 +51,7 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
     let mut engine = Engine::of(manifest.assemble(&own, blobs, Err)?, next_file);
     engine.plan.checkpoint = manifest.number;
-    // A run without entries is not used, but must stay until no manifest lists it.
+    // Leave listed but unused files (empty runs) for the next checkpoint to delete: they must stay while a manifest lists them.
     let used: BTreeSet<u64> = engine.blobs().filter_map(Blob::file).map(|it| it.number).collect();
     let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
     engine.plan.obsolete = unused.map(|file| (file.role, file.id)).collect();

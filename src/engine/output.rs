@@ -7,10 +7,10 @@ use crate::cpu::give_way;
 use crate::history::{Part, Rewrite, Segment};
 use crate::run::{Merge, Run};
 
-/// Bytes that a job reads between two calls of [`give_way`]. They take some 300 us.
+/// Bytes that a job reads before it yields the CPU, which takes about 300 us.
 const STEP_BYTES: usize = 64 << 10;
 
-/// The roles of files. They are in the manifest in this order.
+/// The kinds of data files, in the order in which the manifest lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Role {
     History,
@@ -30,7 +30,7 @@ impl Role {
 pub(crate) enum Source {
     Merge(Box<Merge>),
     Rewrite(Rewrite),
-    /// An existing file, and the next offset in it.
+    /// Copies an existing file. The number is the offset of the next byte to copy.
     Copy(Shared, usize),
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Output {
     pub(crate) role: Role,
     pub(crate) number: u64,
     pub(crate) source: Source,
-    /// About the length of the file. It may be more.
+    /// The estimated length of the file in bytes. The file may turn out longer.
     pub(crate) estimate: u64,
     body: Vec<u8>,
     sealer: Sealer,
@@ -72,13 +72,13 @@ impl Output {
         Self::new(Role::History, number, Source::Rewrite(Rewrite::new(parts)), estimate)
     }
 
-    /// The next bytes of the file with their offset: a multiple of `unit`, or all the rest. It makes one short step, so there
-    /// may be none yet. `None` at the end.
+    /// Does one short step of producing the file. Returns an offset and the next bytes: a multiple of `unit` (possibly none), or
+    /// the rest of the file. `None` after the last piece.
     pub(crate) fn next_piece(&mut self, unit: usize) -> Checked<Option<(u64, Vec<u8>)>> {
         if self.is_complete {
             return Ok(None);
         }
-        // Produce only a little more than the unit lacks, since the excess must be copied to the next piece.
+        // Produce only a little more than is needed to fill `unit`: the excess must be copied to the next piece.
         let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
         self.body.reserve(missing + 2 * PAGE_BYTES);
         let bytes = missing.min(STEP_BYTES);

@@ -16,7 +16,7 @@ use crate::run::Run;
 pub(crate) struct Running {
     pub(crate) number: u64,
     pub(crate) kind: Kind,
-    /// The runs that a merge reads, and their role.
+    /// The input runs, if the job is a merge.
     pub(crate) runs: Vec<Arc<Run>>,
     pub(crate) role: Role,
     pub(crate) is_canceled: Arc<AtomicBool>,
@@ -27,7 +27,7 @@ pub(crate) struct Running {
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// The checkpoint that begins after job `after` writes what is in memory.
+    /// First step: a checkpoint that begins after job number `after` writes the data in memory to files.
     Flush { after: u64 },
     /// Files with numbers below `before` are merged and rewritten.
     Copy { before: u64 },
@@ -50,7 +50,7 @@ pub(crate) struct Plan {
     pub(crate) obsolete: Vec<(Role, FileId)>,
     pub(crate) deleting: usize,
     pub(crate) defragmentation: Option<Defragmentation>,
-    /// No merge or rewrite was found, and no job has finished since.
+    /// Whether the search for a merge or rewrite can be skipped: the last one found none, and no job has finished since.
     pub(crate) is_settled: bool,
     /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
     pub(crate) is_compaction_next: bool,

@@ -13,7 +13,7 @@ use crate::history::{Change, Changes, History, Replaced};
 use crate::index::{Count, Cursor, Found, Index, Keys};
 use crate::run::{Entry, Residence, RunCursor, descend};
 
-/// About the bytes that a record of the tables takes besides its key and value.
+/// Approximate size of a table record without its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
 
 /// The sizes of an engine.
@@ -25,7 +25,7 @@ pub struct Statistics {
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// Bytes in memory that no checkpoint has taken. `leaving_bytes` are those that the running checkpoint is writing.
+    /// Bytes of changes in memory that no checkpoint is writing yet. `leaving_bytes` are those of the running checkpoint.
     pub unwritten_bytes: u64,
     pub leaving_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
@@ -47,7 +47,7 @@ pub struct Reader {
     pub(crate) expects_scattered_reads: Arc<AtomicBool>,
 }
 
-/// An immutable state. Clones share it, and keep its files readable.
+/// An immutable snapshot of the engine's data. Clones share it, and keep its files readable.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot(pub(crate) Arc<Reader>);
 
@@ -65,7 +65,7 @@ impl fmt::Debug for Reader {
     }
 }
 
-/// The tables.
+/// Reads of the unversioned tables.
 impl Reader {
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let (entry, _) = self.tables.find(key, ChangeId::MAX);
@@ -83,7 +83,7 @@ impl Reader {
     }
 }
 
-/// The versioned keys. `until` must not be before the compacted revision.
+/// Reads of the versioned keys. A parameter `until` must not be before the compacted revision.
 impl Reader {
     /// The newest change of `key` up to `until`. A deletion up to the compacted revision may be missing.
     #[inline]
@@ -102,7 +102,7 @@ impl Reader {
         Keys::before(&self.keys, end, until)
     }
 
-    /// The changes that are kept, sorted by key from `from` on, the newest first. Unpublished changes may be missing.
+    /// The uncompacted changes of the keys from `from` on, sorted by key, the newest first. Unpublished changes may be missing.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (compacted_before, mut folded_key) = (self.history.compacted_before, None);
         merged(&self.keys, from).filter(move |entry| {
@@ -116,8 +116,8 @@ impl Reader {
         self.keys.count(from, to)
     }
 
-    /// Continues a count of the keys that were live after `until`. It pauses after it has read `budget` cells. Besides the ends
-    /// of the range, it reads only leaves with creations or deletions from both before and after `until`.
+    /// Continues a count of the keys that existed just after the change `until`. Pauses after `budget` index entries. Besides the
+    /// ends of the range, it reads only leaves with creations or deletions from both before and after `until`.
     pub fn count_at(
         &self,
         count: &mut Count,
@@ -148,7 +148,7 @@ impl Reader {
         self.history.changes(from)
     }
 
-    /// Continues the search for replaced versions, until `budget` bytes are read. True at its end.
+    /// Continues the search for replaced versions, until `budget` bytes are read. Returns true when it is complete.
     pub fn collect_replaced(&self, replaced: &mut Replaced, budget: &mut usize) -> bool {
         replaced.collect(&self.history, budget)
     }
@@ -169,10 +169,9 @@ impl Reader {
     }
 }
 
-/// Hints for the CPU and the kernel. They change no result.
+/// Prefetching and advice to the kernel, which change only the speed of reads.
 impl Reader {
-    /// Loads the beginnings of some records into the CPU's cache, all at the same time. While reads are scattered, it
-    /// requests them from the disk instead.
+    /// Prefetches the records of `ids` into the CPU's cache, or from the disk if the kernel's read-ahead is turned off.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
         ids.clone().for_each(|id| self.history.load_slot(id));
         let is_scattered = self.expects_scattered_reads();
@@ -192,17 +191,17 @@ impl Reader {
         descend(&self.keys.runs, keys, Residence::Disk);
     }
 
-    /// Requests the filters of all keys from the disk, without waiting for them. They are about a thirtieth of the index.
+    /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about a thirtieth of the index.
     pub fn request_filters(&self) {
         self.keys.runs.iter().for_each(|run| run.request_filter());
     }
 
-    /// Whether the kernel reads only the pages that are used or requested.
+    /// Whether the kernel's read-ahead is turned off for the engine's files.
     pub(crate) fn expects_scattered_reads(&self) -> bool {
         self.expects_scattered_reads.load(Relaxed)
     }
 
-    /// Tells the kernel whether reads are scattered over the files, so that read-ahead does not help.
+    /// Turns the kernel's read-ahead for the engine's files off (`true`, for random reads) or on.
     pub fn expect_scattered_reads(&self, is_so: bool) {
         self.expects_scattered_reads.store(is_so, Relaxed);
         self.blobs().for_each(|blob| blob.expect_scattered_reads(is_so));

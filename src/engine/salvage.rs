@@ -19,10 +19,10 @@ use crate::reader::Reader;
 use crate::schedule::Wanted;
 use crate::staging::Incoming;
 
-/// Records of other directories, as [`Reader::record`] returns them.
+/// Intact copies of damaged records from other members, as [`Reader::record`] returns them.
 pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 
-/// The history and the tables of a directory, without its index.
+/// The history and the tables of a damaged directory, opened without the key index, from which the store can be rebuilt.
 #[derive(Clone)]
 pub struct Salvage {
     data: Arc<Reader>,
@@ -43,7 +43,7 @@ impl Salvage {
             match blob {
                 _ if file.role == Role::Keys => {}
                 Ok(blob) => {
-                    // Records have their own checksums.
+                    // Skip the page checksums of history files: each record has its own, so intact records stay readable.
                     kept.push(if file.role == Role::History { blob.trusted() } else { blob });
                     manifest.files.push(file);
                 }
@@ -62,10 +62,8 @@ impl Salvage {
         self.data.record(id)
     }
 
-    /// The damaged records that are needed. It reads all files but the index.
-    ///
-    /// # Errors
-    /// Damage that no records mend.
+    /// The ids of the damaged records that a rebuild needs copies of. Reads all files but the key index. Fails on damage that
+    /// such copies cannot repair.
     pub fn missing(&self) -> Checked<Vec<ChangeId>> {
         self.lost.clone().map_or(Ok(()), Err)?;
         for run in &self.data.tables.runs {
@@ -145,12 +143,12 @@ fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
     let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
     let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
-    // A record is a checksum of its id and contents, then the contents. One matching part identifies it.
+    // A record is a 4-byte checksum of id and contents, then the contents. Accept the copy if either part matches.
     let halves = own.split_at_checked(4).zip(other.split_at_checked(4));
     is_id_sound || halves.is_some_and(|(own, other)| own.0 == other.0 || own.1 == other.1)
 }
 
-/// Copies records from `key` on until the engine is full. Returns the key of the next one.
+/// Copies table records from `key` on until `engine` needs a checkpoint. Returns the key to continue with.
 fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
     for (key, value) in data.cursor_at(key) {
         if engine.is_full() {

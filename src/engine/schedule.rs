@@ -17,10 +17,10 @@ use crate::plan::Defragmentation;
 use crate::reader::Reader;
 use crate::run::{Merge, Run};
 
-/// Bytes in memory at which [`Engine::relieve`] writes them.
+/// Bytes of changes in memory at which a bulk load writes a checkpoint.
 const LOAD_BYTES: u64 = 96 << 20;
 
-/// The work that the owner allows now.
+/// The background jobs that the engine's caller allows now.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
     /// A checkpoint is due.
@@ -34,7 +34,7 @@ pub struct Wanted {
 /// The effect of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Finished {
-    /// The changes that a compaction has removed.
+    /// The number of changes that a compaction has removed.
     pub removed: u64,
 }
 
@@ -47,7 +47,7 @@ impl Reader {
         }
     }
 
-    /// The files that take the place of what is in memory. `number` returns the number of the next one.
+    /// Plans the files for all segments and runs that are only in memory. `number` allocates a file number.
     pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
         let (mut outputs, mut rest) = (Vec::new(), &parts[..]);
@@ -68,7 +68,7 @@ impl Reader {
         let (index, folded) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
         let (bytes, entries) = sizes(&inputs);
-        // A lower bound of the entries that the merge keeps: it assumes that all garbage of the index is in the inputs.
+        // Underestimate the output's size: assume that all obsolete entries of the index are in the merge's inputs.
         let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
         let merge = Merge::new(inputs, folded, runs.start > 0);
@@ -111,8 +111,7 @@ fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
 }
 
 impl Engine {
-    /// The next job that can begin now. A checkpoint includes all changes so far, so do not call it between two that belong
-    /// together.
+    /// The next job that can begin now. Do not call it in the middle of a transaction: a checkpoint includes all changes so far.
     pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         let compaction =
             wanted.compacted.filter(|target| *target >= self.data.history.compacted_before);
@@ -137,7 +136,7 @@ impl Engine {
         if !wanted.merges || self.plan.is_settled {
             return None;
         }
-        // Rewrites and merges that free space gain more after the whole compaction.
+        // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
         let is_compacted = compaction.is_none() && !self.plan.runs(Kind::Compaction);
         let job = [Role::Keys, Role::Tables]
             .into_iter()
@@ -225,7 +224,7 @@ impl Engine {
         Some(self.plan.begin(Kind::Rewrite, Work::Output(output)))
     }
 
-    /// Takes over the result of a job. Readers see it after the next publication.
+    /// Installs the result of a job. Readers see it after the next [`Engine::publish`].
     ///
     /// # Errors
     /// After [`Failure::Full`] and [`Failure::Canceled`] the engine goes on. After any other error it must not be used.
@@ -245,7 +244,7 @@ impl Engine {
         }
         if let Some(compacted) = compacted.filter(|_| !job.is_stale) {
             finished.removed = compacted.changes;
-            // Merges may now remove deletions that the look-ups have not seen.
+            // Drop the cached look-ups: after a compaction, merges may remove deletions that the cache has not seen.
             self.data.keys.found = None;
             for part in compacted.install(&mut self.data.history) {
                 self.plan.retire(Role::History, &part.segment.blob);
@@ -259,7 +258,7 @@ impl Engine {
         result.map(|()| finished)
     }
 
-    /// Asserts, in debug builds, what the choice of jobs and the names of new files rely on.
+    /// Asserts, in debug builds, that data in files precede data in memory, and that no file number is used again.
     fn check_files(&self) {
         let Reader { keys, tables, history, .. } = &self.data;
         debug_assert!(
@@ -347,18 +346,18 @@ impl Engine {
         jobs.for_each(|job| job.is_canceled.store(true, Relaxed));
     }
 
-    /// Whether [`Engine::relieve`] has work.
+    /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::relieve`].
     pub fn is_full(&self) -> bool {
         self.plan.unwritten_bytes >= LOAD_BYTES
     }
 
-    /// Writes a checkpoint if the engine is full. For loading data into a directory that no start uses before it is complete.
+    /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is not used before it is complete.
     pub async fn relieve<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
         let checkpoint = self.is_full();
         self.settle(disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await
     }
 
-    /// Runs jobs one after the other, until none is left. For tools.
+    /// Runs jobs one after the other until none is left, for callers without background tasks, such as offline tools.
     pub async fn settle<D: Disk>(&mut self, disk: &D, mut wanted: Wanted) -> Result<(), Failure> {
         while let Some(job) = self.next_job(wanted) {
             wanted.checkpoint &= job.kind() != Kind::Checkpoint;

@@ -7,11 +7,11 @@ use crate::damage::Damage;
 use crate::manifest::{Listed, Manifest};
 use crate::reader::Reader;
 
-/// A file that a snapshot reads.
+/// Name and checksum of one of the engine's data files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredFile {
     pub name: String,
-    /// The checksum of its pages' checksums.
+    /// The checksum of the file's page checksums.
     pub fingerprint: u32,
 }
 

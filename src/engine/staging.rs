@@ -13,16 +13,16 @@ use crate::reader::Reader;
 use crate::schedule::Wanted;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
-/// A file's generation is its number shifted right by this many bits.
+/// The bits of a file number from this one up are its generation. Staged files get a new generation, so their names are unused.
 const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {
     pub(crate) disk: D,
-    /// The number of the first file.
+    /// The number of the first staged file.
     pub(crate) first: u64,
 }
 
-/// Complete, durable data that do not replace the checkpoint yet.
+/// A complete, durable copy of a store, staged beside the current checkpoint and ready to replace it.
 pub struct Incoming<D: Disk>(pub(crate) Staging<D>);
 
 impl<D: Disk> Staging<D> {
@@ -54,7 +54,7 @@ impl<D: Disk> Staging<D> {
         Ok(())
     }
 
-    /// Removes the files. Errors do not matter, because the next start removes what is left.
+    /// Removes the staged files. Errors do not matter, because the next start removes what is left.
     pub(crate) async fn discard(self) {
         let is_own = |name: &str| {
             name.starts_with(INCOMING_FILE) || file_number(name).is_some_and(|it| it >= self.first)

@@ -20,23 +20,23 @@ use crate::staging::{INCOMING_FILE, Incoming, Staging};
 /// Size limit of a chunk.
 pub const CHUNK_BYTES: usize = 512 << 10;
 const MAGIC: [u8; 8] = *b"urd-data";
-/// [`MAGIC`], the format, the role of the file, its number in the stream, and the offset in it.
+/// Size of a chunk's header: [`MAGIC`], the format, the kind of the file, its number in the stream, and the offset in the file.
 const HEAD_BYTES: usize = 32;
-/// The role of the manifest.
+/// The file kind of the manifest in a chunk's header. Data files have 0 to 2.
 const MANIFEST: u32 = 3;
-/// Limit of a manifest, which the receiver has in memory. It has space for the marks of eight billion changes.
+/// Size limit of a manifest, which the receiver holds in memory. It fits the compaction bitmaps of eight billion changes.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 pub struct Export {
-    /// The files that are not complete yet, in the order of the manifest.
+    /// The files that are not completely sent, in the order of the manifest.
     outputs: VecDeque<Output>,
     manifest: Manifest,
-    /// The number of complete files.
+    /// The number of files that are completely sent.
     files: usize,
-    /// Bytes of the current file that are made and not sent, with their role and offset.
+    /// The unsent output of the current file: the file's kind, the offset in the file, and the bytes.
     ready: (u32, u64, VecDeque<u8>),
     is_ended: bool,
-    /// Bytes of a file in one chunk.
+    /// Most bytes of file contents in one chunk.
     data_bytes: usize,
     sent: u64,
     total: u64,
@@ -73,7 +73,7 @@ impl Export {
         Self { data_bytes, ..self }
     }
 
-    /// About how many bytes there will be.
+    /// The estimated size of the whole stream.
     pub fn bytes(&self) -> u64 {
         self.total
     }
@@ -126,7 +126,7 @@ pub struct Import<D: Disk> {
     staging: Staging<D>,
     /// The file that is being written, and its name.
     file: Option<(D::File, String)>,
-    /// The role, the number and the end of the last chunk.
+    /// The file kind, the file number and the end offset of the last received chunk.
     last: Option<(u32, u64, u64)>,
     manifest: Vec<u8>,
 }
@@ -197,7 +197,7 @@ impl<D: Disk> Import<D> {
         file.sync().await.map_err(&io)
     }
 
-    /// Makes the data durable, and checks all of them. After an error the files are removed.
+    /// Makes the received snapshot durable, and verifies all of it. After an error its files are removed.
     pub async fn finish(mut self) -> Result<Incoming<D>, Failure> {
         match self.complete().await {
             Ok(()) => Ok(Incoming(self.staging)),

@@ -14,19 +14,19 @@ use crate::cpu::give_way;
 
 /// One job covers about this many changes at most, in whole revisions, so that a checkpoint does not wait long for it.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
-/// Prefetch distance: while a version is marked, the slot of the one this far ahead is prefetched.
+/// Prefetch distance, in versions, of the loop that marks replaced versions as dead.
 const SLOTS_AHEAD: usize = 8;
-/// Changes between two calls of [`give_way`].
+/// Number of changes after which a compaction yields the CPU.
 const STEP: usize = 4096;
 
 pub(crate) struct Compaction {
-    /// The history to compact. All its segments are sealed.
+    /// The history to compact. None of its segments is changed by later writes.
     history: History,
     target: u64,
 }
 
 pub(crate) struct Compacted {
-    /// The new marks of each segment that has any.
+    /// For each segment, its new bitmap of dead records. `None` if the compaction has not changed the segment.
     marks: Vec<Option<Marks>>,
     pub(crate) changes: u64,
     cost: u64,
@@ -77,7 +77,7 @@ impl Compaction {
         Ok(compacted)
     }
 
-    /// The last revision of this job.
+    /// The revision up to which this job compacts: the target, or an earlier one if there are too many changes.
     fn end(&self) -> Checked<u64> {
         let (first, index) =
             self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
@@ -137,8 +137,8 @@ impl Compacted {
         Ok(())
     }
 
-    /// Gives the marks to the history, whose first segments must be those that the job has read. Returns the segments that
-    /// are removed because all their records are dead.
+    /// Applies the compaction's result to `history`, whose first segments must be those that the job has read. Returns the
+    /// segments that are removed because all their records are dead.
     pub(crate) fn install(self, history: &mut History) -> Vec<Part> {
         let parts = Arc::make_mut(&mut history.sealed);
         assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a compaction");

@@ -22,13 +22,13 @@ use crate::damage::insist;
 /// Segments in memory are joined until they have this size.
 const PIECE_BYTES: usize = if cfg!(test) { 512 } else { 128 << 10 };
 
-/// The dead records of a segment.
+/// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
 #[derive(Clone, Default)]
 pub(crate) struct Marks {
-    /// A bit for each record.
+    /// A bit for each record of the segment, set if a compaction has removed the record.
     pub(crate) bits: Vec<u64>,
     pub(crate) count: u64,
-    /// The length of the dead records and their slots.
+    /// Bytes that the compacted records and their directory slots take in the segment.
     pub(crate) bytes: u64,
 }
 
@@ -41,7 +41,7 @@ impl Marks {
 
 #[derive(Clone)]
 pub(crate) struct Part {
-    /// The segment's first id, so that a search reads no other segment.
+    /// A copy of the segment's first change id, so that a binary search over the segments follows no pointer.
     first: ChangeId,
     pub(crate) segment: Arc<Segment>,
     pub(crate) marks: Option<Arc<Marks>>,
@@ -65,7 +65,7 @@ impl Part {
         self.segment.blob.len() as u64 - self.dead_bytes()
     }
 
-    /// The number of records that are not dead.
+    /// The number of records that no compaction has removed.
     pub(crate) fn kept(&self) -> u64 {
         self.segment.records().len() as u64 - self.marks.as_ref().map_or(0, |marks| marks.count)
     }
@@ -73,12 +73,12 @@ impl Part {
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// The segments that are not joined in memory any more. Snapshots share this list, which changes rarely.
+    /// The older segments, which new writes no longer change. Snapshots share this list, which changes rarely.
     pub(crate) sealed: Arc<Vec<Part>>,
     /// The newest segments. They are small, and are joined as more come.
     young: Vec<Part>,
     pending: Pending,
-    /// The records that are not dead, and their [`cost`].
+    /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
     pub(crate) kept: u64,
     pub(crate) kept_bytes: u64,
     /// Compactions have processed the changes before this revision. 0 before the first compaction.
@@ -91,14 +91,14 @@ impl History {
         Self { sealed: Arc::new(parts), kept, kept_bytes, compacted_before, ..Self::default() }
     }
 
-    /// A copy for readers. No record may be pending.
+    /// A copy for readers that shares the segments. Call [`History::seal`] first.
     pub(crate) fn share(&self) -> Self {
         assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
         let (sealed, young) = (Arc::clone(&self.sealed), self.young.clone());
         Self { sealed, young, pending: Pending::default(), ..*self }
     }
 
-    /// Asserts, in debug builds, that [`History::of`] would count the same records. No record may be pending.
+    /// Asserts, in debug builds, that the counter `kept` agrees with the segments. Call [`History::seal`] first.
     pub(crate) fn check_count(&self) {
         debug_assert_eq!(
             self.parts().map(Part::kept).sum::<u64>(),
@@ -137,7 +137,7 @@ impl History {
         (bytes + SLOT_BYTES) as u64
     }
 
-    /// Makes a segment of the pending records, and of the young segments that are not much larger.
+    /// Moves the buffered records into a new segment in memory, joined with the newest segments that are not much larger.
     pub(crate) fn seal(&mut self) {
         if self.pending.data.is_empty() {
             return;
@@ -169,7 +169,7 @@ impl History {
         }
     }
 
-    /// Ends the joining of the young segments, so that a job can refer to them.
+    /// Keeps the current segments from being joined with later writes, so that a background job can refer to them.
     pub(crate) fn freeze(&mut self) {
         if !self.young.is_empty() {
             Arc::make_mut(&mut self.sealed).append(&mut self.young);
@@ -189,7 +189,7 @@ impl History {
         assert!(old.zip(inputs).all(is_same), "invariant: one job at a time changes a segment");
     }
 
-    /// Segment `number`, with its last id. The pending records follow the last segment.
+    /// The records of segment `number`, the segment, and its last id. The write buffer counts as one more segment.
     #[inline]
     fn get(&self, number: usize) -> Option<(Records<'_>, Option<&Part>, ChangeId)> {
         let young = number.wrapping_sub(self.sealed.len());
@@ -210,7 +210,7 @@ impl History {
         (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
     }
 
-    /// Prefetches the slot of a record into the CPU's cache.
+    /// Prefetches the directory slot of a record into the CPU's cache.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId) {
         self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));
@@ -225,7 +225,7 @@ impl History {
         Ok((number, index))
     }
 
-    /// The place of a record, unless it is missing or dead.
+    /// The segment and the index of the record `id`, unless it is missing or compacted.
     #[inline]
     pub(crate) fn find(&self, id: ChangeId) -> Option<(Records<'_>, usize)> {
         let (number, index) = insist(self.locate(id));
@@ -234,7 +234,7 @@ impl History {
         (is_there && !part.is_some_and(|part| part.is_dead(index))).then_some((records, index))
     }
 
-    /// The bytes of a record, also of a dead one. `None` if it is missing or damaged.
+    /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
     pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
         let (number, index) = self.locate(id).ok()?;
         let records = self.get(number).map(|it| it.0).filter(|records| index < records.len())?;
@@ -247,7 +247,7 @@ impl History {
     }
 }
 
-/// The changes that are not dead, in the order of their ids.
+/// Iterates over the changes that no compaction has removed, in the order of their ids.
 pub struct Changes<'a> {
     history: &'a History,
     number: usize,
@@ -255,7 +255,7 @@ pub struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Moves to the next record that is not dead.
+    /// Skips compacted records, and returns the records of the segment that has the next change.
     #[inline]
     fn find(&mut self) -> Option<Records<'a>> {
         loop {

@@ -4,9 +4,9 @@ use super::{Changes, History};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
-/// Number of versions whose slots are prefetched together.
+/// Number of versions whose directory slots are prefetched together.
 const BATCH: usize = 32;
-/// The cost of a change in a budget, besides its value.
+/// Bytes that reading a change takes from the caller's budget, in addition to the length of its value.
 const CHANGE_BYTES: usize = 128;
 
 /// The set of versions up to `versions_until` that changes up to `changes_until` have replaced or deleted. It takes a bit for
@@ -28,10 +28,10 @@ impl Replaced {
         Self { versions_until, changes_until, next, segments: Vec::new() }
     }
 
-    /// Reads changes until `budget` bytes are spent. True at the end.
+    /// Collects replaced versions until `budget` bytes are spent. Returns true once all changes are read.
     pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> bool {
         let Some(next) = self.next.take() else { return true };
-        // The versions that were replaced before the compaction are dead.
+        // Skip the compacted revisions: the versions that their changes replaced are already removed.
         let mut changes = history.changes(next.max(ChangeId::first_of(history.compacted_before)));
         let mut versions = Vec::with_capacity(BATCH);
         while let Some(id) = changes.peek().filter(|id| id.revision <= self.changes_until) {

@@ -11,7 +11,7 @@ const SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64 << 20 };
 
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<Part>,
-    /// The input and the index of the next record.
+    /// The next record to copy: the index of its segment in `inputs`, and its index in that segment.
     next: (usize, usize),
     /// The end offset of the last record that was read from the current input.
     read: usize,
@@ -44,7 +44,7 @@ impl Rewrite {
                     self.next.1 = index;
                     return Ok(false);
                 }
-                // The disk reads the dead records in between faster than it seeks.
+                // Read ahead across the dead records: the disk reads them faster than it seeks.
                 let until = records.range(index)?.end;
                 part.segment.blob.read_ahead(std::mem::replace(&mut self.read, until), until);
                 let (change, record) = records.read(index)?;

@@ -13,7 +13,7 @@ pub(crate) const SLOT_BYTES: usize = 12;
 const FOOTER_BYTES: usize = 16;
 /// The highest difference of two revisions in a segment.
 pub(crate) const SPAN_MAX: u64 = u32::MAX as u64;
-/// About the bytes that an entry of the index takes besides its key.
+/// Approximate size of an index entry without its key.
 const ENTRY_BYTES: u64 = 20;
 
 const IS_LIVE: u64 = 1;
@@ -26,9 +26,9 @@ pub struct Change<'a> {
     pub key: &'a [u8],
     /// False for a deletion, which has neither head nor value.
     pub is_live: bool,
-    /// The version that it replaces or deletes. A compaction may have removed it.
+    /// The version that this change replaces or deletes. A compaction may have removed that version.
     pub previous: Option<ChangeId>,
-    /// The part of a version that the index has, too.
+    /// The short metadata of a version. Unlike the value, it is stored in the index as well as in the history.
     pub head: &'a [u8],
     pub value: &'a [u8],
 }
@@ -66,7 +66,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The checksum of a record. It includes the id, so that a damaged directory does not lead to another valid record.
+/// The checksum of a record. It includes the id, so that a damaged offset table does not lead to another valid record.
 #[inline]
 fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
     let id = (id.revision ^ u64::from(id.sub) << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -78,7 +78,7 @@ pub(crate) fn cost(record_bytes: usize, key_bytes: usize) -> u64 {
     (record_bytes + SLOT_BYTES + key_bytes) as u64 + ENTRY_BYTES
 }
 
-/// Read access to a segment or to the records that are in none yet.
+/// Read access to the records of a segment, or of the write buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Records<'a> {
     base: u64,
@@ -114,7 +114,7 @@ impl<'a> Records<'a> {
         Ok(ChangeId { revision: self.base + u64::from(revision), sub })
     }
 
-    /// The offsets of a record.
+    /// The byte range of record `index` in the segment.
     #[inline]
     pub(crate) fn range(&self, index: usize) -> Checked<Range<usize>> {
         let begin = if index == 0 { 0 } else { self.slot(index - 1)?[2] };
@@ -236,13 +236,13 @@ impl Segment {
     }
 }
 
-/// The directory of a segment that is being made.
+/// The directory of a segment under construction: the id and the end offset of each record.
 #[derive(Default)]
 pub(crate) struct Slots {
     pub(crate) slots: Vec<[u8; SLOT_BYTES]>,
     pub(crate) first: ChangeId,
     pub(crate) last: ChangeId,
-    /// The end of the records.
+    /// The end offset of the last record.
     end: usize,
 }
 
@@ -288,7 +288,7 @@ impl Pending {
         self.data.len() - begin
     }
 
-    /// Makes the body of a segment without copying the records. The next ones get a buffer of `capacity`.
+    /// Turns the buffered records into a segment's bytes without copying them, and allocates a new buffer of `capacity`.
     pub(crate) fn take(&mut self, capacity: usize) -> Vec<u8> {
         let mut body = std::mem::replace(&mut self.data, Vec::with_capacity(capacity));
         self.slots.finish(&mut body);
@@ -301,7 +301,7 @@ impl Pending {
     }
 }
 
-/// The body of a segment with these records, which are in the heap.
+/// Concatenates `parts`, which are in the heap, into the bytes of one segment.
 pub(crate) fn join(parts: &[Records<'_>]) -> Checked<Vec<u8>> {
     let count = parts.iter().map(Records::len).sum();
     let bytes: usize = parts.iter().map(|part| part.data.len()).sum();

@@ -4,18 +4,18 @@ use super::Index;
 use crate::change::ChangeId;
 use crate::run::{Run, Sum};
 
-/// A count that can pause. All its steps must read the same snapshot.
+/// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Count {
-    /// Number of runs that are completely in `sum`.
+    /// Number of index runs that are completely counted.
     runs: usize,
-    /// The offset up to which the next run is in the sum.
+    /// The offset up to which the current index run is counted.
     done: u64,
     sum: i64,
 }
 
 impl Index {
-    /// Continues a count of the keys from `from` on and before `to`, until it has read `budget` cells.
+    /// Continues a count of the live keys in `from..to`. Returns `None` if it pauses after reading `budget` index entries.
     pub(crate) fn count_some(
         &self,
         count: &mut Count,

@@ -10,14 +10,14 @@ use crate::change::ChangeId;
 use crate::run::filter::Hash;
 use crate::run::{Entry, Residence, Run, descend, newest_entries};
 
-/// The results of look-ups made ahead: the newest entries that some keys had then. A cache that changes no result.
+/// A cache of look-ups that were made in advance: the newest index entry of each key at that time.
 pub struct Found {
     pub(super) lineage: Arc<()>,
     /// At the time of the look-ups, the runs had all changes before this revision.
     pub(super) since: u64,
     hashes: Vec<Hash>,
     keys: Vec<Key>,
-    /// Each key, and the payload of its entry.
+    /// The looked-up keys, concatenated, each followed by the payload of its index entry.
     bytes: Vec<u8>,
 }
 

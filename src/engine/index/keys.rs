@@ -45,7 +45,7 @@ impl<'a> Keys<'a> {
         keys
     }
 
-    /// Descends from the last key before `end`, or from the last one of all.
+    /// Iterates in descending order from the last key before `end`, or from the last key of all.
     pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Self {
         let mut keys = Self::new(index, until, Direction::Descending);
         for number in 0..keys.cursors.len() {
@@ -89,7 +89,7 @@ impl<'a> Keys<'a> {
         self.order.last().map(|(key, _)| *key)
     }
 
-    /// The next key before `end` that is live now. However many deleted keys it skips, it takes a few counts for each run.
+    /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a binary search.
     pub fn next_live(&mut self, end: Option<&[u8]>) -> Option<Entry<'a>> {
         assert!(
             self.until == ChangeId::MAX && self.direction == Direction::Ascending,

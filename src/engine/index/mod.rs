@@ -20,7 +20,7 @@ use crate::run::{Entry, Node, Residence, Run};
 #[derive(Default)]
 pub(crate) struct Index {
     pub(crate) runs: Vec<Arc<Run>>,
-    /// The offsets of the pending cells, sorted by entry.
+    /// The offsets in `cells` of the buffered entries, sorted by key, the newest change first.
     slots: Vec<[u8; 4]>,
     cells: Vec<u8>,
     /// The number of live keys.
@@ -40,27 +40,27 @@ impl Index {
         Found::new(&self.runs, &self.lineage, keys, from)
     }
 
-    /// Uses `found` from now on, if it is of this index, and if no merge can have removed a deletion that came after it. Merges
-    /// fold the changes before the revision `folded`.
+    /// Caches the look-ups in `found`, unless they are from another index, or a merge may have dropped a later deletion. Merges
+    /// drop superseded changes and deletions before the revision `folded`.
     pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
         let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
         self.found = is_valid.then_some(found);
     }
 
-    /// An index of `runs`. `None` if their weights add up to a negative number of live keys.
+    /// An index of `runs`. `None` if the runs delete more keys than they create.
     pub(crate) fn of(runs: Vec<Arc<Run>>) -> Option<Self> {
         let live = runs.iter().map(|run| run.footer.weight).sum::<i64>().try_into().ok()?;
         Some(Self { runs, live, ..Self::default() })
     }
 
-    /// A copy for readers. No entry may be pending.
+    /// A copy for readers that shares the runs. Call [`Index::seal`] first.
     pub(crate) fn share(&self) -> Self {
         assert!(self.slots.is_empty(), "invariant: pending entries are sealed first");
         let (runs, lineage) = (self.runs.clone(), Arc::clone(&self.lineage));
         Self { runs, slots: Vec::new(), cells: Vec::new(), live: self.live, lineage, found: None }
     }
 
-    /// Asserts, in debug builds, that [`Index::of`] would count the same keys. No entry may be pending.
+    /// Asserts, in debug builds, that the counter of live keys agrees with the runs. Call [`Index::seal`] first.
     pub(crate) fn check_count(&self) {
         debug_assert_eq!(
             self.runs.iter().fold(0, |sum: u64, run| sum.wrapping_add_signed(run.footer.weight)),
@@ -78,13 +78,13 @@ impl Index {
         self.runs.partition_point(|run| run.blob.file().is_some())
     }
 
-    /// The number of pending entries before `(key, id)`.
+    /// The number of entries in the write buffer that sort before `(key, id)`.
     #[inline]
     pub(crate) fn position_of(&self, key: &[u8], id: ChangeId) -> usize {
         self.pending().before(key, id)
     }
 
-    /// The newest entry of `key` up to `until`, and the position of the pending entries of that key.
+    /// The newest entry of `key` up to `until`, and the key's position in the write buffer.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
         let (pending, position) = (self.pending(), self.position_of(key, until));
@@ -102,7 +102,7 @@ impl Index {
         (entry, position)
     }
 
-    /// Prefetches the filter blocks of `key` in all runs into the CPU's cache.
+    /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache.
     #[inline]
     pub(crate) fn load_filters(&self, key: &[u8]) {
         if self.found.is_none() {

@@ -11,10 +11,10 @@ use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::run::{Entry, Merge, Run};
 
-/// Pending entries become a run at this count, or at `PENDING_BYTES_MAX`. They are kept sorted by insertion.
+/// The write buffer becomes a run at this many entries, or at `PENDING_BYTES_MAX`. It is small because it uses insertion sort.
 const PENDING_MAX: usize = if cfg!(test) { 16 } else { 256 };
 const PENDING_BYTES_MAX: usize = 1 << 20;
-/// Runs of up to this size in all are merged at once.
+/// Runs up to this total size are merged in one step. Larger merges proceed incrementally.
 const AT_ONCE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 128 << 10 };
 /// Bytes that each unfinished merge reads per byte of new entries. A step reads at least `STEP_BYTES_MIN`.
 const PACE: usize = 4;
@@ -45,7 +45,7 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    /// Leaves the runs that `index` has now to a checkpoint.
+    /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
         debug_assert!(index.slots.is_empty(), "invariant: a checkpoint leaves out no entry");
         *self = Self { merges: Vec::new(), frozen: index.runs.last().cloned() };
@@ -57,7 +57,7 @@ impl Merges {
 }
 
 impl Index {
-    /// Adds an entry at the position that [`Index::find`] has returned. True if the pending entries should be sealed.
+    /// Adds an entry to the write buffer, at the position from [`Index::find`]. Returns true if the buffer is full.
     #[inline]
     pub(crate) fn insert(&mut self, position: usize, entry: &Entry<'_>) -> bool {
         debug_assert_eq!(
@@ -73,7 +73,7 @@ impl Index {
         self.slots.len() >= PENDING_MAX || self.cells.len() >= PENDING_BYTES_MAX
     }
 
-    /// Makes a run of the pending entries, and continues the merges. Changes before the revision `folded` are folded.
+    /// Turns the write buffer into a run, and continues the merges. Of a key's changes before `folded`, only the newest stays.
     pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64) {
         if self.slots.is_empty() {
             return;

@@ -17,10 +17,10 @@ pub(super) fn leaf_end(offset: usize) -> usize {
     (offset + PAGE_BYTES / 2).next_multiple_of(PAGE_BYTES)
 }
 
-/// The last node of a level.
+/// The unfinished, rightmost node of one level of the B-tree.
 struct Level {
     node: NodeBuilder,
-    /// The totals of the node's cells so far, for its cell in the parent.
+    /// The net number of keys created below the node so far, and the range of those revisions. The parent stores both.
     sums: Child,
 }
 
@@ -33,7 +33,7 @@ impl Default for Level {
 pub(super) struct Builder {
     /// The unfinished node of each level, the leaf first.
     levels: Vec<Level>,
-    /// The last key of the leaf before. `None` in the first leaf.
+    /// The last key of the previous leaf. `None` while the first leaf is built.
     last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
     /// Hashes of the current leaf's keys. They are added to the filter when the leaf ends, after their blocks are prefetched.
@@ -70,7 +70,7 @@ impl Builder {
             self.hashes.push(hash);
         }
         let space = leaf_end(footer.end as usize) - footer.end as usize;
-        // The next cell is expected to be about as long as this one.
+        // Estimate the next entry's size from the entry just added, to end the leaf before it overflows its page.
         let next = (node.bytes() - before + 16).min(PADDING_MAX);
         if node.bytes() + next > space {
             node.pad(space.max(node.bytes()));
@@ -88,7 +88,7 @@ impl Builder {
         let (mut first, sums) = (own.node.entry(0), std::mem::replace(&mut own.sums, Child::EMPTY));
         if level == 0 {
             self.hashes.drain(..).for_each(|hash| hash.add_to(&mut self.filter));
-            // The separator is the shortest key after the leaf before, unless the entries of one key go on.
+            // Shorten the separator to the shortest key after the previous leaf, unless one key's entries span both leaves.
             let common = self.last_key.as_ref().map(|last| common_bytes(last, first.key));
             if common != Some(first.key.len()) {
                 first.key = &first.key[..common.map_or(0, |common| common + 1)];

@@ -3,7 +3,7 @@
 use super::{Entry, Node, Run};
 use crate::change::ChangeId;
 
-/// Entries of one key that are skipped before a seek is cheaper.
+/// The cursor steps over at most this many entries of one key. For more, a seek from the root is cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
 
 pub(crate) struct RunCursor<'a> {

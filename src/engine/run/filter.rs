@@ -3,7 +3,7 @@
 pub(super) const BLOCK_BYTES: usize = 32;
 /// Filter bits for each key. At this size, one look-up in 200 of a missing key passes the filter.
 const BITS_PER_KEY: u64 = 12;
-/// Odd numbers that spread a hash over the words.
+/// Odd multipliers that derive a bit position from a key's hash, one for each word of a Bloom filter block.
 const MULTIPLIERS: [u32; 8] = [
     0x9e37_79b1,
     0x85eb_ca77,
@@ -25,7 +25,7 @@ impl Hash {
         Self(twox_hash::XxHash3_64::oneshot(key))
     }
 
-    /// The offset of the key's block in a filter of so many bytes.
+    /// The offset of the key's block in a filter of `bytes` bytes.
     #[inline]
     pub(super) fn block(self, bytes: usize) -> usize {
         (((self.0 >> 32) * (bytes / BLOCK_BYTES) as u64) >> 32) as usize * BLOCK_BYTES
@@ -52,7 +52,7 @@ impl Hash {
     }
 }
 
-/// The length of a filter for so many keys.
+/// The size in bytes of a Bloom filter for `keys` keys.
 pub(crate) fn bytes_for(keys: u64) -> usize {
     ((keys * BITS_PER_KEY).div_ceil(8) as usize).next_multiple_of(BLOCK_BYTES)
 }

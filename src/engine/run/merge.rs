@@ -94,7 +94,7 @@ impl Merge {
         Ok(is_complete)
     }
 
-    /// The body of a run with the entries of `runs` and of a newer leaf.
+    /// Merges `runs` and the newer entries of `leaf` in one step. Returns the bytes of the new run.
     pub(crate) fn at_once(runs: &[Arc<Run>], leaf: Node<'_>, folded: u64) -> Checked<Vec<u8>> {
         let mut scans =
             runs.iter().map(|run| Scan::at(run, (0, 0))).collect::<Checked<Vec<_>>>()?;
@@ -114,7 +114,7 @@ impl Merge {
 struct Order<'a>(Vec<(&'a [u8], usize)>);
 
 impl<'a> Order<'a> {
-    /// Inserts a scan. A large run often stays the last one, and that takes one comparison.
+    /// Queues scan `number` by insertion sort. A large run often has the smallest key again, which takes one comparison.
     #[inline(always)]
     fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
         let Some((Entry { key, .. }, _)) = scans[number].cell else { return };
@@ -128,7 +128,7 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// Takes the next cell from its scan.
+    /// Returns the next entry in merge order with its encoded bytes, and advances the scan that had it.
     #[inline(always)]
     fn take(&mut self, scans: &mut [Scan<'a>]) -> Checked<Option<(Entry<'a>, &'a [u8])>> {
         let Some((_, number)) = self.0.pop() else { return Ok(None) };

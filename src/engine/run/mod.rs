@@ -23,24 +23,24 @@ use crate::numbers::{Input, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
 
-/// The numbers at the end of a run.
+/// The metadata at the end of a run's bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footer {
     pub(crate) entries: u64,
-    /// The sum of all weights.
+    /// The number of keys that the run's entries create, minus the number that they delete.
     pub(crate) weight: i64,
-    /// The lowest and the highest revision.
+    /// The lowest revision in the run. `newest` is the highest.
     pub(crate) oldest: u64,
     pub(crate) newest: u64,
     /// Of the changes before this revision, the run has only the newest of each key.
     pub(crate) folded: u64,
     pub(crate) root: u64,
-    /// Levels of branches.
+    /// The number of B-tree levels above the leaves.
     height: u64,
-    /// The end of the nodes.
+    /// The offset at which the last B-tree node ends.
     end: u64,
     filter_bytes: u64,
-    /// Entries whose weight is not zero.
+    /// The number of entries that create or delete a key.
     weighted: u64,
 }
 
@@ -70,13 +70,13 @@ impl Footer {
     }
 }
 
-/// The payload of a branch's cell.
+/// A branch node's pointer to a child, with totals for counting keys without reading the child.
 #[derive(Clone, Copy)]
 struct Child {
     offset: u64,
-    /// The sum of the entries' weights in this child and in the branch's earlier children.
+    /// Creations minus deletions of keys, in this child and in the branch's earlier children.
     through: i64,
-    /// The lowest and the highest revision among the child's entries whose weight is not zero.
+    /// The lowest revision at which an entry below the child creates or deletes a key. `newest` is the highest.
     oldest: u64,
     newest: u64,
 }
@@ -127,7 +127,7 @@ impl Run {
         offset: usize,
         get: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
     ) -> Checked<(Node<'a>, usize)> {
-        // The checksum of the node covers its length.
+        // Read the length unverified: it is verified afterwards, with the whole node.
         let length = Node::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
         let node = Node::parse(Some(&self.blob), get(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
@@ -182,7 +182,7 @@ impl Run {
         if !node.is_branch() {
             return accepted.next().map(|index| node.entry(index));
         }
-        // A separator may be before all entries of its child.
+        // Fall back to earlier children: a separator key may be accepted although none of its child's entries is.
         accepted.find_map(|index| self.last_below(Child::of(&node, index).offset as usize, count))
     }
 }

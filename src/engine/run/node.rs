@@ -14,7 +14,7 @@ pub(super) const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
 
 const IS_BRANCH: u8 = 1;
-/// Node flag: each slot is a 32-bit offset, without the head of a key.
+/// Node flag: each slot is a 32-bit offset, instead of a 16-bit offset and two bytes of the key.
 const IS_WIDE: u8 = 2;
 
 const IS_LIVE: u64 = 1;
@@ -27,9 +27,9 @@ pub struct Entry<'a> {
     pub id: ChangeId,
     /// False for a deletion.
     pub is_live: bool,
-    /// Whether the key was live before.
+    /// Whether the key existed before this change.
     pub(crate) was_live: bool,
-    /// The head of a versioned key, or the value of a record in the tables.
+    /// The metadata of a key's version, or the value of a record in the unversioned tables.
     pub payload: &'a [u8],
 }
 
@@ -66,7 +66,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Sorted cells.
+/// A leaf or branch of the B-tree: encoded entries (cells), and their offsets in sorted order (slots).
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Node<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
@@ -74,7 +74,7 @@ pub(crate) struct Node<'a> {
     flags: u8,
     /// Length of the prefix that all keys have in common.
     prefix: u8,
-    /// The blob for reports of damage. `None` for a leaf outside any run, and for a verified copy.
+    /// The blob that contains the node, to name it in reports of damage. `None` for the write buffer and for a verified copy.
     blob: Option<&'a Blob>,
 }
 
@@ -94,7 +94,7 @@ impl<'a> Node<'a> {
         (count > 0).then_some(Self { slots, cells, flags, prefix, blob })
     }
 
-    /// A leaf whose slots are offsets.
+    /// A leaf over the encoded entries in `cells`. `slots` has their 32-bit offsets in sorted order.
     pub(crate) fn of(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
         Self { slots, cells, flags: IS_WIDE, prefix: 0, blob: None }
     }
@@ -108,7 +108,6 @@ impl<'a> Node<'a> {
         self.slots.len()
     }
 
-    /// The offset of a cell.
     #[inline(always)]
     fn offset(&self, index: usize) -> usize {
         let slot = u32::from_le_bytes(self.slots[index]);
@@ -136,7 +135,7 @@ impl<'a> Node<'a> {
         blob.damage(offset, "an invalid cell").abort()
     }
 
-    /// The weight of a cell, which is in its first byte.
+    /// 1 if entry `index` creates a key, -1 if it deletes one, else 0. Reads only the entry's first byte.
     #[inline]
     pub(super) fn weight(&self, index: usize) -> i64 {
         let tag = u64::from(*self.cells.get(self.offset(index)).unwrap_or_else(|| self.damaged()));
@@ -155,14 +154,14 @@ impl<'a> Node<'a> {
         self.search(key, id, Ordering::is_le).saturating_sub(1)
     }
 
-    /// Prefetches the cells at which a search for `key` probably ends. It compares heads only, so it waits for no cell.
+    /// Prefetches the cells at which a search for `key` probably ends. Reads only the slot array, to avoid cache misses.
     #[inline]
     pub(super) fn load_near(&self, key: &[u8]) {
         let offset = self.offset(self.with_head_of(key).start.saturating_sub(1));
         load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
-    /// The cells whose head equals that of `key`, which is assumed to have the node's prefix. All cells in a wide node.
+    /// The cells whose keys match `key` in the two bytes after the node's common prefix. All cells if the slots lack key bytes.
     #[inline(always)]
     fn with_head_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & IS_WIDE != 0 {
@@ -189,7 +188,7 @@ impl<'a> Node<'a> {
         if prefix == 0 {
             return low;
         }
-        // So far `key` was assumed to have the prefix. It is compared with a cell near the result, which saves a cache miss.
+        // Check that `key` has the node's common prefix, as the search assumed. A cell near the result saves a cache miss.
         let near = low.saturating_sub(usize::from(self.is_branch())).min(self.len() - 1);
         let common = self.entry(near).key.get(..prefix).unwrap_or_else(|| self.damaged());
         match key[..key.len().min(prefix)].cmp(common) {

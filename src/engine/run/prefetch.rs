@@ -15,9 +15,9 @@ use crate::change::ChangeId;
 use crate::direct;
 use crate::map::{Read, load_ahead};
 
-/// Filters of smaller runs are not prefetched: they are in the CPU's cache anyway.
+/// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
-/// Cache lines with the header and the slots of a usual node.
+/// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a typical node.
 const SLOT_LINES: usize = 6;
 /// One in this many uncached leaves is read through the page cache, so that frequently used leaves become cached.
 const ADMITTED_ONE_OF: u32 = 32;
@@ -26,13 +26,13 @@ thread_local! {
     static MISSING_LEAVES: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Where the nodes are expected to be.
+/// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how it prefetches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Residence {
     Memory,
-    /// All leaves are requested before the first one is read.
+    /// Prefetches the leaves of all keys from the disk before it reads the first one.
     Disk,
-    /// Most leaves that are not in memory are read [past the page cache](direct). It is for keys that nothing else reads soon.
+    /// Reads most uncached leaves [with `O_DIRECT`](direct). For keys that nothing else reads soon.
     DiskUncached,
 }
 
@@ -61,7 +61,7 @@ impl<'r> Descent<'r, '_> {
         match from {
             Residence::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
             Residence::DiskUncached if self.height == 0 => {}
-            // Branches are read so often that they stay in memory.
+            // Prefetch a branch from the disk only before its first read: branches are read so often that they stay in memory.
             Residence::Disk | Residence::DiskUncached if !run.blob.was_read(offset) => {
                 run.blob.request(offset..offset + BRANCH_BYTES);
             }
@@ -81,7 +81,7 @@ impl<'r> Descent<'r, '_> {
         Some(read)
     }
 
-    /// The leaf in a copy of its pages. `None` if it is longer or damaged, which a read of the mapping then reports.
+    /// Parses the leaf from a copy of its pages. `None` if the copy is too short or damaged: the caller then reads the mapping.
     fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<Node<'c>> {
         let (blob, skipped) = (&self.runs.last()?.blob, self.offset % PAGE_BYTES);
         let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
@@ -101,7 +101,7 @@ impl<'r> Descent<'r, '_> {
         let index = leaf.before(self.key, ChangeId::MAX);
         let entry = (index < leaf.len()).then(|| leaf.entry(index));
         entry.filter(|entry| entry.key == self.key).or_else(|| {
-            // The filter was wrong, or the key begins the next leaf.
+            // Search the remaining runs after a miss: the Bloom filter gave a false positive, or the key begins the next leaf.
             let runs = &self.runs[..self.runs.len() - usize::from(index < leaf.len())];
             let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
             runs.find_map(|run| run.find(self.key, ChangeId::MAX))
@@ -109,7 +109,7 @@ impl<'r> Descent<'r, '_> {
     }
 }
 
-/// Finds the leaf of each key. `runs` has the oldest one first.
+/// Finds the B-tree leaf of each key. `runs` is ordered from the oldest to the newest.
 pub(crate) fn descend<'r, 'k>(
     runs: &'r [Arc<Run>],
     keys: impl Iterator<Item = &'k [u8]>,
@@ -119,7 +119,7 @@ pub(crate) fn descend<'r, 'k>(
     let mut descents = Vec::with_capacity(32);
     descents.extend(keys.map(begin));
     let mut open: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
-    // A key that a newer run may have does not read the filters of the older ones.
+    // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first match.
     for (number, run) in runs.iter().enumerate().rev() {
         if run.blob.len() >= RUN_BYTES_MIN {
             open.iter().for_each(|it| run.load_filter(it.hash));

@@ -6,21 +6,21 @@
 use super::{Child, Node, Run};
 use crate::change::ChangeId;
 
-/// A sum over one run, which can pause.
+/// A resumable sum of the creations minus the deletions of keys in one run.
 pub(crate) struct Sum<'a> {
     pub(crate) until: ChangeId,
-    /// Cells that may still be read.
+    /// The number of index entries that may still be read before the sum pauses.
     pub(crate) budget: &'a mut usize,
     /// The nodes before this offset are in the sum.
     pub(crate) done: u64,
     pub(crate) sum: i64,
 }
 
-/// The bounds of a range. `None` where all keys of a node are within it.
+/// Start and end of a key range. A bound is `None` if it excludes no key of the current node.
 type Bounds<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
 impl Sum<'_> {
-    /// Adds the weights of a run within `bounds`. False if the budget ran out first.
+    /// Adds the run's creations minus its deletions within `bounds`. Returns false if the budget ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: Bounds<'_>) -> bool {
         let footer = &run.footer;
         if footer.weighted == 0 || footer.oldest > self.until.revision {
@@ -60,7 +60,7 @@ impl Sum<'_> {
             let begin = index;
             let mut child = Child::of(&node, index);
             if child.offset < self.done || child.oldest > self.until.revision {
-                // The child is in the sum already, or has nothing to add.
+                // Skip a child that is in the sum already, or has nothing to add.
             } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
                 if is_all_visible {
                     index = last - usize::from(to.is_some());
