@@ -27,7 +27,7 @@ pub struct Damage {
     known.offset
 )]
 pub struct LostEnd {
-    /// The segment of `known`. It may be missing.
+    /// The path of the segment that was known to have durable writes. The file may be missing.
     pub file: String,
     pub known: Position,
     pub found: Position,
@@ -125,8 +125,8 @@ pub enum ReadError {
     Io(#[from] FileError),
 }
 
-/// An operation on a file that the system refuses. If it prepared a segment, appends continue while the
-/// current one has space, and a later attempt may succeed.
+/// A failed operation on a file. If the operation was to prepare a segment, appends continue while the current segment has space,
+/// and a later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: {action}: {source}")]
 pub struct FileError {
@@ -159,7 +159,7 @@ pub enum CloseError {
 pub enum CheckError {
     #[error(transparent)]
     Disk(#[from] OpenError),
-    /// The files are sound, but differ from the open log.
+    /// The files are valid, but differ from the open log's state in memory.
     #[error("{what}: {disk} on the disk, {memory} in memory")]
     Differs { what: &'static str, disk: String, memory: String },
 }

@@ -27,7 +27,7 @@
 
 use std::fmt;
 
-/// Size limit of a hard state. Every segment carries one, and space for some is kept on a full disk.
+/// Size limit of raft's encoded hard state. Every segment has a copy, and reserves space for more in case the disk is full.
 pub const HARD_STATE_BYTES_MAX: usize = 1024;
 /// The first bytes of every segment.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
@@ -37,15 +37,15 @@ pub(crate) const VERSION: u32 = 1;
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 36;
 /// Bytes reserved for the segment header, unless a block is larger; see [`data_offset`].
 pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
-/// The smallest and the largest logical block: what O_DIRECT may demand as alignment.
+/// The smallest supported block size, that is, alignment of `O_DIRECT` writes. `BLOCK_BYTES_MAX` is the largest.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 pub(crate) const BLOCK_BYTES_MAX: u32 = 65536;
 
 /// Bytes of the header before every frame's payload.
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
-/// Bytes of payload in a write head.
+/// Payload size of the frame that begins each write.
 pub(crate) const WRITE_HEAD_BYTES: usize = 16;
-/// Bytes of payload in a start frame.
+/// Payload size of the frame that links a segment to the previous one.
 pub(crate) const START_BYTES: usize = 16;
 
 /// Offsets of the fields from the start of the segment header.
@@ -70,14 +70,14 @@ pub(crate) mod frame_header {
     pub(crate) const INDEX: usize = 24;
 }
 
-/// Offsets of the fields from the payload of a write head.
+/// Offsets of the fields in the payload of the frame that begins each write.
 pub(crate) mod write_head {
     pub(crate) const DURABLE_SEGMENT: usize = 0;
     pub(crate) const DURABLE_OFFSET: usize = 8;
     pub(crate) const BYTES: usize = 12;
 }
 
-/// Offsets of the fields from the payload of a start frame.
+/// Offsets of the fields in the payload of the frame that links a segment to the previous one.
 pub(crate) mod start {
     pub(crate) const AFTER_SEGMENT: usize = 0;
     pub(crate) const AFTER_OFFSET: usize = 8;
@@ -90,8 +90,7 @@ const _: () = {
     assert!(frame_header::INDEX + 8 == FRAME_HEADER_BYTES);
     assert!(write_head::BYTES + 4 == WRITE_HEAD_BYTES);
     assert!(start::ZERO + 4 == START_BYTES);
-    // A write head never straddles two blocks, so whether it is there does not depend on how a
-    // write tore.
+    // A write's first frame must fit in one block, so that a torn write has either all of that frame or none of it.
     assert!(FRAME_HEADER_BYTES + WRITE_HEAD_BYTES <= BLOCK_BYTES_MIN as usize);
 };
 
@@ -128,7 +127,7 @@ pub(crate) enum Kind {
     Write = 1,
     /// The second frame in the first write of a segment: where the segment before it ended.
     Start = 2,
-    /// The caller's opaque record, of which only the latest counts.
+    /// raft's hard state, as opaque bytes. Only the latest one counts.
     HardState = 3,
     /// The log begins anew: all entries so far are gone, the next has the frame's index + 1.
     Restart = 4,
@@ -283,7 +282,7 @@ pub(crate) fn narrow(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("invariant: a write fits a segment of < 4 GiB")
 }
 
-/// Bytes a frame takes.
+/// The size of a frame with its header.
 pub(crate) fn frame_bytes(payload_bytes: usize) -> usize {
     FRAME_HEADER_BYTES + payload_bytes
 }
@@ -337,7 +336,7 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// Bytes the frame takes.
+    /// The size of the frame with its header.
     pub(crate) fn bytes(&self) -> usize {
         frame_bytes(self.payload.len())
     }
@@ -362,8 +361,7 @@ pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteHead {
-    /// Every write before this position was durable when this one was encoded. Recovery uses it to
-    /// tell damage from a torn tail.
+    /// The log was durable up to this position when the write was encoded. Recovery uses it to tell damage from a torn tail.
     pub(crate) durable: Position,
     /// Length of the whole write, head included, padding not.
     pub(crate) bytes: u32,
@@ -396,8 +394,8 @@ impl WriteHead {
     }
 }
 
-/// The start frame of a segment. Its index is the last one before the segment, and `previous` of
-/// the write head in front of it is the checksum of the last frame there.
+/// The frame that links a segment to the previous one. The frame's index is the last entry before the segment. The write's first
+/// frame has the previous segment's last checksum in `previous`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
     /// Where the log before this segment ended; segment 0 when there was none.
@@ -428,7 +426,7 @@ pub(crate) struct Encoder<'a> {
     buffer: &'a mut [u8],
     at: usize,
     stamp: Stamp,
-    /// Checksum of the frame before the next one.
+    /// The checksum of the last encoded frame, which the next frame stores to form a chain.
     previous: u32,
 }
 

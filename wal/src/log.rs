@@ -39,13 +39,13 @@ const READY_MAX: usize = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The first entry; `last + 1` when there are none. Only the owner of the snapshot that replaced
-    /// the entries before it can tell whether they were trimmed or lost.
+    /// The index of the first entry; `last + 1` if there are none. Only the caller, which has the snapshot, can tell whether
+    /// earlier entries were trimmed or lost.
     pub first: u64,
     /// The last entry; `first - 1` when there are none.
     pub last: u64,
     pub hard_state: Option<Vec<u8>>,
-    /// For the operator: a tail that was cut, a disk that is not durable, an unknown file.
+    /// Warnings for the operator, such as a torn tail that was cut, a disk that is not durable, or an unknown file.
     pub warnings: Vec<String>,
 }
 
@@ -57,8 +57,7 @@ struct Segment<F> {
     /// The highest index of any entry in the segment, even of one that was replaced later: until the replacement is durable, a
     /// crash brings the replaced entry back.
     highest: u64,
-    /// The segment's first write. Once it is durable, the hard state is too, and earlier segments
-    /// can go.
+    /// The segment's first write, which has a copy of the hard state. Earlier segments may be recycled once it is durable.
     first_write: WriteNumber,
     /// The segment's file, open while writes to it may be in flight.
     file: Option<Rc<F>>,
@@ -85,13 +84,13 @@ impl<F> Segment<F> {
     }
 }
 
-/// Files outside of the log.
+/// Segment files that are not part of the log yet, or not any more.
 struct Files<F> {
-    /// Prepared segments.
+    /// Empty segments that are ready for writes.
     ready: VecDeque<Ready<F>>,
-    /// Files to use again.
+    /// Files of trimmed segments, kept for reuse as new segments.
     spares: Vec<SegmentId>,
-    /// Trimmed segments.
+    /// Trimmed segments that are yet to be recycled or removed.
     retired: Vec<Retired>,
     close: Vec<Rc<F>>,
     /// Whether a [`Prepare`] is running.
@@ -150,13 +149,11 @@ pub struct Log<D: Disk> {
     chain: u32,
     /// Whether the last write is nothing but a sync marker: damage to it loses nothing.
     ends_empty: bool,
-    /// The log's last index as the last written frame has it. It differs from the last index in memory while a restart is
-    /// pending.
+    /// The last index according to the written frames. It differs from the index in memory until a [`Log::restart`] is written.
     last_written: u64,
-    /// Whether the next write has to record a restart after the index's base.
+    /// Whether the next write has to record that [`Log::restart`] has dropped all entries.
     restart_pending: bool,
-    /// The write that recorded the last restart. Until it is durable, a crash brings the old entries
-    /// back.
+    /// The write that recorded the last [`Log::restart`]. Until it is durable, a crash brings the dropped entries back.
     restarted_by: WriteNumber,
     window: Window,
     files: Files<D::File>,
@@ -219,9 +216,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Makes the first write of this opening, in a new segment. It records where the log ended, is the
-    /// sync marker for everything before, and carries the hard state. It is durable before any other
-    /// write is encoded.
+    /// Makes the first write after the log is opened, in a new segment. It records where the log ended, is the sync marker for
+    /// everything before, and carries the hard state. It is durable before any other write is encoded.
     async fn begin(&mut self) -> Result<(), OpenError> {
         let first = self.make_first().await?;
         self.files.ready.push_back(first);
@@ -233,7 +229,7 @@ impl<D: Disk> Log<D> {
             FileError { action: "write the opening", file, source }
         })?;
         self.window.complete(completed.number);
-        // The opening's write is number 0, durable like everything before it.
+        // Restart the numbering of writes: the write that `open` has just made durable becomes number 0.
         self.window = Window::new(self.window.durable_end());
         self.tail_mut().first_write = WriteNumber(0);
         Ok(())
@@ -296,7 +292,7 @@ impl<D: Disk> Log<D> {
         let block = self.disk.block_bytes();
         let free = (self.options.segment_bytes - format::data_offset(block)) as usize;
         let kept = options::reserve_bytes(self.options.segment_bytes, block);
-        // The first write of a segment has this besides its entries.
+        // Leave space for the frames that the first write of a segment has besides its entries.
         let extra = Batch {
             start: Some(Start { after: Position::default() }),
             restart: Some(0),
@@ -351,7 +347,7 @@ impl<D: Disk> Log<D> {
         self.append_waiting(Waiting::Task, hard_state, entries)
     }
 
-    /// [`Log::append`], with a choice of what the write blocks.
+    /// Appends like [`Log::append`]. `waiting` chooses whether the write blocks only its task or the whole thread.
     pub fn append_waiting(
         &mut self,
         waiting: Waiting,
@@ -423,8 +419,8 @@ impl<D: Disk> Log<D> {
             self.index.trim(index);
         }
         assert!(self.index.first() >= index, "invariant: no entry before {index} is left");
-        // Until a restart is durable, a crash may bring the old log back. Without its first segments it would look like the new
-        // one.
+        // Keep all segments until a `restart` is durable: after a crash, the old log without its first segments would look like
+        // the restarted one.
         let restarting = self.restart_pending || self.window.durable() < self.restarted_by;
         while let Some(next) = self.segments.get(1) {
             let first = &self.segments[0];
@@ -484,7 +480,7 @@ impl<D: Disk> Log<D> {
         self.files.preparing = false;
         self.files.ready.extend(ready);
         self.files.spares.extend(spares);
-        // Segments that were trimmed meanwhile are newer.
+        // Put the segments that could not be recycled first, to keep the order: those that were trimmed meanwhile are newer.
         self.files.retired.splice(0..0, retire);
         self.files.full = error.is_some();
         self.check_invariants();
@@ -503,7 +499,7 @@ impl<D: Disk> Log<D> {
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
-        // Without space there is no sync marker, and the next opening detects a little less.
+        // Write a final sync marker if it fits. Without it, recovery takes damage to the last write for a torn tail.
         let last = Batch { restart: self.pending_restart(), ..Batch::default() };
         if self.space_for(last.bytes(), Use::Kept) == Ok(Target::Tail) {
             let is_awaited = self.space.is_awaited.replace(false);
@@ -522,8 +518,8 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// The purpose of space in the log. On a full disk, part of the last segment is kept for hard states, so that the
-/// member can still vote, and lead.
+/// Whether a write may use the reserve at the end of the last segment. The reserve is for hard states, so that a member with a
+/// full disk can still vote and lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Use {
     Entries,
@@ -537,7 +533,6 @@ enum Target {
     Next,
 }
 
-// The steps of an append.
 impl<D: Disk> Log<D> {
     fn tail(&self) -> &Segment<D::File> {
         self.segments.back().expect("invariant: there is a segment once the log is open")
@@ -562,7 +557,7 @@ impl<D: Disk> Log<D> {
         assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
 
-    /// The restart to record, if one is pending.
+    /// The index of a [`Log::restart`] that no write has recorded yet.
     fn pending_restart(&self) -> Option<u64> {
         self.restart_pending.then(|| self.index.last())
     }
@@ -614,7 +609,7 @@ impl<D: Disk> Log<D> {
         Some(Start { after: before.map_or(Position::default(), Segment::end_position) })
     }
 
-    /// Lays out a write that is known to fit.
+    /// Encodes a write for the current segment, and adds its entries to the index. The caller has checked that it fits.
     fn encode(
         &mut self,
         waiting: Waiting,
@@ -628,7 +623,7 @@ impl<D: Disk> Log<D> {
         if let Some(state) = hard_state {
             self.hard_state = Some(state.to_vec());
         }
-        // The first write of a segment carries the hard state, so that earlier segments can go.
+        // The first write of a segment carries the hard state, so that earlier segments can be recycled.
         let hard_state = if start.is_some() { self.hard_state.as_deref() } else { hard_state };
         let batch = Batch { start, hard_state, restart, entries };
         let tail = self.tail();

@@ -3,12 +3,11 @@
 use crate::error::OpenError;
 use crate::format::{self, SegmentHeader, SegmentId};
 
-/// Bounds of [`Options::segment_bytes`].
 const SEGMENT_BYTES_MIN: u32 = 16 << 10;
 const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 /// Every segment has at least this many blocks, so that half of it holds an entry.
 const SEGMENT_BLOCKS_MIN: u32 = 16;
-/// Size of the first segment of an opening, unless segments are smaller anyway.
+/// Size of the segment that is created when the log is opened, unless the configured size is smaller.
 pub(crate) const OPENING_BYTES: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]

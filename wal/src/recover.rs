@@ -29,25 +29,25 @@ use crate::index::{Index, Location};
 use crate::scan::{self, Event, RunEnd, SegmentScan, SyncMarker};
 use crate::segment::{self, Keep, Name};
 
-/// Everything found in the files.
+/// The result of reading all files in the log's directory.
 #[derive(Default)]
 pub(crate) struct Scan {
     /// The segments that follow each other, oldest first.
     pub(crate) chain: Vec<SegmentScan>,
-    /// Segments with writes after the end of the chain, by id. `next` is how the first of them relates to the chain.
+    /// Segments that have writes but come after a break in the log, by id. `next` says why the first one does not continue it.
     pub(crate) later: Vec<SegmentScan>,
     pub(crate) next: Next,
     pub(crate) index: Index,
     pub(crate) hard_state: Option<Vec<u8>>,
-    /// Files of the log that hold no part of it.
+    /// Spare, incomplete and empty segment files, which recovery removes.
     unused: Vec<String>,
     unknown: Vec<String>,
-    /// The highest id that any file may contain.
+    /// The highest segment id that any file may contain.
     id_max: SegmentId,
 }
 
 impl Scan {
-    /// Where the chain ends. Without segments, before the first one.
+    /// The end of the log's unbroken sequence of valid writes. Position 0 if there are no segments.
     pub(crate) fn end(&self) -> Position {
         self.chain.last().map_or(Position::default(), SegmentScan::end_position)
     }
@@ -56,8 +56,8 @@ impl Scan {
         self.chain.last().map_or(RunEnd::Blank, |tail| tail.place)
     }
 
-    /// Adds the next segment to the chain, or to the later or unused ones. That does not depend on the segments after it. It may
-    /// move the end of the previous segment back.
+    /// Classifies the next segment: it continues the log, comes after a break, or is unused. Later segments do not change the
+    /// result. The segment's link may move the end of the previous segment back.
     fn add(&mut self, mut segment: SegmentScan) {
         let next = self.next(&segment);
         let case = Case { place: self.place(), next, later: Later::Nothing };
@@ -75,8 +75,8 @@ impl Scan {
         }
     }
 
-    /// How a segment relates to the end of the chain. The first segment may follow anything: its predecessors were trimmed. A
-    /// segment without any write was prepared and never used, so it counts as absent; ids need not be consecutive.
+    /// Whether `segment` continues the log read so far. The first segment always does: its predecessors were trimmed. A segment
+    /// without any write was prepared and never used, so it counts as absent; ids need not be consecutive.
     fn next(&mut self, segment: &SegmentScan) -> Next {
         let Some(link) = segment.link else {
             return if segment.marker_after.is_some() { Next::Headless } else { Next::Absent };
@@ -85,7 +85,7 @@ impl Scan {
         if follows { Next::Follows } else { Next::Astray }
     }
 
-    /// Applies the events of the chain's last segment, once its end is known.
+    /// Replays the last accepted segment into the index and the hard state. Call it once the segment's end is final.
     fn apply(&mut self) {
         let first = self.chain.len() == 1;
         let Some(segment) = self.chain.last_mut() else {
@@ -99,7 +99,7 @@ impl Scan {
                 Event::Entry { index, offset, bytes } => {
                     segment.highest = segment.highest.max(index);
                     let location = Location { segment: segment.header.id, offset, bytes };
-                    // The scan has refused every gap within a segment, and the check of the links every gap between segments.
+                    // No gap is possible: the scan has checked the indexes within each segment and between segments.
                     assert!(self.index.put(index, location), "invariant: a run has no gap");
                 }
                 Event::Restart { base } => self.index.restart(base),
@@ -109,44 +109,44 @@ impl Scan {
     }
 }
 
-/// How the next segment relates to the end of the chain.
+/// How the next segment relates to the last valid write of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Next {
     #[default]
     Absent,
-    /// A segment that holds writes, but not its first.
+    /// The segment has writes, but its first write is missing or damaged.
     Headless,
-    /// A segment that continues exactly at the end of the chain.
+    /// The segment continues exactly after the last valid write.
     Follows,
-    /// A segment whose first write does not link to the end of the chain.
+    /// The segment's first write does not link to the last valid write before the segment.
     Astray,
 }
 
-/// The sync markers after the end of the chain.
+/// Whether writes after the first invalid position in the log prove that the position was once durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Later {
-    /// There are no later writes.
+    /// No write follows the end of the valid log.
     Nothing,
-    /// There are later writes, but none has a sync marker beyond the end of the chain.
+    /// Writes follow the end of the valid log, but none records that the log was durable beyond that end.
     Within,
-    /// A later write has a sync marker beyond the end of the chain.
+    /// A later write records that the log was durable beyond the end of its valid part.
     Beyond,
 }
 
-/// Recovery's decision about the place where a segment's sound writes end.
+/// Recovery's decision about the place where a segment's valid writes end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The log continues in the next segment.
     Continue,
-    /// The log ends here as it should.
+    /// The log ends cleanly after its last valid write.
     End,
-    /// The log ends here, and the later writes were never acknowledged: drop them with a warning.
+    /// The writes after the last valid one were never acknowledged: drop them with a warning.
     Cut,
-    /// Something acknowledged is missing: do not open.
+    /// An acknowledged write is missing: do not open the log.
     Damaged,
-    /// The log has writes that it cannot have made: do not open.
+    /// A write has valid checksums, but an impossible position or contents: do not open the log.
     Contradiction,
-    /// Cannot happen; a bug in this code.
+    /// No contents of the files lead to this verdict, only a bug in recovery.
     Impossible,
 }
 
@@ -161,9 +161,9 @@ pub(crate) struct Row {
     pub(crate) why: &'static str,
 }
 
-/// Traces that a crash can leave at the end of the chain.
+/// The kinds of bytes that a crash can leave after the last valid write.
 const EXPLICABLE: Set<RunEnd> = &[RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn];
-/// The decision table. Exactly one row covers each case, which a test checks.
+/// Recovery's decision table. Exactly one row covers each case, which a test checks.
 pub(crate) const TABLE: &[Row] = &[
     Row {
         place: &[RunEnd::Contradiction],
@@ -270,7 +270,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
     let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
     let mut scan = Scan::default();
-    // The names of segments sort as their ids do.
+    // The files are sorted by name, so the segments are read in the order of their ids.
     for file in listed {
         match Name::parse(&file.name) {
             Name::Segment(id) => {
@@ -285,7 +285,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
             Name::Unknown => scan.unknown.push(file.name),
         }
     }
-    // No segment follows the last one, so its end is final.
+    // Replay the last segment: no segment follows it, so its end is final.
     scan.apply();
     Ok(scan)
 }
@@ -323,7 +323,7 @@ fn scan_segment<D: ReadDisk>(
     Ok(scan::scan(map.as_ref(), header))
 }
 
-/// Scans the files and decides by the table. Returns the warnings for the operator, or the error that the verdict amounts to.
+/// Scans the files and decides whether the log can be opened. Returns the scan, and warnings for the operator.
 pub(crate) async fn examine<D: ReadDisk>(disk: &D) -> Result<(Scan, Vec<String>), OpenError> {
     let scan = scan(disk).await?;
     let (case, marker) = case(&scan);
@@ -340,7 +340,7 @@ pub(crate) async fn examine<D: ReadDisk>(disk: &D) -> Result<(Scan, Vec<String>)
             return Err(damage(disk, &scan, None).into());
         }
     }
-    // Hidden files and those of file systems are nothing to warn about.
+    // Do not warn about hidden files and `lost+found`.
     let is_plain = |name: &&String| !name.starts_with('.') && **name != "lost+found";
     for name in scan.unknown.iter().filter(is_plain) {
         warnings.push(format!("{}: not a file of the log, left alone", disk.path(name)));
@@ -348,7 +348,7 @@ pub(crate) async fn examine<D: ReadDisk>(disk: &D) -> Result<(Scan, Vec<String>)
     Ok((scan, warnings))
 }
 
-/// Fails if the chain ends before `known`, a position that was durable once.
+/// Fails if the valid log ends before `known`, a position that was durable once.
 pub(crate) fn check_end<D: ReadDisk>(
     disk: &D,
     scan: &Scan,
@@ -361,8 +361,7 @@ pub(crate) fn check_end<D: ReadDisk>(
     Err(LostEnd { file, known, found: scan.end(), last: scan.index.last() })
 }
 
-/// The segment to name in a report: the one in which the chain ends, or the next one if that holds
-/// writes but not its first.
+/// The segment to name in a report: the one in which the valid log ends, or the next one if that has lost its first write.
 fn place_of(scan: &Scan) -> Option<&SegmentScan> {
     let next = scan.later.first();
     let headless = next.filter(|_| scan.next == Next::Headless);
@@ -405,12 +404,10 @@ fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Dam
 /// is appended. Writes to no file, because delayed writes of an earlier process may still arrive: in
 /// a segment of the log they do no harm, and other files are removed.
 ///
-/// 1. Contents. After a crash of the process alone, recovery also reads writes that only reached the
-///    device's cache, and a power cut may still lose them. Everything before the furthest sync marker
-///    is durable; the segments from there on are synced.
-/// 2. The segments after the end of the chain, durably, and unused files. Only then may a segment be
-///    made, because two segments must never follow the same one. Making one syncs the directory, and
-///    so all names seen here.
+/// 1. Syncs the segments from the furthest sync marker on. After a crash of the process alone, recovery also reads writes that
+///    only reached the device's cache, and a power cut may still lose them.
+/// 2. Removes the segments after the end of the log, durably, and unused files. Only then may a segment be made, because two
+///    segments must never follow the same one. Making one syncs the directory, and so all names that recovery has seen.
 ///
 /// Returns the id of the next segment.
 pub(crate) async fn repair<D: Disk>(disk: &D, scan: &Scan) -> Result<SegmentId, OpenError> {

@@ -14,7 +14,7 @@ use crate::scan::{head_at, inner_frames};
 use crate::segment::Name;
 pub use crate::segment::segment_name as file_name;
 
-/// The result of sound writes that follow each other. At one time the log had these entries, in this order.
+/// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these entries, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fragment {
     /// The index before the first entry.
@@ -49,7 +49,7 @@ impl Fragment {
     }
 }
 
-/// What is left of a log.
+/// The readable parts of a damaged log.
 #[derive(Debug, Default)]
 pub struct Salvage {
     /// The fragments, in the order in which they were written.
@@ -58,7 +58,7 @@ pub struct Salvage {
     pub has_end: bool,
 }
 
-/// Reads all sound writes, and changes nothing. `known_end` is a position that was durable.
+/// Reads all valid writes, and changes nothing. `known_end` is a position that was durable.
 pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salvage, FileError> {
     let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
@@ -70,7 +70,7 @@ pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salva
         if let Some(header) = SegmentHeader::decode(bytes).ok().filter(|header| header.id == id) {
             walk.read(bytes, &header);
         } else if map.is_none() || bytes.chunks(512).any(|it| format::may_be_write_head(it, id)) {
-            // Without the salt, no write of this segment can be verified.
+            // Count the segment's writes as lost: without the salt in its header, none of them can be verified.
             walk.durable = walk.durable.max(Position { segment: id, offset: 1 });
         }
     }
@@ -80,7 +80,7 @@ pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salva
 #[derive(Default)]
 struct Walk {
     fragments: Vec<Fragment>,
-    /// The end of the last sound write, and the checksum of its last frame.
+    /// The end of the last valid write. `crc` is the checksum of that write's last frame.
     end: Position,
     crc: u32,
     /// The furthest position that may have been durable.
@@ -113,7 +113,7 @@ impl Walk {
     }
 }
 
-/// All frames of the write at the beginning of `bytes`, if they are sound.
+/// All frames of the write at the beginning of `bytes`, if they are valid.
 fn frames<'a>(bytes: &'a [u8], header: &SegmentHeader, head: WriteHead) -> Option<Vec<Frame<'a>>> {
     let whole = bytes.get(..head.bytes as usize)?;
     let first = Frame::decode(whole, header.salt).ok()?;
@@ -144,7 +144,7 @@ pub fn verify(
         found,
         expected: "the bytes that were written".to_owned(),
     };
-    // The buffer begins at the offset `base`.
+    // `base` is the file offset of the buffer's first byte.
     let (mut buffer, mut base) = (Vec::new(), 0);
     let mut get = |offset: usize, bytes: usize| {
         while base + buffer.len() < offset + bytes {

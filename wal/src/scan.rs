@@ -19,17 +19,16 @@ use crate::format::{
     WriteHead,
 };
 
-/// The contents of a segment at the offset of its next write.
+/// The kind of bytes that follow a segment's last valid write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunEnd {
     /// Zeros, or no space for another write.
     Blank,
     /// Bytes that are not of this segment, but of the file's earlier use under another id.
     Leftover,
-    /// Bytes that name this segment and fail its checks.
+    /// An incomplete or damaged write: it has the segment's id, but fails verification.
     Torn,
-    /// A sound write of this segment that does not follow the one before it, or has impossible
-    /// contents.
+    /// A valid write of this segment that does not follow the one before it, or has impossible contents.
     Contradiction,
 }
 
@@ -44,7 +43,7 @@ impl fmt::Display for RunEnd {
     }
 }
 
-/// An entry, restart or hard state in a segment's sound writes. Recovery applies these in order.
+/// An entry, restart or hard state in a segment's valid writes. Recovery applies these in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Entry { index: u64, offset: u32, bytes: u32 },
@@ -62,15 +61,15 @@ pub(crate) struct Link {
     pub(crate) last: u64,
 }
 
-/// A sync marker that the scan has found. The greatest one names the furthest durable position.
+/// A write's record of how far the log was durable when it was encoded. Markers are ordered by that durable position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncMarker {
     pub(crate) durable: Position,
-    /// The write that has the marker.
+    /// The position of the write that contains the sync marker.
     pub(crate) at: Position,
 }
 
-/// The state after one write of the run, the sound writes from a segment's start.
+/// The state of a segment's scan after one valid write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Followed {
     /// The offset of the next write.
@@ -79,25 +78,25 @@ struct Followed {
     crc: u32,
     /// The index of the last entry.
     last: u64,
-    /// Number of the segment's events up to the end of the write.
+    /// The number of entries, restarts and hard states in the segment up to the end of the write.
     events: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct SegmentScan {
     pub(crate) header: SegmentHeader,
-    /// The link in the segment's first write; `None` unless that write is sound.
+    /// The end of the previous segment, according to this segment's first write. `None` unless that write is valid.
     pub(crate) link: Option<Link>,
     pub(crate) events: Vec<Event>,
-    /// The sound writes from the segment's start, each chained to the one before it.
+    /// The valid writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
     /// The kind of bytes after the last valid write. `fault` says why they are not a valid write.
     pub(crate) place: RunEnd,
     pub(crate) fault: String,
-    /// The furthest sync marker among the writes of `run`.
+    /// The furthest durable position that the segment's unbroken sequence of valid writes records.
     pub(crate) marker_in_run: Option<SyncMarker>,
     pub(crate) marker_after: Option<SyncMarker>,
-    /// The highest index of any entry, replaced later or not. Set when the events are applied.
+    /// The highest index of any entry in the segment, replaced later or not. Set when recovery replays the segment.
     pub(crate) highest: u64,
 }
 
@@ -119,20 +118,19 @@ impl SegmentScan {
         Position { segment: self.id(), offset: self.end() }
     }
 
-    /// The checksum of the run's last frame.
+    /// The checksum of the last frame of the last valid write.
     pub(crate) fn crc(&self) -> u32 {
         self.run.last().map_or(0, |write| write.crc)
     }
 
-    /// The index of the last entry when the run ends.
+    /// The log's last index after the segment's last valid write.
     pub(crate) fn last(&self) -> u64 {
         self.run.last().map_or(0, |write| write.last)
     }
 
-    /// Ends the run at the position that `link` names, if it has such a write. The run may be longer: a
-    /// write in flight of a killed process can reach the disk after the next opening has read the
-    /// place, found nothing and cut there. `link` comes from that opening's segment, which was durable
-    /// before anything was acknowledged after the cut, so it decides.
+    /// Ends the segment at the write that the next segment's `link` names. Returns false if there is no such write. Valid writes
+    /// after it are dropped: a killed process's write can reach the disk after the next process has cut the log there. `link` was
+    /// durable before anything was acknowledged after the cut, so it decides.
     pub(crate) fn end_at(&mut self, link: Link) -> bool {
         let linked = |write: &Followed| {
             let end = Position { segment: self.id(), offset: write.end };
@@ -175,7 +173,7 @@ pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
     scan
 }
 
-/// A sound write that follows the run.
+/// A decoded write that is valid and continues the segment.
 struct Write {
     link: Option<Link>,
     events: Vec<Event>,
@@ -200,7 +198,7 @@ impl SegmentScan {
         });
     }
 
-    /// Searches every block after the run for heads of writes of this segment.
+    /// Searches every block after the last valid write for later writes, and keeps the furthest durable position they record.
     fn find_later_marker(&mut self, bytes: &[u8]) {
         for offset in (self.end()..self.header.bytes).step_by(self.header.block as usize) {
             let block = bytes.get(offset as usize..).unwrap_or_default();
@@ -213,7 +211,7 @@ impl SegmentScan {
     }
 }
 
-/// The head of a write of this segment, if `bytes` begins with a sound one.
+/// The head of a write of this segment, if `bytes` begins with a valid one.
 pub(crate) fn head_at(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead> {
     if !format::may_be_write_head(bytes, header.id) {
         return None;
@@ -232,7 +230,7 @@ fn contradiction(fault: Fault) -> (RunEnd, String) {
     (RunEnd::Contradiction, fault.to_string())
 }
 
-/// The write at the start of `rest`, if it follows the run.
+/// Decodes the write at the start of `rest`, if it is valid and continues the writes scanned so far.
 fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
     let header = &run.header;
     let frame = first_frame(rest, header)?;
@@ -254,7 +252,7 @@ fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
     interpret(run, &frame, head, &frames)
 }
 
-/// The first frame of a write, or what is there instead.
+/// Decodes the first frame of a write. The error says whether `rest` has zeros, old data or a torn write instead.
 fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>> {
     let block = rest.get(..header.block as usize).unwrap_or_default();
     if block.iter().all(|byte| *byte == 0) {
@@ -264,13 +262,12 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>>
         if format::names_segment(rest, header.id) {
             return torn(fault);
         }
-        // The file's earlier use had another salt, so its frames fail here, and this may be the middle
-        // of an old payload. In any case no write of this segment begins here.
+        // Bytes without the segment's id are old data of a recycled file: a frame with another salt, or the middle of a payload.
         (RunEnd::Leftover, "bytes that are not of this segment".to_owned())
     })
 }
 
-/// The frames after the head of a write with their offsets, all sound and chained.
+/// The frames after the head of a write with their offsets, all valid and chained.
 pub(crate) fn inner_frames<'a>(
     whole: &'a [u8],
     head: &Frame<'a>,
@@ -295,7 +292,7 @@ pub(crate) fn inner_frames<'a>(
     Ok(frames)
 }
 
-/// Decodes the frames of a sound write, and checks them against the run.
+/// Decodes the verified frames of a write, and checks that their kinds and indexes continue the writes scanned so far.
 fn interpret(
     run: &SegmentScan,
     head: &Frame<'_>,
@@ -303,7 +300,7 @@ fn interpret(
     frames: &[(usize, Frame<'_>)],
 ) -> Verdict<Write> {
     let first = run.run.is_empty();
-    // A valid checksum does not make an index trustworthy, and adding to an index must not overflow.
+    // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
     if frames.iter().map(|(_, frame)| frame.index).chain([head.index]).any(|it| it > NUMBER_MAX) {
         return Err(contradiction(Fault::Structure("an index out of range")));
     }

@@ -41,8 +41,8 @@ const FILL_SUFFIX: &str = ".fill";
 /// millisecond.
 const FILL_CHUNK_BYTES: u32 = 256 << 10;
 
-/// Bounds of the number of unused segments that are kept. Within them it is the number that the last
-/// trim freed: the log will probably need as many again, and a new segment is written twice.
+/// Bounds of the number of segment files kept for reuse. Within the bounds, the log keeps as many as the last trim freed: it will
+/// probably need as many again, and a new file must first be filled with zeros.
 const SPARES: RangeInclusive<usize> = 2..=10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,8 +103,7 @@ pub(crate) async fn make<D: Disk>(
     let segment = segment_name(header.id);
     let begun = begin(disk, &name, &segment, header).await;
     if begun.is_err() {
-        // Each attempt has a new id, so leftovers would fill the disk. The next opening removes what
-        // cannot be removed now.
+        // Remove the files of a failed attempt, or retries with new ids would fill the disk. `Log::open` removes any that stay.
         disk.remove(&name).await.ok();
         disk.remove(&segment).await.ok();
     }
@@ -135,7 +134,7 @@ async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
     let name = format!("{}{FILL_SUFFIX}", header.id);
     let filled = fill_file(disk, &name, header).await;
     if filled.is_err() {
-        // The first error is the cause. The next opening removes the file.
+        // Ignore a failed removal, to report the original error. The next `Log::open` removes the file.
         disk.remove(&name).await.ok();
     }
     filled.map(|()| name)
@@ -209,7 +208,7 @@ pub(crate) struct Retired {
 /// The process that wrote a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// This process. All its writes to the segment have completed.
+    /// This process wrote the segment, and all its writes have completed.
     This,
     /// An earlier process, whose delayed writes may still arrive. Such a file is never written to.
     Earlier,
@@ -258,7 +257,7 @@ impl<D: Disk> Prepare<D> {
             self.recycle().await?;
         }
         if let Some(header) = self.make {
-            // Remove the spare from the list first: after an error half-way, its file is gone.
+            // Remove the spare file from the list before reusing it: a failed attempt deletes the file.
             let spare = self.spares.pop();
             *ready = Some(make(&self.disk, header, spare).await?);
         }

@@ -42,12 +42,12 @@ pub(crate) struct Batch<'a> {
     /// Where the log ended before this segment. Only the first write of a segment has it.
     pub(crate) start: Option<Start>,
     pub(crate) hard_state: Option<&'a [u8]>,
-    /// The log continues after this index.
+    /// If set, the write records that all entries are dropped, and that the log continues after this index.
     pub(crate) restart: Option<u64>,
     pub(crate) entries: &'a [Entry<'a>],
 }
 
-/// Where a write goes, and what precedes it.
+/// The position of a new write, and the state of the log before it, which the write's frames record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seat {
     pub(crate) at: Position,

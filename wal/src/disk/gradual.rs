@@ -17,20 +17,20 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 const STEP_BYTES: u64 = 2 << 20;
-/// Limit of removed files that wait for their readers, each with a descriptor. Beyond it, the last reader frees a file at once.
+/// Most removed files that are held open until their readers finish. Further files are freed at once by their last reader.
 const WAITING_MAX: usize = 64;
 const RETRY: Duration = Duration::from_millis(20);
 
 static REMOVED: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
     let (sender, files) = mpsc::sync_channel(WAITING_MAX);
-    // Without the thread, sending fails and closes the file.
+    // If the thread cannot start, sending to it fails and closes the file, which frees all its blocks at once.
     thread::Builder::new().name("urd-free".to_owned()).spawn(move || free_all(&files)).ok();
     sender
 });
 
-/// Keeps all bytes of `file` for as long as it is open or mapped, also against other processes.
+/// Keeps any process from truncating `file` in a gradual removal, for as long as the file is open or mapped.
 pub fn protect(file: &File) {
-    // The exclusive lock is taken only on files without a name. Without locks, no file is shortened.
+    // Only unlinked files are locked exclusively, so the call does not wait. Ignore errors: without locks, no file is truncated.
     file.lock_shared().ok();
 }
 

@@ -32,7 +32,7 @@ impl Mapped {
         let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
         let map = map(&file, range.start, length)?;
         match map.advise(Advice::PopulateRead) {
-            // Linux before 5.14 does not know this advice.
+            // Ignore `EINVAL`: Linux before 5.14 does not know `MADV_POPULATE_READ`.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
             advised => advised?,
         }

@@ -72,16 +72,16 @@ pub enum Fault {
     Misdirect(u64),
 }
 
-/// The effect of a power cut on pieces that were not durable.
+/// The effect of a power cut on writes that were not durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survival {
     None,
     All,
-    /// Each piece survives whole or not at all.
+    /// Each unsynced write survives a power cut whole or not at all.
     Pieces,
-    /// A random number of each piece's first sectors survives.
+    /// Of each unsynced write, a random number of leading sectors survives a power cut.
     Prefixes,
-    /// Each sector survives or not.
+    /// Each sector of an unsynced write survives a power cut or not, at random.
     Sectors,
 }
 
@@ -106,18 +106,18 @@ struct Piece {
     number: u64,
     offset: usize,
     data: Vec<u8>,
-    /// The durability of the handle that the piece was written through.
+    /// Whether this write becomes durable when it completes, or only with a sync.
     durability: Durability,
     progress: Progress,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// Being written; part of it may be on the disk already.
+    /// The write is in progress. A part of it may be on the disk already.
     InFlight,
-    /// Still in flight after its process was killed.
+    /// The write is still in flight, but its process was killed.
     Orphaned,
-    /// Seen by readers; a sync makes it durable.
+    /// The write is visible to readers. A sync makes it durable.
     Done,
 }
 
@@ -131,7 +131,7 @@ struct Change {
     to: Option<String>,
 }
 
-/// The most polls that an operation takes.
+/// Simulated latency: the most times that the future of a write or flush is polled before it is ready.
 #[derive(Clone, Copy, Default)]
 struct Latency {
     write: u32,
@@ -425,13 +425,12 @@ impl Content {
         image[offset..offset + data.len()].copy_from_slice(data);
     }
 
-    /// Extends an image with zeros.
+    /// Extends a file's contents with zeros to the length `bytes`.
     fn lengthen(image: &mut Vec<u8>, bytes: usize) {
         if image.len() >= bytes / 2 {
             return image.resize(bytes, 0);
         }
-        // The system provides zeroed memory at no cost until it is touched, and most of a file that
-        // is extended at once never is.
+        // Allocate instead of resizing: zeroed memory is free until it is touched, and most of a preallocated file never is.
         let mut longer = vec![0; bytes];
         longer[..image.len()].copy_from_slice(image);
         *image = longer;
@@ -467,7 +466,7 @@ impl Content {
     }
 }
 
-/// A random subset of the directory's changes. A change of a file survives only with all earlier
+/// The directory after a power cut, with a subset of its unsynced changes. A change of a file survives only with all earlier
 /// changes of that file.
 fn surviving_names(
     state: &State,
@@ -636,7 +635,7 @@ impl MemoryFile {
         Ok(Submitted { number, length, polls })
     }
 
-    /// Completes a write: readers see it, and it is durable if the file was opened that way.
+    /// Completes a write: makes it visible to readers, and durable if the file was opened for synchronous writes.
     fn finish(&self, number: u64) {
         let mut state = self.state.borrow_mut();
         let lies = state.lies;

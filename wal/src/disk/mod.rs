@@ -72,7 +72,7 @@ pub trait Disk: ReadDisk + Clone + 'static {
     /// Creates a file whose writes are not durable before they are synced. Replaces an existing one.
     fn create(&self, name: &str) -> impl Future<Output = io::Result<Self::File>>;
 
-    /// An existing file, whose writes are durable when they return.
+    /// Opens an existing file for writes that are durable when they return.
     fn open(&self, name: &str) -> impl Future<Output = io::Result<Self::File>>;
 
     /// Opens or creates a file whose writes go through the page cache and are durable once synced: for
@@ -90,7 +90,7 @@ pub trait Disk: ReadDisk + Clone + 'static {
 
     fn sync_directory(&self) -> impl Future<Output = io::Result<()>>;
 
-    /// Runs work that takes long or reads mapped files. A disk for an executor runs it on another thread.
+    /// Runs work that takes long or reads mapped files. The server's disk runs it on another thread.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -99,7 +99,6 @@ pub trait Disk: ReadDisk + Clone + 'static {
     }
 }
 
-/// An open file.
 pub trait File: 'static {
     type Buffer;
 
@@ -109,11 +108,8 @@ pub trait File: 'static {
     /// Writes the buffer at `offset`, blocking the thread, and returns how many bytes were written.
     fn write_waiting(&self, offset: u64, buffer: &Self::Buffer) -> io::Result<usize>;
 
-    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on
-    /// another thread. An error comes with the offset of its piece.
-    ///
-    /// May flush after each `at_once` bytes: the disk gets no more at a time, so that writes to
-    /// other files wait for no more.
+    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. An error comes
+    /// with the offset of its piece. May flush after each `at_once` bytes, which bounds the delay of writes to other files.
     fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -142,14 +138,14 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         make_directory(parent)?;
         match fs::DirBuilder::new().mode(0o700).create(path) {
-            // Another process was faster.
+            // Ignore the error if another process has created the directory meanwhile.
             Err(_) if path.is_dir() => {}
             made => made?,
         }
     }
-    // The process that created it may have ended before it synced the name.
+    // Sync the parent even if the directory existed: its creator may have ended before it synced the name.
     match fs::File::open(parent).and_then(|parent| parent.sync_all()) {
-        // Only the owner can sync a directory that others may write but not read.
+        // Skip the sync if this user may not read the parent directory, and so cannot open it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }

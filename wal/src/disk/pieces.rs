@@ -33,10 +33,10 @@ pub(super) fn write(
             }
             unflushed = 0;
             if flusher.is_err() {
-                // The system has no thread to spare.
+                // The flush thread could not be started, so flush on this thread.
                 flush(offset)?;
             } else if portions.send(offset).is_err() {
-                // A flush has failed.
+                // The flush thread has ended with an error: stop writing, and return that error.
                 break;
             }
         }

@@ -122,15 +122,15 @@ impl File for PlainFile {
     }
 }
 
-/// [`File::allocate`], blocking.
+/// Reserves space with `fallocate` and extends the file to `bytes`, blocking the thread. A failure reserves nothing.
 pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<()> {
     let before = file.metadata()?.len();
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(()),
-        // This file system cannot reserve space.
+        // On a file system without `fallocate`, only extend the file.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.max(before)),
         Err(error) => {
-            // ext4 allocates what is free before it reports a full disk.
+            // Release a partial allocation: ext4 takes all free space before it reports a full disk.
             file.set_len(before)?;
             Err(error.into())
         }

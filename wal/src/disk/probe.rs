@@ -25,14 +25,14 @@ const RAMFS_MAGIC: u32 = 0x8584_58f6;
 /// Alignment of write buffers in memory, in bytes.
 pub(super) const MEMORY_ALIGNMENT: usize = 4096;
 
-/// How a directory can be written.
+/// The kinds of I/O that a directory's file system supports.
 #[derive(Debug)]
 pub(super) struct Capabilities {
     /// Whether writes use `O_DIRECT`, and bypass the page cache.
     pub is_direct: bool,
-    /// Whether [`uring::File`] works here.
+    /// Whether glommio can write files in the directory through io_uring.
     pub suits_ring: bool,
-    /// The unit of writes.
+    /// The block size in bytes: offsets and lengths of writes are multiples of it.
     pub block: u32,
     pub warning: Option<String>,
 }
@@ -58,7 +58,7 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     let file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
     let (status, alignment) = (rustix::fs::fstat(&file), alignment(&path));
-    // NFS keeps a removed file under another name while it is open.
+    // Close the file before removing it: NFS keeps a removed file under another name while it is open.
     drop(file);
     fs::remove_file(&path)?;
     Ok(match block(alignment?) {
@@ -75,7 +75,7 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     })
 }
 
-/// What `O_DIRECT` requires, in bytes.
+/// The alignments that `O_DIRECT` requires, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Alignment {
     /// The alignment of offsets and lengths.
@@ -85,14 +85,14 @@ struct Alignment {
 
 /// The alignment that `O_DIRECT` requires for the file. `None` if its file system has no `O_DIRECT`.
 fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
-    // Kernels before 4.11 and old seccomp profiles have no `statx`.
+    // Ignore an error of `statx`: kernels before 4.11 and old seccomp profiles do not have it.
     if let Ok(status) = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN)
         && status.stx_mask & StatxFlags::DIOALIGN.bits() != 0
     {
         let (offset, memory) = (status.stx_dio_offset_align, status.stx_dio_mem_align);
         return Ok((offset > 0).then_some(Alignment { offset, memory }));
     }
-    // An older kernel or file system: if it opens files with O_DIRECT, whole pages can be written.
+    // Without an alignment from `statx`, assume whole pages, provided that the file opens with `O_DIRECT`.
     let page = format::HEADER_AREA_BYTES;
     match OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path) {
         Ok(_) => Ok(Some(Alignment { offset: page, memory: page })),
@@ -108,7 +108,7 @@ fn block(alignment: Option<Alignment>) -> Result<u32, String> {
     let Alignment { offset, memory } =
         alignment.ok_or("this file system does not support O_DIRECT")?;
     let block = offset.max(format::BLOCK_BYTES_MIN);
-    // ZFS reports its record size, by default 128 KiB.
+    // Do without `O_DIRECT` if the log cannot have such blocks. ZFS, for example, reports its record size, by default 128 KiB.
     if !format::block_is_usable(block) {
         return Err(format!(
             "O_DIRECT needs blocks of {block} bytes here, and the log's are powers of two up to {}",

@@ -37,7 +37,7 @@ pub trait Threads: 'static {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T>;
 
-    /// Runs `work` after all earlier work of this function, which may take seconds.
+    /// Runs `work` after all work that was passed to this method earlier, which may take seconds.
     fn run_in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -144,7 +144,7 @@ impl<T> RealFile<T> {
 fn write_at(file: &fs::File, offset: u64, bytes: &[u8]) -> io::Result<usize> {
     loop {
         match file.write_at(bytes, offset) {
-            // Nothing was written: a signal came first.
+            // Retry a write that a signal has interrupted: it has written nothing.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             written => return written,
         }

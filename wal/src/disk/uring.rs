@@ -66,8 +66,7 @@ impl File {
     }
 }
 
-/// glommio's own conversion replaces the error code by a text; the code is what an operator looks
-/// up.
+/// Converts glommio's error and keeps the errno, which operators look up. glommio's own conversion replaces it by a text.
 fn with_code(error: GlommioError<()>) -> io::Error {
     match error.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),

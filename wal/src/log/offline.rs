@@ -35,7 +35,7 @@ impl<D: ReadDisk> Offline<D> {
         self.scan.hard_state.as_deref()
     }
 
-    /// For the operator: a tail that the next opening will cut, an unknown file.
+    /// Warnings for the operator, such as a torn tail that recovery will cut, or an unknown file.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }

@@ -70,8 +70,8 @@ impl<D: ReadDisk> Entries<'_, D> {
         Ok(entries)
     }
 
-    /// The places of the durable entries from `lo` on that are in one segment in ascending order,
-    /// within the bounds given. At least one.
+    /// The locations of durable entries from `lo` on that follow each other in one segment: at least one, up to about
+    /// `bytes_max`.
     fn run(&self, lo: u64, hi: u64, bytes_max: usize) -> Result<Vec<Location>, ReadError> {
         if lo < self.index.first() {
             return Err(ReadError::Trimmed { index: lo, first: self.index.first() });
@@ -125,8 +125,8 @@ impl<D: ReadDisk> Entries<'_, D> {
         Ok(())
     }
 
-    /// Returns the payload of the entry whose frame begins `bytes`. The frame was sound when it was
-    /// written or when the log was opened, but may have been damaged since.
+    /// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was written or when the log was
+    /// opened, but may have been damaged since.
     fn verify<'b>(
         &self,
         index: u64,

@@ -10,7 +10,7 @@ use std::task::{Poll, Waker};
 
 use crate::error::WriteError;
 
-/// State that the log shares with its writes.
+/// The state of writes that wait for disk space, shared between the log and the futures of its writes.
 #[derive(Default)]
 pub(super) struct Space {
     /// Whether writes wait for space. Otherwise they fail.
