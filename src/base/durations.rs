@@ -6,7 +6,7 @@ use std::time::Duration;
 /// A histogram of durations with `N` bounds, which threads can share.
 #[derive(Debug)]
 pub struct Histogram<const N: usize> {
-    /// Upper bounds, ascending.
+    /// The upper bounds of the buckets, ascending.
     pub bounds: &'static [Duration; N],
     buckets: [AtomicU64; N],
     /// Number of durations above the last bound.
@@ -42,7 +42,7 @@ impl<const N: usize> Histogram<N> {
     }
 
     fn bucket(&self, duration: Duration) -> &AtomicU64 {
-        // Most durations belong to the first buckets, so a binary search would be slower.
+        // Search linearly: most durations belong to the first buckets, so a binary search would be slower.
         let at = self.bounds.iter().position(|bound| duration <= *bound);
         at.map_or(&self.above, |at| &self.buckets[at])
     }
@@ -89,7 +89,6 @@ pub struct Attempts<const N: usize> {
     /// Durations of the successful attempts.
     pub succeeded: Histogram<N>,
     pub failed: u64,
-    /// Attempts in progress.
     pub under_way: u64,
 }
 
@@ -99,7 +98,6 @@ impl<const N: usize> Attempts<N> {
         Self { succeeded: Histogram::new(bounds), failed: 0, under_way: 0 }
     }
 
-    /// Counts the begin of an attempt.
     pub fn begin(&mut self) {
         self.under_way += 1;
     }

@@ -37,7 +37,7 @@ pub enum Rejected {
     /// More operations than `--max-txn-ops`.
     #[error("too many operations in txn request")]
     TooManyOps,
-    /// The compares of a transaction that writes read more than `limits::COMPARED_KEYS_MAX`.
+    /// The compares of a writing transaction read more keys than `limits::COMPARED_KEYS_MAX`.
     #[error("the compares of the txn request read too many keys")]
     TooManyCompared,
     /// One key put twice, or put and deleted, in one transaction.
@@ -61,10 +61,9 @@ pub enum Rejected {
     /// A member to add with the id of an existing member.
     #[error("member ID already exist")]
     MemberExists,
-    /// A peer URL of another member.
+    /// A member to add or update has a peer URL that another member uses.
     #[error("Peer URLs already exists")]
     PeerUrlExists,
-    /// Invalid peer URLs of a member.
     #[error("given member URLs are invalid")]
     MemberBadUrls,
     /// The member does not exist, or was removed.
@@ -100,16 +99,13 @@ pub enum Rejected {
     /// A user without a name, or a request without a user while authentication is enabled.
     #[error("user name is empty")]
     UserNameEmpty,
-    /// A user that does not exist.
     #[error("user name not found")]
     UserNotFound,
     /// A role to add with the name of an existing one.
     #[error("role name already exists")]
     RoleExists,
-    /// A role that does not exist.
     #[error("role name not found")]
     RoleNotFound,
-    /// A role without a name.
     #[error("role name is empty")]
     RoleNameEmpty,
     /// A login with a wrong name or password.
@@ -165,7 +161,6 @@ pub enum Rejected {
 /// This member cannot serve the request now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Unavailable {
-    /// No leader is known.
     #[error("no leader")]
     NoLeader,
     /// The leader changed during a read, a keep-alive or a request for a remaining TTL. Never used for writes: clients
@@ -178,7 +173,6 @@ pub enum Unavailable {
     /// The leader that received the proposal no longer leads. The write may have been applied, or may still be applied.
     #[error("request timed out, possibly due to previous leader failure")]
     LeaderFailed,
-    /// A leader transfer has timed out.
     #[error("request timed out, leader transfer took too long")]
     TransferTimedOut,
     /// Too many requests are waiting.
@@ -217,7 +211,6 @@ impl Unavailable {
     }
 }
 
-/// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Error {
     #[error(transparent)]

@@ -53,7 +53,7 @@ impl fmt::Display for GoDuration {
     }
 }
 
-/// Bytes in double quotes, as `%q` prints them.
+/// Puts bytes in double quotes and escapes them, as Go's `%q` does.
 pub fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -88,7 +88,7 @@ fn quote_character(character: char, text: &mut String) {
 }
 
 fn is_printable(character: char) -> bool {
-    // Alone, a combining mark would be escaped.
+    // Test the character after a letter: `escape_debug` escapes a combining mark at the start of a string.
     let with_letter = format!("x{character}");
     with_letter.escape_debug().count() == with_letter.chars().count()
 }

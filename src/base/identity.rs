@@ -30,7 +30,7 @@ pub struct InitialMember {
     pub id: u64,
     /// `--name` of the member.
     pub name: String,
-    /// Sorted URLs.
+    /// The member's peer URLs, sorted.
     pub peer_urls: Vec<String>,
 }
 

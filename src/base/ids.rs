@@ -58,14 +58,12 @@ macro_rules! id {
 }
 
 id! {
-    /// A member of the cluster.
     MemberId(u64)
 }
 id! {
-    /// A cluster.
     ClusterId(u64)
 }
 id! {
-    /// A lease. Clients may choose any number except 0, which means "no lease".
+    /// The id of a lease. Clients may choose any number except 0, which means "no lease".
     LeaseId(i64)
 }

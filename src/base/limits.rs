@@ -21,21 +21,21 @@ pub const REQUEST_BYTES_DEFAULT: usize = 3 * MIB / 2;
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Maximum of `--max-request-bytes`: a request must fit in a batch, and a batch in a log segment.
 pub const REQUEST_BYTES_MAX: usize = 16 * MIB;
-/// Default of `--compact-hash-check-time` if the feature gate `CompactHashCheck` is on: etcd's.
+/// Default of `--compact-hash-check-time` if the feature gate `CompactHashCheck` is on, as in etcd.
 pub const COMPACT_HASH_CHECK_TIME_DEFAULT: Duration = Duration::from_secs(60);
-/// Minimum of `--watch-progress-notify-interval`: etcd's.
+/// Minimum of `--watch-progress-notify-interval`, as in etcd.
 pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Default of `--max-txn-ops`: etcd's. A test of `config` compares it with the table of flags.
+/// Default of `--max-txn-ops`, as in etcd. A test checks that the flag's definition has the same value.
 pub const TXN_OPS_DEFAULT: usize = 128;
-/// Keys that the compares of a transaction with writes may read, besides each live key once. 64 bytes of a value count as a key.
-/// All writes wait meanwhile, for some seconds. Members check the limit when they apply an entry, so changing it needs a new
-/// cluster version.
+/// Most keys that the compares of a writing transaction may read, beyond reading each live key once. 64 bytes of a value count as
+/// a key. So many compares block all writes for some seconds. Members check the limit when they apply an entry, so changing it
+/// needs a new cluster version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// Maximum number of operations and compares in a transaction that a gRPC proxy with `--namespace` rewrites.
 pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
-/// A larger write without valid credentials is refused before it reaches the log. The store refuses smaller ones.
+/// A write without valid credentials is refused before it is proposed if it exceeds this size. The store refuses smaller ones.
 pub const GUEST_WRITE_BYTES_MAX: usize = 16 * 1024;
-/// Values in a JSON request other than a transaction, and fields of a form.
+/// Most values in a JSON request other than a transaction, and most fields in an HTTP form.
 pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
 /// Maximum of `--max-concurrent-streams`.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 16 * 1024;
@@ -43,28 +43,28 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 16 * 1024;
 /// Size at which a batch, which becomes one raft entry, is closed. A larger request is a batch by itself.
 pub const BATCH_BYTES: usize = MIB;
 pub const BATCH_REQUESTS_MAX: usize = 4096;
-/// Proposals of one shard without an outcome. Further ones are refused with "too many requests"; etcd does so at 5,000.
+/// Most pending proposals of one shard. Further ones are refused with "too many requests"; etcd does so at 5,000.
 pub const PROPOSALS_PER_SHARD_MAX: usize = 65_536;
-/// Bytes of one shard's proposals without an outcome, from all connections of the shard.
+/// Most bytes of one shard's pending proposals, from all connections of the shard.
 pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 256 * MIB;
 /// Bytes of requests that a member has forwarded to etcd during a migration and that have no response yet.
 pub const FORWARDED_BYTES_MAX: usize = 256 * MIB;
-/// Concurrent writes to the log.
+/// Most concurrent writes to the write-ahead log.
 pub const LOG_WRITES_IN_FLIGHT: usize = 8;
 
-/// While a log write is in progress, a batch of so many requests starts another one. A smaller batch waits and grows.
+/// While a log write is in progress, a batch of this many requests starts another write. A smaller batch waits and grows.
 pub const BATCH_REQUESTS_WORTH_A_WRITE: usize = 128;
-/// While a log write is in progress, a batch of this many bytes starts another one.
+/// While a log write is in progress, a batch of this many bytes starts another write.
 pub const BATCH_BYTES_WORTH_A_WRITE: usize = 64 * 1024;
-/// Work that one pass spends on applying entries, in the units of `store::work`: a full batch of puts, 2,000 deleted keys, or
-/// 65,000 compared ones.
+/// Budget for applying entries in one iteration of the raft loop, in the units of `store::work`. It covers a full batch of puts,
+/// 2,000 deleted keys, or 65,000 compared keys.
 pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
 
 /// Applied entries kept in memory for lagging members. A member that needs older ones is sent a snapshot.
 pub const WINDOW_ENTRIES_MAX: usize = 8192;
 /// Bytes of the applied entries that are kept in memory for lagging members.
 pub const WINDOW_BYTES_MAX: usize = 64 * MIB;
-/// Bytes of entries kept in memory while a member is sent a snapshot. It needs them after the snapshot.
+/// Most bytes of entries kept in memory while a member is sent a snapshot, so that the member can catch up afterwards.
 pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
 
 /// Default of `--quota-backend-bytes`: etcd's 2 GiB.
@@ -79,21 +79,21 @@ pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
 /// Pause after a checkpoint that failed because the disk was full.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 
-/// Maximum TTL of a lease in seconds: etcd's.
+/// Maximum TTL of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
-/// Expired leases that one entry revokes. A put at the same time waits until they are applied.
+/// Most expired leases that one raft entry revokes. It bounds how long a concurrent put waits.
 pub const LEASES_PER_EXPIRY: usize = 512;
 /// Keys attached to the expired leases that one entry revokes. A lease with more keys gets an entry by itself.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
-/// Keep-alives and requests for remaining TTLs of one shard that the log shard has not answered.
+/// Most keep-alive and time-to-live requests of one shard that wait for a response from the shard that runs raft.
 pub const LEASE_REQUESTS_PER_SHARD_MAX: usize = 65_536;
 /// Unanswered keep-alives of one stream. The next one is not read until a response was sent.
 pub const KEEP_ALIVES_PER_STREAM: usize = 64;
 
-/// Bytes of a v2 node's path. A request creates all missing parent directories, each with its whole path.
+/// Most bytes in a v2 node's path. The limit matters because a request stores each missing parent with its whole path.
 pub const V2_PATH_BYTES_MAX: usize = 16 * 1024;
-/// Parts of a v2 node's path.
+/// Most components in a v2 node's path.
 pub const V2_PATH_PARTS_MAX: usize = 256;
 /// Default of `--v2-history`, and its minimum: etcd keeps so many events.
 pub const V2_HISTORY_EVENTS_DEFAULT: u64 = 1000;
@@ -101,14 +101,14 @@ pub const V2_HISTORY_EVENTS_DEFAULT: u64 = 1000;
 pub const V2_HISTORY_EVENTS_MAX: u64 = 10_000_000;
 /// Bytes of the v2 events that are kept. This limit applies in addition to `--v2-history`.
 pub const V2_HISTORY_BYTES_MAX: u64 = 256 * MIB as u64;
-/// Expired v2 nodes that one entry removes. A write at the same time waits until they are removed.
+/// Most expired v2 nodes that one raft entry removes. It bounds how long a concurrent write waits.
 pub const V2_NODES_PER_EXPIRY: u64 = 1024;
 
 /// Bytes of a range response that are encoded immediately, as its first slice. The rest is encoded in later slices.
 pub const RANGE_AT_ONCE_BYTES: usize = 64 * 1024;
 /// Bytes of a range that are encoded before the shard does other work. Also the size of a streamed range's messages.
 pub const RANGE_SLICE_BYTES: usize = 256 * 1024;
-/// Lists of leases larger than a slice that one shard encodes at the same time.
+/// Most large lease listings that one shard encodes concurrently. A listing is large if it is encoded in several slices.
 pub const LARGE_RESPONSES_PER_SHARD_MAX: usize = 4;
 /// Maximum size of a response. etcd's clients accept messages up to the largest signed 32-bit number.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize - MIB;
@@ -118,13 +118,13 @@ pub const PEER_QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// Maximum size of a frame with a raft message: one entry of the maximum size, or as many as raft puts in one message.
 pub const PEER_MESSAGE_BYTES_MAX: usize =
     REQUEST_BYTES_MAX + REQUEST_OVERHEAD_BYTES + 2 * BATCH_BYTES;
-/// Entries in one message. raft limits the bytes of a message, and an entry takes at least four.
+/// Most entries in one raft message: raft limits the bytes of a message, and an entry takes at least four bytes.
 pub const PEER_ENTRIES_PER_MESSAGE_MAX: usize = BATCH_BYTES / 4;
-/// Bytes of a request to a peer, and of its response.
+/// Size limit of a request to a peer, and of its response.
 pub const PEER_REQUEST_BYTES_MAX: usize = 4 * MIB;
-/// Bytes of a request from a process that is not a member.
+/// Size limit of a request on the peer port from a process that is not a member.
 pub const UNKNOWN_PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// Unanswered requests of one member.
+/// Most requests between two members that wait for a response.
 pub const PEER_REQUESTS_MAX: usize = 1024;
 /// Bytes of one frame of a snapshot.
 pub const PEER_SNAPSHOT_CHUNK_BYTES: usize = MIB;
@@ -134,7 +134,7 @@ pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const PEER_STALL_MAX: Duration = Duration::from_secs(15);
 /// How long the sender and the receiver of a snapshot wait for data of the other side.
 pub const PEER_SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
-/// How long both ends of a snapshot try to continue it after its connection broke.
+/// How long sender and receiver try to resume a snapshot transfer after its connection broke.
 pub const PEER_SNAPSHOT_RESUME_MAX: Duration = Duration::from_secs(60);
 /// Pause before the first attempt to reconnect to a peer. It doubles after each failure.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
@@ -151,9 +151,9 @@ pub const fn is_log_shard_dedicated(shards: usize) -> bool {
 /// Size of a log segment.
 pub const SEGMENT_BYTES: u32 = 64 << 20;
 
-/// A large response is cancelled if its client takes nothing for this long. Until then it holds the files of its view.
+/// A large response is cancelled if its client reads nothing for this long: the response keeps old store files on the disk.
 pub const RESPONSE_STALL_MAX: Duration = Duration::from_secs(5 * 60);
-/// A snapshot is cancelled if its client does not read the last piece within this time. Until then it holds its files.
+/// A snapshot download is cancelled if its client reads no chunk for this long: the download keeps old store files on the disk.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Bytes that are hashed before the shard does other work.
@@ -162,13 +162,11 @@ pub const HASH_SLICE_BYTES: usize = 256 * 1024;
 pub const PEER_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a start waits until another process unlocks the data directory. A killed process takes a while to end.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
-/// Peer URLs of one member.
 pub(crate) const MEMBER_URLS_MAX: usize = 32;
-/// Bytes of one peer URL.
 pub(crate) const MEMBER_URL_BYTES_MAX: usize = 1024;
-/// How long members must have been connected before the leader changes the membership: etcd's.
+/// How long members must have been connected before the leader changes the membership, as in etcd.
 pub const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
-/// Part of the leader's log that a learner must have to be promoted: etcd's.
+/// Percentage of the leader's log that a learner must have to be promoted, as in etcd.
 pub const LEARNER_READY_PERCENT: u64 = 90;
 /// How long a shutdown waits for requests in progress.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -176,11 +174,11 @@ pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// shorter log in a tenth of a second.
 pub const LAST_CHECKPOINT_LOG_BYTES: usize = 4 * MIB;
 
-/// Bytes of entries in the archiver's queue. Further entries are not archived, and the archive needs a new base.
+/// Most bytes of entries in the archiver's queue. Further entries are dropped, and the archive needs a new base snapshot.
 pub const ARCHIVE_QUEUE_BYTES_MAX: usize = 64 * MIB;
-/// The archiver makes a new base if the log since the last one has so many bytes, and at least as many as that base.
+/// The archiver makes a new base snapshot once the log since the last one has reached both this size and that snapshot's size.
 pub const ARCHIVE_BASE_LOG_BYTES: u64 = 64 * MIB as u64;
-/// After an error, such as a full disk, the archiver waits for three of its intervals, and at least for this time.
+/// Shortest pause of the archiver after an error, such as a full disk. The usual pause is three archive intervals.
 pub const ARCHIVE_RETRY_MIN: Duration = Duration::from_secs(1);
 /// Longest pause of the archiver after an error, such as a full disk.
 pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);
@@ -196,7 +194,7 @@ const _: () = assert!(RANGE_AT_ONCE_BYTES < RANGE_SLICE_BYTES);
 const _: () = assert!(REQUEST_BYTES_MAX < PROPOSAL_BYTES_PER_SHARD_MAX);
 const _: () = assert!(BATCH_BYTES_WORTH_A_WRITE <= BATCH_BYTES);
 const _: () = assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
-// A lease id takes up to 10 bytes as a varint. A lease checkpoint has two varints and four bytes of tags and length.
+// The expiries and checkpoints of leases must fit in a batch. An encoded lease id takes up to 10 bytes, a checkpoint up to 24.
 const _: () = assert!(LEASES_PER_EXPIRY * 10 + LEASE_CHECKPOINTS_PER_ENTRY * 24 < BATCH_BYTES);
 const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_REQUESTS_MAX);
 const _: () = assert!(WINDOW_BYTES_MAX > REQUEST_BYTES_MAX);

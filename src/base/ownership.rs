@@ -26,7 +26,7 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
         }
         Ok(true) => format!("`chown {user}:{group} {shown}`, or start as user {owner}"),
         Ok(false) => format!("create {shown} with the owner {user}, or start as user {owner}"),
-        // For example, root has once started the server on this user's directory.
+        // Suggest `chown` if the parent is the user's own: root may once have started the server on this user's directory.
         Err(_) if is_own(parent) => {
             format!("`chown -R {user}:{group} {}`, or start as user {owner}", parent.display())
         }
@@ -49,7 +49,7 @@ fn is_denied(error: &(dyn Error + 'static)) -> bool {
 /// the nearest parent directory whose metadata can be read.
 fn culprit(path: &Path, user: u32) -> Option<(PathBuf, Metadata)> {
     let nearest = path.ancestors().find_map(|part| {
-        // A relative path ends with an empty ancestor.
+        // The last ancestor of a relative path is empty: use the working directory for it.
         let part = if part == Path::new("") { Path::new(".") } else { part };
         Some((part.to_owned(), fs::metadata(part).ok()?))
     })?;

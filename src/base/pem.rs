@@ -91,7 +91,7 @@ pub fn first_block(bytes: &[u8]) -> Option<Vec<u8>> {
     blocks.map(|block| block.contents).find(|contents| !contents.is_empty())
 }
 
-/// The certificates in one of the system's files, DER. Go ignores blocks with headers there.
+/// The certificates in a file of system CAs, in DER. Skips blocks with headers, as Go does.
 fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
     let blocks = File::parse(bytes).blocks.into_iter();
     let plain = blocks.filter(|block| block.label == CERTIFICATE && block.headers.is_empty());

@@ -80,7 +80,7 @@ impl<T: Send + 'static> Queue<T> {
         !result.timed_out()
     }
 
-    /// Notifies the writer that the process ends. This ends its pause, and all later ones.
+    /// Notifies the writer thread that the process ends: its current and all later calls of [`Queue::pause`] return at once.
     pub fn end(&self) {
         self.lock().is_ending = true;
         self.changed.notify_all();
@@ -91,7 +91,7 @@ impl<T: Send + 'static> Queue<T> {
         self.lock().is_ending
     }
 
-    /// Blocks the writer until there is something to take. All taken items must be written. Returns whether it had to wait.
+    /// Blocks the writer thread while the queue is empty. Call it after writing all taken items. Returns whether it had to wait.
     pub fn wait(&self) -> bool {
         let mut state = self.lock();
         let is_idle = state.items.is_empty() && state.lost == 0;
@@ -117,12 +117,12 @@ impl<T: Send + 'static> Queue<T> {
         mem::take(&mut state.lost)
     }
 
-    /// Stops counting taken items of this size against the bound.
+    /// Frees `size` of the queue's capacity. Items that the writer has taken use capacity until they are released.
     pub fn release(&self, size: usize) {
         self.lock().size -= size;
     }
 
-    /// The size that counts against the bound.
+    /// The total size of the items that were pushed and not released yet.
     pub fn size(&self) -> usize {
         self.lock().size
     }

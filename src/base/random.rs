@@ -14,7 +14,6 @@ impl SplitMix64 {
         Self(seed)
     }
 
-    /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut number = self.0;

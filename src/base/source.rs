@@ -10,13 +10,13 @@ use crate::url::Url;
 /// A running cluster of etcd or Urd, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// Client URLs of its members.
+    /// Client URLs of the cluster's members.
     pub endpoints: Vec<Url>,
     /// Certificates for `https` and `unixs` endpoints.
     pub tls: tls::Settings,
-    /// Needed if authentication is enabled and the certificate does not name a user.
+    /// User and password, needed if authentication is enabled and the client certificate does not name a user.
     pub login: Option<Login>,
-    /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
+    /// Name of the flag that sets the trusted CAs. The error about an untrusted certificate suggests this flag.
     pub ca_flag: &'static str,
 }
 
@@ -46,7 +46,7 @@ pub struct Login {
     pub password: Password,
 }
 
-/// A password, or where it is.
+/// A password, or the path of a file that contains it.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Password {
     /// The password itself, which `Debug` does not show.

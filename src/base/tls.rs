@@ -97,17 +97,12 @@ impl Settings {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
-    /// `TLS1.2`
     Tls12,
-    /// `TLS1.3`
     Tls13,
 }
 
 impl Version {
-    /// Reads the value of `--tls-min-version` or `--tls-max-version`.
-    ///
-    /// # Errors
-    /// Etcd's text for a value that it does not know.
+    /// Parses the value of `--tls-min-version` or `--tls-max-version`. An unknown value gives etcd's error text.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text {
             "TLS1.2" => Ok(Self::Tls12),
@@ -176,10 +171,7 @@ const fn suite(name: &'static str, number: u16) -> CipherSuite {
 }
 
 impl CipherSuite {
-    /// Finds a suite by Go's name.
-    ///
-    /// # Errors
-    /// Etcd's text for a name that it does not know.
+    /// Finds a cipher suite by its name in Go. An unknown name gives etcd's error text.
     pub fn parse(name: &str) -> Result<Self, String> {
         let suite = SUPPORTED.iter().chain(UNSUPPORTED).find(|suite| suite.name == name);
         suite.copied().ok_or_else(|| format!("unexpected TLS cipher suite {name:?}"))

@@ -13,9 +13,8 @@ const SNAPSHOT_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));
 /// The traffic with a peer since this member's start.
 #[derive(Clone, Debug)]
 pub struct PeerTraffic {
-    /// The other member.
     pub member: MemberId,
-    /// Whether both members can reach each other now.
+    /// Whether this member and the peer can reach each other now.
     pub is_active: bool,
     pub sent_bytes: u64,
     pub received_bytes: u64,
@@ -30,9 +29,7 @@ pub struct PeerTraffic {
     /// Round-trip times to the peer, measured with pings, not with raft's messages.
     pub round_trips: RoundTrips,
     pub round_trip_times: Histogram<16>,
-    /// Snapshots sent to the member.
     pub snapshots_sent: Attempts<10>,
-    /// Snapshots received from the member.
     pub snapshots_received: Attempts<10>,
 }
 
@@ -68,7 +65,7 @@ impl PeerTraffic {
     }
 }
 
-/// Round-trip times that were measured.
+/// Statistics of the measured round-trip times to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoundTrips {
     pub count: u64,

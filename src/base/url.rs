@@ -39,7 +39,7 @@ pub struct Url {
     scheme: Scheme,
     /// A host name, an address (IPv6 without brackets), or the path of a unix socket.
     host: String,
-    /// 0 for unix sockets, or if the kernel is to choose one.
+    /// 0 for unix sockets, or if the kernel is to choose the port.
     port: u16,
 }
 
@@ -89,7 +89,6 @@ impl Url {
         (self.scheme, host, self.port)
     }
 
-    /// The text of the URL.
     pub fn as_str(&self) -> &str {
         &self.text
     }

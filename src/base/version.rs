@@ -51,7 +51,7 @@ pub const ETCD_VERSION: &str = "3.7.1";
 /// downgrade is enabled.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 
-/// Text for errors about files, entries and snapshots of a newer version: they are not damaged.
+/// End of the error text for files, entries and snapshots of a newer release, so that operators do not take them for damaged.
 pub const NEWER: &str = "written by a newer version: start that one; delete nothing";
 
 /// A protocol version.
@@ -61,8 +61,8 @@ pub struct Version(pub u8);
 /// The version of a new cluster, before the leader raises it.
 pub const FIRST: Version = Version(2);
 
-/// The highest version of the previous release. A member that has never started is expected to understand it, and is refused if
-/// it does not. Each release sets it anew.
+/// The highest protocol version of the previous release; update it at each release. A member that has never started is expected
+/// to understand this version, and is refused if it does not.
 pub const PREVIOUS_RELEASE: Version = Version(9);
 
 /// The versions that this release understands.
@@ -79,23 +79,23 @@ pub enum Feature {
     Migration,
     /// The entry that enables or cancels a downgrade, and its record.
     Downgrade,
-    /// The term in a forwarded proposal: a leader of another term ignores it. So a follower knows that a proposal was not
-    /// applied, and proposes it again.
+    /// Forwarded proposals carry a term, and the leader of any other term drops them. So a follower knows when a proposal was not
+    /// applied, and can propose it again.
     BoundProposals,
-    /// The mark of a learner that becomes a voter by itself, in the entry that adds it and in its record.
+    /// Learners that are promoted automatically: a flag in the entry that adds the learner, and in its member record.
     AutoPromotion,
     /// Puts and transactions with compressed values, in entries and in the store.
     CompressedValues,
     /// Applying a transaction fails if its compares read too many keys.
     LimitedCompares,
-    /// In a migration: changes that are larger than an entry, the mark of copied users, and the
-    /// hold on etcd's leases (`urd_store::mirror::Hold`).
+    /// Additions to a migration from etcd: changes that span several entries, a flag that users were copied, and copied leases
+    /// that expire only when they do at etcd (`urd_store::mirror::Hold`).
     MigrationHold,
     /// Transactions in entries that nest so deeply (`urd_proto::txn::DEEP`) that prost alone does not decode them.
     DeepTransactions,
-    /// The mark of a guest in a write of the v2 API, by which the store rejects it after v3's authentication was enabled.
+    /// A flag on v2 writes without credentials, so that the store rejects them once v3's authentication is enabled.
     GuestsOfV2,
-    /// The mark of an entry from etcd's log. A cluster that has taken over etcd's data begins with this version.
+    /// A flag on entries that were converted from etcd's log. A cluster that starts on etcd's data has this feature at once.
     EntriesOfEtcd,
     /// Snapshots for other members that consist of the files of the engine.
     FileSnapshots,
@@ -155,7 +155,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// The highest version of both ranges, or `None` if they do not overlap.
+    /// The highest version that is in both ranges, or `None` if they do not overlap.
     #[must_use]
     pub fn common(self, other: Self) -> Option<Version> {
         let highest = self.highest.min(other.highest);

@@ -19,7 +19,7 @@ use flate2::write::GzEncoder;
 
 use super::options::Rotation;
 
-/// The time in the name of a rotated file.
+/// Format of the time in the name of a rotated file.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const COMPRESSED: &str = ".gz";
 /// Mode of a new file that the umask alone restricts.
@@ -29,7 +29,7 @@ pub(super) const PRIVATE: u32 = 0o600;
 /// The permissions of users outside the file's group.
 const OTHERS: u32 = 0o007;
 
-/// An output of the log.
+/// A log file that is reopened when it was moved, and optionally rotated.
 pub(super) struct LogFile {
     path: PathBuf,
     file: File,
@@ -90,7 +90,7 @@ impl LogFile {
         fs::rename(&self.path, old)?;
         (self.file, self.id) = open(&self.path, self.mode)?;
         if self.mode != PRIVATE || before.mode() & OTHERS == 0 {
-            // Continue with other permissions if this fails.
+            // If the old file's permissions cannot be copied, the new file keeps its default mode.
             self.file.set_permissions(before.permissions()).ok();
         }
         let new = self.file.metadata()?;
@@ -114,7 +114,7 @@ impl Write for LogFile {
             let (clean, is_local_time) = (clean.clone(), rotation.is_local_time);
             // If the file cannot be rotated, for example without permission for its directory, keep writing to it.
             if self.rotate(is_local_time).is_ok() {
-                // If the channel is full, the thread will check the files again anyway.
+                // Wake the cleanup thread. A full channel means that a wake-up is already pending.
                 clean.try_send(()).ok();
             }
             fitting = whole_lines(bytes, bytes_max);

@@ -152,7 +152,7 @@ impl Visit for Fields {
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        // JSON has no infinity and no NaN.
+        // Log infinity and NaN as strings: JSON has no numbers for them.
         if value.is_finite() {
             self.add_plain(field, value);
         } else {

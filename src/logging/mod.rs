@@ -52,12 +52,7 @@ static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 pub enum LogError {
     /// A file of `--log-outputs` cannot be opened.
     #[error("open the log file {}: {error}{}", path.display(), ownership::explain(path, error))]
-    Open {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    Open { path: PathBuf, error: io::Error },
     /// The thread that writes the log cannot be started.
     #[error("start the thread of the log: {0}")]
     Thread(io::Error),
@@ -85,8 +80,7 @@ impl Drop for Guard {
 pub fn init(options: &Options) -> Result<Guard, LogError> {
     let format = options.format;
     if options.outputs.iter().any(|output| matches!(output, Output::File(_))) {
-        // Programs that rotate log files send SIGHUP, which would end the process. It needs no other reaction: `file`
-        // notices moved files by itself.
+        // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A moved file is reopened anyway.
         flag::register(SIGHUP, AtomicBool::default().into()).map_err(LogError::Signal)?;
     }
     let outputs = options.outputs.iter().map(|output| open(output, options.rotation.as_ref()));
@@ -109,7 +103,7 @@ pub fn init(options: &Options) -> Result<Guard, LogError> {
 /// Changes the level of the log. Does nothing before [`init`].
 pub fn set_level(level: Level) {
     if let Some(handle) = FILTER.get() {
-        // Fails only if the subscriber was dropped, and it lives as long as the process.
+        // Ignore the result: a reload fails only without the subscriber, which lives as long as the process.
         handle.reload(filter(level)).ok();
     }
 }
@@ -132,8 +126,8 @@ fn filter(level: Level) -> Targets {
     let level = LevelFilter::from(level);
     Targets::new()
         .with_target("urd", level)
-        // At every start glommio logs an error because the log's file cannot be polled (`urd_wal`'s disk). It returns the
-        // errors that matter to the caller.
+        // Silence glommio: at every start it logs an error because the write-ahead log cannot be polled. It returns the errors
+        // that matter to the caller.
         .with_target("glommio", LevelFilter::OFF)
         .with_default(level.min(LevelFilter::WARN))
 }

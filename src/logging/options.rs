@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
 
-/// Settings of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Lines below this level are not logged.
     pub level: Level,
-    /// The format of a line.
     pub format: Format,
-    /// Each output gets all lines. Not empty.
+    /// The destinations of the log, at least one. Each gets all lines.
     pub outputs: Vec<Output>,
     /// How the files in `outputs` are rotated. `None` if this process does not rotate them.
     pub rotation: Option<Rotation>,
@@ -22,11 +20,8 @@ pub struct Options {
 /// etcd's log levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// Details for debugging.
     Debug,
-    /// Normal events.
     Info,
-    /// Events that may need attention.
     Warn,
     /// Errors. etcd's levels `panic` and `fatal` are read as this one, so that the log has the reason why a process ended.
     Error,
@@ -83,11 +78,9 @@ impl FromStr for Format {
 /// Where lines are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Standard error.
     Stderr,
-    /// Standard output.
     Stdout,
-    /// Appended to this file.
+    /// Lines are appended to this file.
     File(PathBuf),
 }
 

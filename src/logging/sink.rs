@@ -9,7 +9,7 @@ use super::options::Rotation;
 /// Makes the line that reports a number of lost lines. It gets the output's error, or `None` if the outputs were too slow.
 pub type LostLine = dyn Fn(u64, Option<&io::Error>) -> String + Send;
 
-/// An output, and the lines that it misses.
+/// A log output that counts the lines it fails to write, and reports their number once it works again.
 pub struct Sink {
     output: Box<dyn Write + Send>,
     /// Lines that could not be written since the last successful write.
@@ -69,7 +69,7 @@ impl Sink {
                 }
             }
         }
-        // The standard library buffers standard output.
+        // Flush, because the standard library buffers standard output.
         self.output.flush().ok();
         bytes
     }

@@ -17,7 +17,7 @@ pub(super) struct Profile {
     pub(super) function: Vec<Function>,
     #[prost(string, repeated, tag = "6")]
     pub(super) string_table: Vec<String>,
-    /// Unix time of the start.
+    /// Unix time at which the recording began.
     #[prost(int64, tag = "9")]
     pub(super) time_nanos: i64,
     #[prost(int64, tag = "10")]
@@ -57,7 +57,7 @@ pub(super) struct Label {
     pub(super) str: i64,
 }
 
-/// A mapped file. Readers of the profile resolve addresses themselves unless the flags say that this was done.
+/// A file in the process's address space. Its `has_...` flags tell `pprof` not to resolve the addresses again.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Mapping {
     #[prost(uint64, tag = "1")]

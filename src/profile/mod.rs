@@ -31,10 +31,8 @@ const MAPPING: u64 = 1;
 /// The signal handler that saves the stacks. Its own frames are on top of each stack.
 const HANDLER: &str = "perf_signal_handler";
 
-/// Whether a profile is being recorded.
 static IS_RECORDING: AtomicBool = AtomicBool::new(false);
 
-/// The error of a recording.
 #[derive(Debug, Error)]
 pub enum ProfileError {
     /// Another profile is being recorded.
@@ -48,23 +46,19 @@ pub enum ProfileError {
     Read(String),
 }
 
-/// Records a profile of the whole process for `duration`. Returns it compressed with gzip. Dropping the future ends the
-/// recording.
-///
-/// # Errors
-/// Fails with a [`ProfileError`] if no profile can be recorded.
+/// Records a gzip-compressed profile of the whole process for `duration`. Dropping the future ends the recording.
 pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     if IS_RECORDING.swap(true, Ordering::Relaxed) {
         return Err(ProfileError::InUse);
     }
     let (finished, profile) = oneshot::channel();
-    // Dropping the future drops this sender, which wakes the thread.
+    // If the caller drops the future, `_caller` is dropped, which makes the recording thread stop early.
     let (_caller, caller_is_gone) = mpsc::channel::<()>();
     let thread = urd_base::thread::spawn("urd-profile", move || {
         let wait = || caller_is_gone.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
         let recorded = record_here(wait);
         IS_RECORDING.store(false, Ordering::Relaxed);
-        // Fails if the future was dropped.
+        // If the caller has dropped the future, nobody needs the profile: ignore the error.
         finished.send(recorded).ok();
     });
     if let Err(error) = thread {
@@ -76,7 +70,7 @@ pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
 
 /// Records a profile of the process until `wait` returns. Returns no bytes if `wait` returns false.
 fn record_here(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
-    // The stacks of these libraries cannot be unwound safely in a signal handler.
+    // Skip samples in libgcc and the vDSO, whose stacks cannot be unwound safely in a signal handler.
     let profiler =
         ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&["libgcc", "vdso"]).build();
     let profiler = profiler.map_err(|error| ProfileError::Start(error.to_string()))?;
@@ -91,7 +85,7 @@ fn record_here(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
 
 fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     let mut tables = Tables::default();
-    // The format requires the empty string as the first one.
+    // The pprof format requires the empty string as the first entry of the string table.
     tables.string("");
     let samples = ValueType { r#type: tables.string("samples"), unit: tables.string("count") };
     let cpu = ValueType { r#type: tables.string("cpu"), unit: tables.string("nanoseconds") };
@@ -135,7 +129,7 @@ fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-/// The function or file of an address in a stack.
+/// The result of resolving the address of a stack frame.
 #[derive(Clone, Copy)]
 enum Resolved {
     /// The profiler's signal handler.

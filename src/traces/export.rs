@@ -22,10 +22,10 @@ use super::otlp::{
     Span,
 };
 
-/// Calls whose spans may wait, and spans that are sent at once: the defaults of OpenTelemetry's SDKs.
+/// Most calls whose spans wait for the export. Like `BATCH_MAX`, the spans per request, it is OpenTelemetry's default.
 const QUEUED_MAX: usize = 2048;
 const BATCH_MAX: usize = 512;
-/// Queued calls at which a batch stops gathering.
+/// Number of queued calls at which their spans are sent without waiting for more.
 const GATHERED_MAX: usize = 128;
 /// Largest response of the collector: gRPC's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -33,9 +33,9 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const GATHER: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before the second attempt.
+/// Pause before the only retry of a failed export.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long the end of the process waits for the last spans. They are sent once only.
+/// How long the end of the process waits for the last spans. A failed export of them is not retried.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Queues spans for the thread that sends them to the collector. Clones share one queue.
@@ -62,7 +62,7 @@ impl Exporter {
             status: Arc::clone(&status),
             is_failing: false,
         };
-        // The thread that waits for the queue must stay: at a limit of threads, tokio would panic when it starts another.
+        // Keep tokio's blocking thread for ever: if the process is at its thread limit, tokio panics when it starts a new one.
         let runtime = runtime::Builder::new_current_thread()
             .thread_name("urd-traces")
             .thread_keep_alive(Duration::MAX)
@@ -106,7 +106,7 @@ struct Collector {
     name: String,
     resource: Resource,
     status: Arc<Status>,
-    /// The last batch was lost, and the log has a warning.
+    /// Whether the last export lost spans. If so, further losses are not logged.
     is_failing: bool,
 }
 
@@ -114,7 +114,7 @@ impl Collector {
     async fn run(mut self, queue: Arc<Queue<Vec<Span>>>, link: &Link<()>) {
         loop {
             let shared = Arc::clone(&queue);
-            // Another thread waits, so that this one answers the collector's pings meanwhile.
+            // Wait for spans on a blocking thread, so that the runtime can answer the collector's pings meanwhile.
             let gathering = spawn_blocking(move || {
                 shared.wait();
                 shared.pause(GATHER, GATHERED_MAX);
@@ -185,7 +185,7 @@ pub struct Options {
     pub service: String,
     /// The attribute `service.instance.id` of the spans.
     pub instance: Option<String>,
-    /// How many of a million traces that begin here are recorded. Traces of clients are recorded if the client does so.
+    /// How many of a million calls without a parent span are traced. Other calls are traced if their parent is sampled.
     pub rate: u32,
 }
 

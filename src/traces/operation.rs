@@ -103,7 +103,7 @@ fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
         Some(Request::RequestTxn(_)) => "txn",
         None => "",
     };
-    // As in etcd, -1 without a put.
+    // The lease of the first put in the success branch. Without a put, the span reports -1, as in etcd.
     let lease = operations().find_map(|operation| match operation {
         Request::RequestPut(put) => Some(put.lease),
         _ => None,

@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message, Oneof};
 
-/// The method of the collector.
+/// The gRPC method that sends spans to a collector.
 pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 #[derive(Clone, PartialEq, Message)]
@@ -90,7 +90,7 @@ pub(super) enum SpanKind {
 pub(super) struct SpanStatus {
     #[prost(string, tag = "2")]
     pub(super) message: String,
-    /// 0: not set, 2: an error.
+    /// OpenTelemetry's status code of a span: 0 if unset, 2 for an error.
     #[prost(int32, tag = "3")]
     pub(super) code: i32,
 }

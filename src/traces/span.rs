@@ -26,14 +26,13 @@ pub(super) struct Span {
     message: Bytes,
     /// When the call began, on the wall clock and on the monotonic clock.
     begun: (SystemTime, Instant),
-    /// The stages of a write, and when it was published.
+    /// The durations of a write's stages, and when its result became visible to readers.
     written: Option<(Stages, Instant)>,
     /// Requests of a stream without a response.
     waiting: VecDeque<(Operation, Instant)>,
 }
 
 impl Span {
-    /// Begins the span of a call.
     pub(super) fn begin(exporter: Exporter, place: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
