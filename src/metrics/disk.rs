@@ -62,11 +62,8 @@ impl Disk {
         let help = "Durations of defragmentations of the tree's file.";
         page.durations(&self.defragmentations, "etcd_disk_backend_defrag_duration_seconds", help);
         let under_way = self.defragmentations_under_way.load(Relaxed);
-        page.gauge(
-            "etcd_disk_defrag_inflight",
-            "Whether a defragmentation is in progress.",
-            under_way,
-        );
+        let help = "Whether a defragmentation is in progress.";
+        page.gauge("etcd_disk_defrag_inflight", help, under_way);
         let help = "Whether the disk is full. If it is, this member rejects writes and still serves reads.";
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
         let name = "urd_disk_slow";

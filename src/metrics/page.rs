@@ -1,7 +1,6 @@
 //! Renders Prometheus' text format 0.0.4.
 
 use std::fmt::{Arguments, Display, Write as _};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use urd_base::durations::Histogram;
 
@@ -47,13 +46,6 @@ impl Page {
     pub(super) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, help, "counter");
         self.series(name, &[], value);
-    }
-
-    /// Adds several counters: name, help and value.
-    pub(super) fn counters(&mut self, counters: &[(&str, &str, &AtomicU64)]) {
-        for (name, help, value) in counters {
-            self.counter(name, help, value.load(Relaxed));
-        }
     }
 
     /// Adds a gauge whose value is 1 and whose label contains the information.

@@ -102,52 +102,32 @@ impl Server {
         page.gauge("etcd_server_proposals_applied_total", "Newest applied entry.", applied);
         let pending = self.proposals_pending.load(Relaxed);
         page.gauge("etcd_server_proposals_pending", "Entries not yet applied.", pending);
-        let counters = [
-            ("etcd_server_proposals_failed_total", "Failed proposals.", &self.proposals_failed),
-            (
-                "etcd_server_slow_apply_total",
-                "Times that applying entries took longer than --warning-apply-duration.",
-                &self.commits_slow,
-            ),
-            ("urd_server_requests_applied_total", "Requests applied.", &self.requests_applied),
-            (
-                "urd_server_entries_touched_total",
-                "Entries whose pages were prefetched because memory was short.",
-                &self.entries_prefetched,
-            ),
-        ];
-        page.counters(&counters);
+        let name = "etcd_server_proposals_failed_total";
+        page.counter(name, "Failed proposals.", self.proposals_failed.load(Relaxed));
+        let help = "Times that applying entries took longer than --warning-apply-duration.";
+        page.counter("etcd_server_slow_apply_total", help, self.commits_slow.load(Relaxed));
+        let name = "urd_server_requests_applied_total";
+        page.counter(name, "Requests applied.", self.requests_applied.load(Relaxed));
+        let name = "urd_server_entries_touched_total";
+        let help = "Entries whose pages were prefetched because memory was short.";
+        page.counter(name, help, self.entries_prefetched.load(Relaxed));
     }
 
     fn show_events(&self, page: &mut Page) {
-        let counters = [
-            (
-                "etcd_server_leader_changes_seen_total",
-                "Changes of the leader that this member has seen.",
-                &self.leader_changes,
-            ),
-            (
-                "etcd_server_heartbeat_send_failures_total",
-                "Heartbeats that this member sent too late as the leader, because it was overloaded.",
-                &self.heartbeats_late,
-            ),
-            (
-                "etcd_server_slow_read_indexes_total",
-                "Read index requests that were repeated because no response arrived in time.",
-                &self.reads_slow,
-            ),
-            (
-                "etcd_server_read_indexes_failed_total",
-                "Read index requests that failed.",
-                &self.reads_failed,
-            ),
-            (
-                "etcd_server_learner_promote_successes",
-                "Learners that this member promoted as the leader.",
-                &self.learners_promoted,
-            ),
-        ];
-        page.counters(&counters);
+        let name = "etcd_server_leader_changes_seen_total";
+        let help = "Changes of the leader that this member has seen.";
+        page.counter(name, help, self.leader_changes.load(Relaxed));
+        let name = "etcd_server_heartbeat_send_failures_total";
+        let help =
+            "Heartbeats that this member sent too late as the leader, because it was overloaded.";
+        page.counter(name, help, self.heartbeats_late.load(Relaxed));
+        let help = "Read index requests that were repeated because no response arrived in time.";
+        page.counter("etcd_server_slow_read_indexes_total", help, self.reads_slow.load(Relaxed));
+        let name = "etcd_server_read_indexes_failed_total";
+        page.counter(name, "Read index requests that failed.", self.reads_failed.load(Relaxed));
+        let name = "etcd_server_learner_promote_successes";
+        let help = "Learners that this member promoted as the leader.";
+        page.counter(name, help, self.learners_promoted.load(Relaxed));
         let installing = self.is_installing.load(Relaxed);
         let help = "Whether a snapshot from another member is being installed.";
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);
@@ -160,14 +140,10 @@ impl Server {
         page.counter("etcd_server_health_failures", "Failed checks of /health.", whole.failed);
         let named = checks.iter().filter(|(check, _)| **check != WHOLE);
         let name = "etcd_server_healthcheck";
-        page.head(
-            name,
-            "Last result of each check of /livez and /readyz: 1 if it passed.",
-            "gauge",
-        );
+        let help = "Last result of each check of /livez and /readyz: 1 if it passed.";
+        page.head(name, help, "gauge");
         for ((endpoint, check), outcomes) in named.clone() {
-            let labels: [(&str, &dyn std::fmt::Display); 2] = [("name", check), ("type", endpoint)];
-            page.series(name, &labels, u8::from(outcomes.passes));
+            page.series(name, &[("name", check), ("type", endpoint)], u8::from(outcomes.passes));
         }
         let name = "etcd_server_healthchecks_total";
         page.head(name, "Checks of /livez and /readyz.", "counter");

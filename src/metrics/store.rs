@@ -115,19 +115,13 @@ impl Store {
         let (sizes, view, counts) = (&published.sizes, &published.view, &self.counts);
         page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", sizes.bytes);
         let used = sizes.bytes_in_use;
-        page.gauge(
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Bytes of the data that are kept.",
-            used,
-        );
+        let help = "Bytes of the data that are kept.";
+        page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, used);
         page.gauge("urd_store_files", "Files of the store.", sizes.files);
         page.gauge("urd_store_runs", "Runs in files that a look-up may have to ask.", sizes.runs);
         let unwritten = sizes.unwritten_bytes + sizes.leaving_bytes;
-        page.gauge(
-            "urd_store_unwritten_bytes",
-            "Bytes of changes that are in no file yet.",
-            unwritten,
-        );
+        let help = "Bytes of changes that are in no file yet.";
+        page.gauge("urd_store_unwritten_bytes", help, unwritten);
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", view.live_keys());
         let revision = view.revision().0;
         page.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", revision);
@@ -135,13 +129,10 @@ impl Store {
         page.gauge("etcd_debugging_mvcc_compact_revision", "Compacted revision.", compacted);
         let auth = view.auth().revision();
         page.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", auth);
-        let counters = [
-            ("etcd_mvcc_put_total", "Puts applied.", &counts.puts),
-            ("etcd_mvcc_delete_total", "Deletions applied.", &counts.deletes),
-            ("etcd_mvcc_txn_total", "Transactions applied.", &counts.txns),
-            ("etcd_mvcc_range_total", "Ranges served.", &counts.ranges),
-        ];
-        page.counters(&counters);
+        page.counter("etcd_mvcc_put_total", "Puts applied.", counts.puts.load(Relaxed));
+        page.counter("etcd_mvcc_delete_total", "Deletions applied.", counts.deletes.load(Relaxed));
+        page.counter("etcd_mvcc_txn_total", "Transactions applied.", counts.txns.load(Relaxed));
+        page.counter("etcd_mvcc_range_total", "Ranges served.", counts.ranges.load(Relaxed));
         self.show_leases(page);
         self.show_watchers(page);
         self.show_compactions(page);
@@ -149,25 +140,14 @@ impl Store {
 
     fn show_leases(&self, page: &mut Page) {
         let counts = &self.counts;
-        let counters = [
-            (
-                "etcd_debugging_server_lease_expired_total",
-                "Expired leases.",
-                &counts.leases_expired,
-            ),
-            ("etcd_debugging_lease_granted_total", "Leases granted.", &counts.leases_granted),
-            (
-                "etcd_debugging_lease_revoked_total",
-                "Revoked and expired leases.",
-                &counts.leases_revoked,
-            ),
-            (
-                "etcd_debugging_lease_renewed_total",
-                "Keep-alives of leases.",
-                &counts.leases_renewed,
-            ),
-        ];
-        page.counters(&counters);
+        let name = "etcd_debugging_server_lease_expired_total";
+        page.counter(name, "Expired leases.", counts.leases_expired.load(Relaxed));
+        let name = "etcd_debugging_lease_granted_total";
+        page.counter(name, "Leases granted.", counts.leases_granted.load(Relaxed));
+        let name = "etcd_debugging_lease_revoked_total";
+        page.counter(name, "Revoked and expired leases.", counts.leases_revoked.load(Relaxed));
+        let name = "etcd_debugging_lease_renewed_total";
+        page.counter(name, "Keep-alives of leases.", counts.leases_renewed.load(Relaxed));
         let help = "TTLs of granted leases, in seconds.";
         page.durations(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
     }
@@ -191,11 +171,8 @@ impl Store {
 
     fn show_compactions(&self, page: &mut Page) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
-        page.durations(
-            &self.compaction_slices,
-            name,
-            "Pauses of all other work by slices of compactions.",
-        );
+        let help = "Pauses of all other work by slices of compactions.";
+        page.durations(&self.compaction_slices, name, help);
         let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
         page.durations(&self.compactions, name, "Durations of compactions.");
         let removed = self.counts.changes_compacted.load(Relaxed);
