@@ -4,6 +4,4 @@ pub(crate) mod follow;
 mod state;
 pub(crate) mod watchers;
 
-use urd_client as client;
-
 pub use self::state::{Migration, Progress, is_empty};

@@ -100,14 +100,9 @@ impl Entries {
         (self.bytes, self.whole) = (0, (0, 0));
         let last = changes.last().map_or(self.last, |change| change.revision);
         let (after, part, source_revision) = (self.after, self.part, self.source_revision);
-        self.ready.push_back(Changes {
-            after,
-            changes,
-            source_revision,
-            part,
-            has_more,
-            piece: Bytes::new(),
-        });
+        let entry =
+            Changes { after, changes, source_revision, part, has_more, piece: Bytes::new() };
+        self.ready.push_back(entry);
         if has_more {
             self.part += 1;
         } else {

@@ -29,12 +29,12 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use urd_base::version::Feature;
+use urd_client::Client;
 use urd_formats::etcd;
 use urd_proto::etcdserverpb as pb;
 use urd_store::View;
 use urd_store::mirror::{Begin, Change, Phase, Step};
 
-use super::client::Client;
 use super::is_empty;
 
 /// Most proposals that may be in progress at once.

@@ -36,16 +36,9 @@ const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
 const TTLS_COMPARED: [usize; 2] = [64, 512];
 const LEASES_PER_ENTRY: usize = 10_000;
 
-struct Compared {
-    /// etcd's newest revision at the start of the comparison.
-    newest: i64,
-    /// The last copied revision at the start of the comparison.
-    copied: i64,
-    /// Whether this cluster has the leases that etcd has.
-    has_all_leases: bool,
-}
-
 impl<M: Member> Follower<M> {
+    /// Regularly compares compactions, leases and users with etcd's, and copies the differences. The last comparison is made
+    /// after etcd's writes are stopped.
     pub(super) async fn copy_rest(&self) -> Endless {
         let mut due = Instant::now();
         // The last copied revision, and since when it has been the last one.
@@ -64,7 +57,12 @@ impl<M: Member> Follower<M> {
                 continue;
             }
             let asked = SystemTime::now();
-            let Compared { newest, copied, has_all_leases } = self.compare(is_last).await?;
+            // A linearizable read: the member that responds has all leases that were granted before.
+            let newest = self.range(0).await?.header.map_or(0, |header| header.revision);
+            let (_, copied) = self.phase()?;
+            self.copy_compactions(copied).await?;
+            let has_all_leases = self.update_leases(is_last).await?;
+            self.update_users(is_last).await?;
             awaited.push_back((newest, asked));
             if copied >= newest || copied > progress.0 {
                 progress = (copied, Instant::now());
@@ -87,17 +85,6 @@ impl<M: Member> Follower<M> {
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
-    }
-
-    /// Compares compactions, leases and users with etcd's, and copies the differences. `is_last`: etcd's writes are stopped.
-    async fn compare(&self, is_last: bool) -> Result<Compared, Interruption> {
-        // A linearizable read: the member that responds has all leases that were granted before.
-        let newest = self.range(0).await?.header.map_or(0, |header| header.revision);
-        let (_, copied) = self.phase()?;
-        self.copy_compactions(copied).await?;
-        let has_all_leases = self.update_leases(is_last).await?;
-        self.update_users(is_last).await?;
-        Ok(Compared { newest, copied, has_all_leases })
     }
 
     async fn copy_compactions(&self, copied: i64) -> Result<(), Interruption> {
