@@ -33,11 +33,9 @@ use crate::config::state_dir;
 
 pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
-pub use self::files::make_private;
-pub(super) use self::files::{MIGRATED, has_log, is_of_log, names, replace, sync};
-pub use self::flat::Layout;
-pub(super) use self::identity::IDENTITY;
-pub(super) use self::identity::store as store_identity;
+pub(super) use self::files::{MIGRATED, has_log, is_of_log, make_private, names, replace, sync};
+pub(super) use self::flat::Layout;
+pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
 pub use urd_store::storage::CHECKPOINT_FILE;
 

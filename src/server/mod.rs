@@ -38,8 +38,7 @@ mod repair;
 mod shard;
 pub mod start;
 pub mod takeover;
-pub(crate) mod tasks;
+mod tasks;
 
-pub use self::data_dir::CHECKPOINT_FILE;
 pub use self::error::RunError;
 pub use self::start::run;

@@ -1,7 +1,6 @@
 //! The CPUs that shards run on.
 
 use std::hash::{Hash, Hasher};
-use std::io;
 use std::num::NonZeroUsize;
 
 use rustix::thread::{CpuSet, sched_getaffinity};
@@ -9,7 +8,7 @@ use thiserror::Error;
 
 use super::memory_limit;
 use super::resources::BYTES_PER_SHARD;
-use crate::config::{Config, ListenAddress, ListenUrl};
+use crate::config::{Config, ListenUrl};
 
 #[derive(Debug, Error)]
 #[error("{0}")]
@@ -18,17 +17,11 @@ pub struct CpuError(String);
 /// The CPUs of a member's shards, the log shard's first. There is a shard for each CPU, unless `--shards` or
 /// `--cpus` differ, or the cgroup's limits are too low.
 pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
-    let allowed = usable()?;
-    let first = config.index_on_host().map_or_else(
-        || {
-            let places: Vec<&ListenAddress> =
-                config.listen_client_urls.iter().map(ListenUrl::address).collect();
-            hash(&(&config.name, places))
-        },
-        |number| number as u64,
-    );
+    let allowed = allowed()?;
+    let places: Vec<_> = config.listen_client_urls.iter().map(ListenUrl::address).collect();
+    let first = config.index_on_host().map_or_else(|| hash(&(&config.name, places)), |n| n as u64);
     let Some(chosen) = &config.cpus else {
-        let limited = || within_memory(quota()?, Some(memory_limit::of(config.memory_limit)));
+        let limited = || within_memory(quota()?, memory_limit::of(config.memory_limit));
         return Ok(assign(config.shards.or_else(limited), &allowed, first));
     };
     if let Some(other) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
@@ -41,16 +34,12 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
 
 /// The CPU of a server with one shard. `salt` distinguishes it from other servers.
 pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
-    let cpus = assign(NonZeroUsize::new(1), &usable()?, hash(salt));
+    let cpus = assign(NonZeroUsize::new(1), &allowed()?, hash(salt));
     cpus.first().copied().ok_or_else(none)
 }
 
 pub fn none() -> CpuError {
     CpuError("no CPU to run on".to_owned())
-}
-
-fn usable() -> Result<Vec<usize>, CpuError> {
-    allowed().map_err(|error| CpuError(format!("find out the CPUs: {error}")))
 }
 
 /// How many CPUs the cgroups of this process allow it to keep busy (`cpu.max`, `cpu.cfs_quota_us`), rounded down,
@@ -60,8 +49,8 @@ fn quota() -> Option<NonZeroUsize> {
 }
 
 /// Reduces the number of shards if they would need more than a third of the allowed memory.
-fn within_memory(shards: NonZeroUsize, memory: Option<u64>) -> Option<NonZeroUsize> {
-    let fitting = memory.map_or(u64::MAX, |bytes| bytes / (3 * BYTES_PER_SHARD));
+fn within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
+    let fitting = memory / (3 * BYTES_PER_SHARD);
     NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))
 }
 
@@ -74,25 +63,20 @@ fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first: u64) -> Vec<usize
 }
 
 /// The CPUs that this thread may use, ascending.
-fn allowed() -> io::Result<Vec<usize>> {
-    let set = sched_getaffinity(None)?;
+fn allowed() -> Result<Vec<usize>, CpuError> {
+    let set =
+        sched_getaffinity(None).map_err(|error| CpuError(format!("find out the CPUs: {error}")))?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
 fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = Fnv::default();
+    let mut hasher = Fnv(0xcbf2_9ce4_8422_2325);
     value.hash(&mut hasher);
     hasher.finish()
 }
 
 /// FNV-1a: unlike the standard library's hash, it is the same at every start.
 struct Fnv(u64);
-
-impl Default for Fnv {
-    fn default() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-}
 
 impl Hasher for Fnv {
     fn write(&mut self, bytes: &[u8]) {
@@ -122,7 +106,8 @@ mod tests {
     fn a_small_container_on_a_large_machine_has_few_shards() {
         let shards = |cpus, mebibytes: Option<u64>| {
             let cpus = NonZeroUsize::new(cpus).unwrap();
-            within_memory(cpus, mebibytes.map(|count| count << 20)).map(NonZeroUsize::get)
+            within_memory(cpus, mebibytes.map_or(u64::MAX, |count| count << 20))
+                .map(NonZeroUsize::get)
         };
         assert_eq!(shards(64, None), Some(64));
         assert_eq!(shards(64, Some(256)), Some(7));

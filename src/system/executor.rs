@@ -1,6 +1,5 @@
 //! Starts the executors of shards, each on its thread and CPU.
 
-use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};

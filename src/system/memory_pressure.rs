@@ -20,7 +20,7 @@ use urd_base::limits;
 use urd_runtime::{Pool, Usage};
 
 /// Shortest interval between two readings of the kernel's counters.
-pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
 /// faults are normal, for example for a page of the binary that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
@@ -52,14 +52,8 @@ impl Look {
     /// Reads the counters; call it on the log shard. `None` if the kernel does not report them.
     fn now(at: Instant, revision: Revision, prefetched: u64) -> Option<Self> {
         let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
-        let own = Usage::of_thread()?.major_faults;
-        Some(Self {
-            at,
-            faults,
-            reads,
-            misses: own + prefetched,
-            revision: revision.0.cast_unsigned(),
-        })
+        let misses = Usage::of_thread()?.major_faults + prefetched;
+        Some(Self { at, faults, reads, misses, revision: revision.0.cast_unsigned() })
     }
 
     /// The time since `earlier`, and how much the counters have grown.

@@ -83,7 +83,7 @@ fn where_else(other: &Option<PathBuf>) -> String {
 }
 
 /// Joins the first few names for an error message, and counts the rest.
-pub(in crate::server) fn listed(names: &[String]) -> String {
+pub fn listed(names: &[String]) -> String {
     const SHOWN: usize = 5;
     let mut text = names.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     if names.len() > SHOWN {
@@ -92,10 +92,6 @@ pub(in crate::server) fn listed(names: &[String]) -> String {
     text
 }
 
-pub(in crate::server) fn io_error(
-    context: &'static str,
-    path: &Path,
-    source: io::Error,
-) -> DataDirError {
+pub fn io_error(context: &'static str, path: &Path, source: io::Error) -> DataDirError {
     FileError::new(context, path, source).into()
 }

@@ -20,12 +20,12 @@ use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 const HEAD_BYTES: u64 = 8192;
 
 /// Whether a directory has files of etcd's log.
-pub(in crate::server) fn has_log(directory: &Path) -> bool {
+pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| name.ends_with(".wal"))
 }
 
 /// The directory in `member` that has data of etcd, if there is one.
-pub(in crate::server) fn data(data_dir: &Path) -> Option<PathBuf> {
+pub fn data(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
     let (snap, log) = (member.join("snap"), member.join("wal"));
     let database = snap.join("db");
@@ -52,12 +52,12 @@ fn to_checkpoint() -> PathBuf {
 }
 
 /// Makes etcd exit if it is started on this data directory: a directory takes the name of a file that etcd must write.
-pub(in crate::server) fn block_etcd(data_dir: &Path) -> io::Result<()> {
+pub fn block_etcd(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
 }
 
 /// Creates the missing paths that scripts for etcd expect in `member`. They are not synced, since each start does this.
-pub(in crate::server) fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     if data(data_dir).is_some() {
         return Ok(());
     }

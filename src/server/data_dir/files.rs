@@ -9,30 +9,26 @@ use urd_wal::disk::make_directory;
 use super::error::{DataDirError, io_error};
 
 /// An empty file of a member that has begun a migration.
-pub(in crate::server) const MIGRATED: &str = "migrated";
+pub const MIGRATED: &str = "migrated";
 
 /// The names in a directory. One that cannot be listed has none.
-pub(in crate::server) fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+pub fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     let listed = fs::read_dir(directory).into_iter().flatten().flatten();
     listed.map(|entry| entry.file_name().to_string_lossy().into_owned())
 }
 
 /// Whether this is the name of a file of Urd's log.
-pub(in crate::server) fn is_of_log(name: &str) -> bool {
+pub fn is_of_log(name: &str) -> bool {
     [".segment", ".spare", ".fill"].iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Whether a directory has files of Urd's log.
-pub(in crate::server) fn has_log(directory: &Path) -> bool {
+pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_of_log(&name))
 }
 
 /// Writes `NAME.new` and renames it, so that the file is never incomplete.
-pub(in crate::server) fn replace(
-    directory: &Path,
-    name: &str,
-    bytes: &[u8],
-) -> Result<(), DataDirError> {
+pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
     let write = || {
         let mut file = File::create(&new)?;
@@ -45,7 +41,7 @@ pub(in crate::server) fn replace(
 }
 
 /// Makes the names in a directory durable.
-pub(in crate::server) fn sync(directory: &Path) -> Result<(), DataDirError> {
+pub fn sync(directory: &Path) -> Result<(), DataDirError> {
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
     synced.map_err(|source| io_error("sync", directory, source))
 }

@@ -56,7 +56,7 @@ impl Layout {
 }
 
 /// The directory with a checkpoint or a log in the flat layout. A log in `wal_dir` does not count.
-pub(in crate::server) fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
+pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let (tree, log) = (tree_dir(data_dir), log_dir(data_dir, None));
     if tree.join(CHECKPOINT_FILE).exists() {
         return Some(tree);
@@ -65,7 +65,7 @@ pub(in crate::server) fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option
 }
 
 /// Whether `name` is a link or the marker that a move has left in `data_dir`.
-pub(in crate::server) fn is_left(data_dir: &Path, name: &str) -> bool {
+pub fn is_left(data_dir: &Path, name: &str) -> bool {
     let path = data_dir.join(name);
     match fs::read_link(&path) {
         Ok(target) => target == inward(name),
@@ -74,7 +74,7 @@ pub(in crate::server) fn is_left(data_dir: &Path, name: &str) -> bool {
 }
 
 /// Whether the data directory has been moved, even if `member` was removed later.
-pub(in crate::server) fn was_moved(data_dir: &Path) -> bool {
+pub fn was_moved(data_dir: &Path) -> bool {
     is_left(data_dir, IDENTITY) || is_linked(data_dir)
 }
 
@@ -95,7 +95,7 @@ fn outward(name: &str) -> PathBuf {
 }
 
 /// Whether `inner` is `path`, or lies in it.
-pub(in crate::server) fn contains(path: &Path, inner: Option<&Path>) -> bool {
+pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
     let inner = inner.and_then(|inner| fs::canonicalize(inner).ok());
     inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
 }

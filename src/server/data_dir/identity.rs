@@ -8,7 +8,7 @@ use urd_base::identity::InitialMember;
 
 use super::error::{DataDirError, io_error};
 
-pub(in crate::server) const IDENTITY: &str = "identity.json";
+pub const IDENTITY: &str = "identity.json";
 pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
 /// The format for a member whose checkpoint the first release cannot read. That release would report a damaged checkpoint, but
@@ -60,10 +60,7 @@ impl StoredIdentity {
     }
 }
 
-pub(in crate::server) fn store(
-    directory: &Path,
-    identity: &StoredIdentity,
-) -> Result<(), DataDirError> {
+pub fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirError> {
     let json =
         serde_json::to_vec_pretty(identity).expect("invariant: strings and numbers are JSON");
     super::files::replace(directory, IDENTITY, &json)

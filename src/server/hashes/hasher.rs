@@ -1,6 +1,5 @@
 //! Hashes the history of the keys, for comparisons between members. That reads all data, so it runs on a background thread.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

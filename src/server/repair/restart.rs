@@ -67,7 +67,7 @@ pub static HAS_PEERS: AtomicBool = AtomicBool::new(false);
 /// The store's directory, which gets the repair markers, and the stop flags.
 static PLACE: OnceLock<(PathBuf, Stop)> = OnceLock::new();
 /// The first damage that this process has found.
-static FOUND: Mutex<Option<(Cause, String)>> = Mutex::new(None);
+static FOUND: Mutex<Option<String>> = Mutex::new(None);
 /// The writing end of a pipe. A byte in it makes the thread `urd-restart` restart the process.
 static WAKE: AtomicI32 = AtomicI32::new(-1);
 
@@ -97,7 +97,7 @@ pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
 /// Logs damage and leaves its marker. The member goes on, and is not healthy.
 pub fn record(cause: Cause, reason: &str) {
     let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
-    if found.as_ref().is_some_and(|(_, known)| known == reason) {
+    if found.as_deref() == Some(reason) {
         return;
     }
     tracing::error!("this member's files need a repair: {reason}");
@@ -113,13 +113,12 @@ pub fn record(cause: Cause, reason: &str) {
             tracing::warn!(%error, "cannot create {}", directory.join(name).display());
         }
     }
-    found.get_or_insert((cause, reason.to_owned()));
+    found.get_or_insert_with(|| reason.to_owned());
 }
 
 /// The first damage that was [recorded](record).
 pub fn found() -> Option<String> {
-    let found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
-    found.as_ref().map(|(_, reason)| reason.clone())
+    FOUND.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 /// Restarts without waiting for any request.

@@ -61,11 +61,8 @@ impl Claim {
                     // A token leads only to the members of a new cluster.
                     _ => None,
                 };
-                Some(discovery::await_members(
-                    found.as_ref().unwrap_or(config),
-                    certificates,
-                    stop,
-                )?)
+                let config = found.as_ref().unwrap_or(config);
+                Some(discovery::await_members(config, certificates, stop)?)
             } else {
                 None
             };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_member::peer_request::Kind;
 use urd_runtime as runtime;
@@ -91,17 +92,17 @@ pub fn await_members(
     found
 }
 
-/// The addresses of the other members in `--initial-cluster`.
-fn others(config: &Config) -> impl Iterator<Item = Address> {
+/// The peer URLs of the other members in `--initial-cluster`.
+fn others(config: &Config) -> impl Iterator<Item = &Url> {
     let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
-    others.flat_map(|(_, urls)| urls).map(address)
+    others.flat_map(|(_, urls)| urls)
 }
 
 fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberList, RunError> {
     let request = (Kind::Members, Bytes::from_static(member_list::REQUEST));
-    match ask_each(others(config).collect(), request, identity, stop)? {
+    match ask_each(others(config).map(address).collect(), request, identity, stop)? {
         Ok(members) => Ok(members),
-        Err(reasons) => Err(match etcd::find(config, identity, stop)? {
+        Err(reasons) => Err(match etcd::find(others(config).cloned().collect(), identity, stop)? {
             Some((url, version)) => RunError::MemberIsEtcd { url, version },
             None => RunError::NothingToJoin { reasons },
         }),

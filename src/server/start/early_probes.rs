@@ -13,8 +13,7 @@ use futures_lite::future::{or, yield_now};
 use urd_runtime::sleep;
 
 use crate::api::http::starting::Starting;
-use crate::net;
-use crate::net::accept_all;
+use crate::net::{self, accept_all};
 use crate::server::listeners::listen::Listening;
 use crate::system::executor::spawn;
 use crate::system::stop::{POLL_INTERVAL, Stop};
@@ -47,13 +46,8 @@ impl EarlyProbes {
                 if ended.recv_timeout(DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
-                match spawn(
-                    "urd-probes",
-                    cpu,
-                    &stop,
-                    || {},
-                    move || serve(listeners, reason, ended, GRACE),
-                ) {
+                let body = move || serve(listeners, reason, ended, GRACE);
+                match spawn("urd-probes", cpu, &stop, || {}, body) {
                     Ok(executor) => drop(executor.join()),
                     Err(error) => warn(&error),
                 }

@@ -266,8 +266,7 @@ async fn write_log(
     let text = |error: &dyn std::error::Error| error.to_string();
     let disk = PlainDisk::open(directory).map_err(|error| text(&error))?;
     let salt = random::unpredictable().map_err(|error| text(&error))?;
-    let options =
-        urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, ..urd_wal::Options::new(salt) };
+    let options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
     let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
     let payloads: Vec<_> =
         entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();

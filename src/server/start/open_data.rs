@@ -98,10 +98,7 @@ async fn open_log(
             .map_err(|source| RunError::LogDir { directory: directory(), source })?;
         tracing::debug!(uses_ring = disk.uses_ring(), "opened the log's directory");
         let salt = random::unpredictable().map_err(RunError::Random)?;
-        let options = urd_wal::Options {
-            segment_bytes: limits::SEGMENT_BYTES,
-            ..urd_wal::Options::new(salt)
-        };
+        let options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
         match Log::open_reaching(disk, options, known_end).await {
             Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(state_dir, lost).into()),
             Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {

@@ -71,19 +71,16 @@ impl Resolver {
     }
 
     fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
-        self.known_or(url, |host| self.resolve(host))
+        loop {
+            match self.attempted(url) {
+                Ok(addresses) => return Ok(addresses),
+                Err(reason) => self.pause(&reason)?,
+            }
+        }
     }
 
     /// The IP addresses of the URL's host. A failed lookup is not retried.
     fn attempted(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
-        self.known_or(url, |host| self.attempt(host))
-    }
-
-    fn known_or(
-        &self,
-        url: &Url,
-        resolve: impl FnOnce(&str) -> Result<Vec<IpAddr>, String>,
-    ) -> Result<Vec<IpAddr>, String> {
         let (_, host, _) = url.normalized();
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
@@ -91,19 +88,9 @@ impl Resolver {
         if let Some(known) = self.known.borrow().get(&host) {
             return Ok(known.clone());
         }
-        let addresses = resolve(&host)?;
+        let addresses = self.attempt(&host)?;
         self.known.borrow_mut().insert(host, addresses.clone());
         Ok(addresses)
-    }
-
-    fn resolve(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        loop {
-            let reason = match self.attempt(host) {
-                Ok(addresses) => return Ok(addresses),
-                Err(reason) => reason,
-            };
-            self.pause(&reason)?;
-        }
     }
 
     fn attempt(&self, host: &str) -> Result<Vec<IpAddr>, String> {

@@ -64,14 +64,13 @@ pub struct Options {
 
 /// A data directory to revert. The caller has locked it.
 pub struct Revert {
-    data_dir: PathBuf,
     files: Files,
 }
 
 impl Revert {
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        Self { data_dir: data_dir.to_owned(), files: Files::new(data_dir, wal_dir) }
+        Self { files: Files::new(data_dir, wal_dir) }
     }
 
     /// Completes an interrupted attempt or take-over. Returns whether the directory has etcd's data now.
@@ -80,8 +79,8 @@ impl Revert {
     /// A file cannot be moved.
     pub fn is_done(&self) -> Result<bool, Error> {
         self.files.finish_interrupted()?;
-        let has_member = crate::config::state_dir(&self.data_dir).exists();
-        Ok(!has_member && etcd_paths::data(&self.data_dir).is_some())
+        let has_member = crate::config::state_dir(&self.files.data_dir).exists();
+        Ok(!has_member && etcd_paths::data(&self.files.data_dir).is_some())
     }
 
     /// Replaces Urd's files by a data directory for etcd. Returns the directory in which Urd's files are kept.
@@ -89,8 +88,8 @@ impl Revert {
     /// # Errors
     /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
     pub fn run(&self, member: Member, options: Options) -> Result<PathBuf, Error> {
-        if let Some(other) = etcd_paths::data(&self.data_dir) {
-            let state = crate::config::state_dir(&self.data_dir);
+        if let Some(other) = etcd_paths::data(&self.files.data_dir) {
+            let state = crate::config::state_dir(&self.files.data_dir);
             return Err(DataDirError::BesideMember { state, other }.into());
         }
         self.files.remove_exported()?;

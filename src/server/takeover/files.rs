@@ -32,8 +32,8 @@ const REVERTED: &str = "urd.reverted";
 
 /// The paths of a member.
 pub(super) struct Files {
-    data_dir: PathBuf,
-    member: PathBuf,
+    pub(super) data_dir: PathBuf,
+    pub(super) member: PathBuf,
     wal_dir: Option<PathBuf>,
 }
 
@@ -41,10 +41,6 @@ impl Files {
     pub(super) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
         let (member, wal_dir) = (data_dir.join(MEMBER), wal_dir.map(Path::to_owned));
         Self { data_dir: data_dir.to_owned(), member, wal_dir }
-    }
-
-    pub(super) fn member(&self) -> &Path {
-        &self.member
     }
 
     pub(super) fn snap(&self) -> PathBuf {
@@ -65,10 +61,6 @@ impl Files {
 
     pub(super) fn reverted(&self) -> PathBuf {
         self.member.join(REVERTED)
-    }
-
-    pub(super) fn is_reverting(&self) -> bool {
-        self.member.join(REVERTING).exists()
     }
 
     fn default_log(&self) -> PathBuf {
@@ -92,7 +84,7 @@ impl Files {
     }
 
     pub(super) fn finish_interrupted(&self) -> Result<(), DataDirError> {
-        if self.is_reverting() {
+        if self.member.join(REVERTING).exists() {
             return self.finish_revert();
         }
         if self.member.join(BUILT).exists() && self.kept().join("snap").exists() {

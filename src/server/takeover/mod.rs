@@ -124,7 +124,7 @@ impl<'a> TakeOver<'a> {
         }
         let log = files.etcd_log();
         if self.config.wal_dir.is_none()
-            && (log.is_symlink() || device(&log) != device(files.member()))
+            && (log.is_symlink() || device(&log) != device(&files.member))
         {
             tracing::warn!(
                 ?log,
@@ -192,11 +192,8 @@ impl<'a> TakeOver<'a> {
             })
         });
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
-        Ok(member.finish_with(
-            Some(store),
-            &HardState { commit: state.commit, ..hard_state },
-            &entries,
-        )?)
+        let hard_state = HardState { commit: state.commit, ..hard_state };
+        Ok(member.finish_with(Some(store), &hard_state, &entries)?)
     }
 
     /// Bytes that the checkpoint may take. Its size is not known before it is built: etcd's file may be mostly free pages.
@@ -206,20 +203,20 @@ impl<'a> TakeOver<'a> {
         if let Some(log) = log.filter(|log| free_bytes(log) < needed) {
             return Err(Error::NoSpace { path: log.to_owned(), free: free_bytes(log), needed });
         }
-        free_bytes(self.files.member()).checked_sub(self.reserve()).ok_or_else(|| self.no_space())
+        free_bytes(&self.files.member).checked_sub(self.reserve()).ok_or_else(|| self.no_space())
     }
 
     /// Bytes that must stay free in the data directory.
     fn reserve(&self) -> u64 {
         let log = self.config.wal_dir.as_deref().and_then(device);
-        let is_log_apart = log.is_some() && log != device(self.files.member());
+        let is_log_apart = log.is_some() && log != device(&self.files.member);
         SPARE_BYTES + if is_log_apart { 0 } else { limits::SEGMENT_BYTES.into() }
     }
 
     fn no_space(&self) -> Error {
         // The incomplete checkpoint does not count.
         self.files.remove_building().ok();
-        let path = self.files.member().to_owned();
+        let path = self.files.member.clone();
         let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
         // Many small keys take more space than in etcd.
         Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }

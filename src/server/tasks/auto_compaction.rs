@@ -47,7 +47,7 @@ pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Plan {
     interval: Duration,
     /// The newest revision at each interval of the last period.
@@ -69,13 +69,7 @@ impl Plan {
             }
             AutoCompaction::Revision(retention) => (REVISION_INTERVAL, 0, Some(retention)),
         };
-        Some(Self {
-            interval,
-            noted: VecDeque::new(),
-            notes_max,
-            notes_since_compaction: 0,
-            retention,
-        })
+        Some(Self { interval, notes_max, retention, ..Self::default() })
     }
 
     /// To be called at each interval. Returns the revision to compact to, if that is due.

@@ -2,7 +2,7 @@
 
 pub(super) mod archiving;
 pub(super) mod auto_compaction;
-pub(crate) mod follower;
+mod follower;
 pub(super) mod member_reports;
 pub(super) mod migration;
 pub(super) mod observers;

@@ -1,6 +1,5 @@
 //! The audit log and the traces, if they are enabled.
 
-use std::io;
 use std::sync::Arc;
 
 use urd_runtime as runtime;
@@ -32,24 +31,16 @@ impl Observers {
             move || drop(runtime::make_background(&cpus))
         };
         let monitoring = &config.monitoring;
-        let audit = match &monitoring.audit_log {
-            Some(path) => {
-                let status = Arc::clone(&metrics.observers.audit);
-                Some(AuditLog::start(path, config.log.rotation.as_ref(), status, begin())?)
-            }
-            None => None,
-        };
-        let tracer = match &monitoring.traces {
-            Some(options) => {
-                let started =
-                    Tracer::start(options, Arc::clone(&metrics.observers.traces), begin());
-                let failed = |error: io::Error| SystemError::Executor {
-                    what: format!("start the export of traces: {error}"),
-                };
-                Some(started.map_err(failed)?)
-            }
-            None => None,
-        };
+        let audit = monitoring.audit_log.as_ref().map(|path| {
+            let status = Arc::clone(&metrics.observers.audit);
+            AuditLog::start(path, config.log.rotation.as_ref(), status, begin())
+        });
+        let audit = audit.transpose()?;
+        let start =
+            |options| Tracer::start(options, Arc::clone(&metrics.observers.traces), begin());
+        let tracer = monitoring.traces.as_ref().map(start).transpose().map_err(|error| {
+            SystemError::Executor { what: format!("start the export of traces: {error}") }
+        })?;
         Ok((audit.is_some() || tracer.is_some()).then_some(Self { audit, tracer }))
     }
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use serde::Deserialize;
+use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_client::{Client, Source, Timing};
 
-use crate::config::Config;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
@@ -27,12 +27,10 @@ struct Versions {
 /// # Errors
 /// A signal ended the start.
 pub(super) fn find(
-    config: &Config,
+    endpoints: Vec<Url>,
     identity: &Identity,
     stop: &Stop,
 ) -> Result<Option<(String, String)>, RunError> {
-    let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
-    let endpoints: Vec<_> = others.flat_map(|(_, urls)| urls).cloned().collect();
     if endpoints.is_empty() {
         return Ok(None);
     }
