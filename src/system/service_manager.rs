@@ -83,14 +83,10 @@ impl ServiceManager {
         }
     }
 
-    pub fn ping_watchdog(&self) {
-        self.send("WATCHDOG=1");
-    }
-
     /// Pings the watchdog if there is one. After a restart for a repair, it is active even before the member is ready.
-    pub fn ping_watchdog_if_set(&self) {
+    pub fn ping_watchdog(&self) {
         if self.watchdog.is_some() {
-            self.ping_watchdog();
+            self.send("WATCHDOG=1");
         }
     }
 
@@ -141,7 +137,7 @@ mod tests {
         let abstract_name = format!("@urd-test-{}", std::process::id());
         for name in [path, abstract_name] {
             let socket = UnixDatagram::bind_addr(&address(&name.clone().into()).unwrap()).unwrap();
-            let manager = manager(&name, &[]);
+            let manager = manager(&name, &[("WATCHDOG_USEC", "2000000")]);
             manager.starting("too early");
             manager.ready("serving");
             manager.ready("again");

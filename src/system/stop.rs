@@ -61,11 +61,6 @@ impl Stop {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// The flag that a signal or a requested stop sets, for code that does not use [`Stop`].
-    pub fn flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0)
-    }
-
     /// Fails with [`SystemError::Stopped`] after a signal, or after the member has requested its own stop.
     pub fn check(&self) -> Result<(), SystemError> {
         if self.is_set() { Err(SystemError::Stopped) } else { Ok(()) }

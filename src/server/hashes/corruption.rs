@@ -19,11 +19,9 @@ use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::command::Kind;
 
-use super::hasher::Hasher;
 use crate::api::node::{Log, State, linearizable};
 use crate::config::Config;
-use crate::peer::Transport;
-use crate::server::repair::divergence;
+use crate::server::repair::divergence::{self, Comparer};
 use crate::server::shard::Shard;
 use crate::server::tasks::response_log::log_response;
 use crate::system::stop::Stop;
@@ -36,35 +34,22 @@ enum Which {
 }
 
 /// Starts the checks whose interval is not zero.
-pub fn start(
-    (shard, stop): (&Rc<Shard>, &Stop),
-    transport: &Rc<Transport>,
-    hasher: &Rc<Hasher>,
-    config: &Config,
-) {
+pub fn start(comparer: &Comparer, stop: &Stop, config: &Config) {
     let checks = [
         (Which::Newest, config.corrupt_check_time),
         (Which::Compacted, config.compact_hash_check_time),
     ];
     for (which, interval) in checks.into_iter().filter(|(_, interval)| !interval.is_zero()) {
-        let (transport, hasher) = (Rc::clone(transport), Rc::clone(hasher));
-        let checking = run((Rc::clone(shard), stop.clone()), transport, hasher, which, interval);
-        runtime::spawn_local(checking).detach();
+        runtime::spawn_local(run(comparer.clone(), stop.clone(), which, interval)).detach();
     }
 }
 
-async fn run(
-    (shard, stop): (Rc<Shard>, Stop),
-    transport: Rc<Transport>,
-    hasher: Rc<Hasher>,
-    which: Which,
-    interval: Duration,
-) {
-    let mut compared = 0;
+async fn run(comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
+    let (shard, mut compared) = (&comparer.shard, 0);
     loop {
         runtime::sleep(interval).await;
         if shard.published().leader != Some(shard.shared().identity.member)
-            || linearizable(&shard).await.is_err()
+            || linearizable(shard).await.is_err()
         {
             continue;
         }
@@ -77,21 +62,16 @@ async fn run(
         if revision <= compared {
             continue;
         }
-        if compare((&shard, &stop), &transport, &hasher, &view, revision).await {
+        if compare(&comparer, &stop, &view, revision).await {
             compared = revision;
         }
     }
 }
 
 /// Compares all members. Returns whether all of them have responded.
-async fn compare(
-    (shard, stop): (&Rc<Shard>, &Stop),
-    transport: &Transport,
-    hasher: &Hasher,
-    view: &View,
-    revision: i64,
-) -> bool {
-    let Some(poll) = divergence::poll(shard, transport, hasher, (view, revision)).await else {
+async fn compare(comparer: &Comparer, stop: &Stop, view: &View, revision: i64) -> bool {
+    let Comparer { shard, transport, .. } = comparer;
+    let Some(poll) = divergence::poll(comparer, view, revision).await else {
         return false;
     };
     let (own, right) = (shard.shared().identity.member, poll.majority.unwrap_or(poll.hashes[0].1));

@@ -13,11 +13,11 @@ use urd_base::ids::MemberId;
 use urd_runtime::{self as runtime, sleep};
 use urd_store::View;
 
-use super::hasher::{Hasher, hash_of};
+use super::hasher::hash_of;
 use crate::api::node::{State, linearizable};
 use crate::peer::Transport;
 use crate::server::error::RunError;
-use crate::server::repair::divergence;
+use crate::server::repair::divergence::{self, Comparer};
 use crate::server::repair::restart::{self, Cause};
 use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
@@ -40,12 +40,8 @@ struct Tally {
 ///
 /// # Errors
 /// This member's data differ from those of other members.
-pub async fn run(
-    shard: &Rc<Shard>,
-    transport: &Rc<Transport>,
-    hasher: &Hasher,
-    opened: View,
-) -> Result<(), RunError> {
+pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
+    let Comparer { shard, transport, .. } = comparer;
     // Revision 1 has no keys to compare.
     let mut opened = Some(opened).filter(|view| view.revision().0 > 1);
     let mut attempt = 1;
@@ -57,19 +53,18 @@ pub async fn run(
             }
             None => current_view(shard).await,
         };
-        let members = view.members().iter().count();
+        let members = view.members().len();
         // While members copy an etcd, their data change within one revision.
         if members == 1 || view.mirror().is_some() {
             return Ok(());
         }
-        let tally = compare(shard, transport, hasher, &view).await;
+        let tally = compare(comparer, &view).await;
         let compared = tally.same + tally.different.len();
         let has_majority =
             tally.same.max(tally.different.len()) > view.members().conf().0.len() / 2;
         let is_tied = tally.same == tally.different.len();
         if (has_majority && !is_tied) || compared == members {
-            if tally.different.len() > tally.same
-                && divergence::is_outvoted(shard, transport, hasher, &view).await
+            if tally.different.len() > tally.same && divergence::is_outvoted(comparer, &view).await
             {
                 restart::now(Cause::Differs, divergence::REASON);
             }
@@ -128,12 +123,7 @@ async fn current_view(shard: &Rc<Shard>) -> View {
     }
 }
 
-async fn compare(
-    shard: &Rc<Shard>,
-    transport: &Rc<Transport>,
-    hasher: &Hasher,
-    view: &View,
-) -> Tally {
+async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) -> Tally {
     let (begun, applied, revision) = (Instant::now(), view.applied().0, view.revision().0);
     let mut tally = Tally { revision, same: 1, different: Vec::new() };
     let Ok(own) = hasher.hash(view.clone(), revision).await else { return tally };

@@ -2,8 +2,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -24,19 +22,17 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Frontend {
     shard: Rc<Shard>,
     connections: Rc<net::Connections>,
-    /// Open connections. New ones go to the shard with the fewest.
-    open: Arc<AtomicUsize>,
     /// The part of the connections' counters that the member's already include.
     counted: Cell<Network>,
 }
 
 impl Frontend {
-    pub fn start(shard: Rc<Shard>, options: net::Options, open: Arc<AtomicUsize>) -> Rc<Self> {
+    pub fn start(shard: Rc<Shard>, options: net::Options) -> Rc<Self> {
         shard.start();
         let connections = net::Connections::new(options);
-        shard.count_calls(&connections.statistics().methods);
+        shard.shared().metrics.serve(shard.id, &connections.statistics().methods);
         connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
-        let frontend = Rc::new(Self { shard, connections, open, counted: Cell::default() });
+        let frontend = Rc::new(Self { shard, connections, counted: Cell::default() });
         let counting = Rc::clone(&frontend);
         runtime::spawn_local(async move {
             loop {
@@ -55,7 +51,7 @@ impl Frontend {
                 let frontend = Rc::clone(self);
                 runtime::spawn_local(async move {
                     frontend.serve(accepted.bind_to_executor(), listener).await;
-                    frontend.open.fetch_sub(1, Relaxed);
+                    frontend.shard.shared().placement.release(frontend.shard.id);
                 })
                 .detach();
             }

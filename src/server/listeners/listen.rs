@@ -32,43 +32,31 @@ impl Listeners {
         certificates: &Certificates,
         stop: &Stop,
     ) -> Result<Self, RunError> {
-        let open = |urls: &[ListenUrl], scope| open(urls, scope, config, certificates, stop);
+        let open = |scope| open(scope, config, certificates, stop);
         // If HTTP has URLs of --listen-client-http-urls, the others serve only gRPC, as in etcd.
         let scope = match config.listen_client_http_urls[..] {
             [] => Scope::Clients,
             _ => Scope::Grpc,
         };
-        let mut clients = open(&config.listen_client_urls, scope)?;
-        clients.extend(open(&config.listen_client_http_urls, Scope::Http)?);
-        Ok(Self { clients, metrics, peers: for_peers(config, certificates, stop)? })
+        let mut clients = open(scope)?;
+        clients.extend(open(Scope::Http)?);
+        Ok(Self { clients, metrics, peers: open(Scope::Peers)? })
     }
 }
 
-/// Opens the URLs of `--listen-metrics-urls` only.
-pub fn for_metrics(
-    config: &Config,
-    certificates: &Certificates,
-    stop: &Stop,
-) -> Result<Vec<Listening>, RunError> {
-    open(&config.listen_metrics_urls, Scope::Metrics, config, certificates, stop)
-}
-
-/// Opens the URLs of `--listen-peer-urls` only.
-pub fn for_peers(
-    config: &Config,
-    certificates: &Certificates,
-    stop: &Stop,
-) -> Result<Vec<Listening>, RunError> {
-    open(&config.listen_peer_urls, Scope::Peers, config, certificates, stop)
-}
-
-fn open(
-    urls: &[ListenUrl],
+/// Opens the URLs of the `--listen-...` flag that belongs to `scope`.
+pub fn open(
     scope: Scope,
     config: &Config,
     certificates: &Certificates,
     stop: &Stop,
 ) -> Result<Vec<Listening>, RunError> {
+    let urls = match scope {
+        Scope::Clients | Scope::Grpc => &config.listen_client_urls,
+        Scope::Http => &config.listen_client_http_urls,
+        Scope::Metrics => &config.listen_metrics_urls,
+        Scope::Peers => &config.listen_peer_urls,
+    };
     let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
     let open = |url: &ListenUrl| {
         let bound = bind(url.address(), config, stop)?

@@ -4,7 +4,6 @@
 //! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store. Among many
 //! shards it gets no more.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use urd_base::limits;
@@ -17,22 +16,25 @@ const LOG_SHARD_WEIGHT_QUARTERS: usize = 5;
 
 /// The number of open connections of each shard, the log shard's first.
 pub struct Placement {
-    open: Vec<Arc<AtomicUsize>>,
+    open: Vec<AtomicUsize>,
 }
 
 impl Placement {
-    pub fn new(open: Vec<Arc<AtomicUsize>>) -> Self {
-        Self { open }
+    pub fn new(shards: usize) -> Self {
+        Self { open: (0..shards).map(|_| AtomicUsize::new(0)).collect() }
     }
 
     /// Chooses a shard, and counts the connection there.
     pub fn place(&self) -> usize {
         let open: Vec<usize> = self.open.iter().map(|open| open.load(Relaxed)).collect();
         let shard = choose(&open);
-        if let Some(open) = self.open.get(shard) {
-            open.fetch_add(1, Relaxed);
-        }
+        self.open[shard].fetch_add(1, Relaxed);
         shard
+    }
+
+    /// Counts the end of a connection on `shard`.
+    pub fn release(&self, shard: usize) {
+        self.open[shard].fetch_sub(1, Relaxed);
     }
 }
 
@@ -54,7 +56,7 @@ mod tests {
 
     #[test]
     fn few_connections_stay_on_the_log_shard() {
-        let placement = Placement::new(vec![Arc::default(), Arc::default(), Arc::default()]);
+        let placement = Placement::new(3);
         for _ in 0..FEW_CONNECTIONS {
             assert_eq!(placement.place(), 0);
         }
@@ -63,19 +65,18 @@ mod tests {
 
     #[test]
     fn a_log_shard_among_many_gets_no_more() {
-        let open: Vec<Arc<AtomicUsize>> = (0..4).map(|_| Arc::default()).collect();
-        let placement = Placement::new(open.clone());
+        let placement = Placement::new(4);
         (0..100).for_each(|_| _ = placement.place());
-        assert!(open.iter().map(|open| open.load(Relaxed)).eq([4, 32, 32, 32]));
+        assert!(placement.open.iter().map(|open| open.load(Relaxed)).eq([4, 32, 32, 32]));
     }
 
     #[test]
     fn many_connections_are_spread() {
-        let open: Vec<Arc<AtomicUsize>> = vec![Arc::default(), Arc::default()];
-        let placement = Placement::new(open.clone());
+        let placement = Placement::new(2);
         for _ in 0..99 {
             placement.place();
         }
+        let open = &placement.open;
         assert_eq!(open[0].load(Relaxed) + open[1].load(Relaxed), 99);
         assert!((40..50).contains(&open[0].load(Relaxed)), "{open:?}");
     }

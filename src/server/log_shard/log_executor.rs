@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use urd_client::tls::Identity;
 use urd_formats::archive::Queue;
 use urd_member::{Bounds, End, Member, Quota, Settings, raft};
 use urd_proto::etcdserverpb::Member as ProtoMember;
-use urd_runtime::channel::{ReceivingEnd, SendingEnd};
 use urd_runtime::{self as runtime, Task};
 use urd_store::View;
 
@@ -33,11 +32,11 @@ use crate::server::hashes::{corruption, initial_check};
 use crate::server::listeners::frontend::Frontend;
 use crate::server::listeners::listen::{Listeners, Listening};
 use crate::server::listeners::peer_port;
-use crate::server::listeners::placement::Placement;
 use crate::server::log_shard;
 use crate::server::mesh::port::Port;
 use crate::server::mesh::uplink::Uplink;
-use crate::server::mesh::{Outbox, ToLog, ToShard};
+use crate::server::mesh::{LogEnd, Outbox, ToShard};
+use crate::server::repair::divergence::Comparer;
 use crate::server::repair::rejoin::Rejoins;
 use crate::server::repair::scrubber::Scrubber;
 use crate::server::shard::{Shard, Shared};
@@ -53,6 +52,7 @@ use crate::system::stop::Stop;
 /// The index at which a new cluster's store begins, before any entry.
 const FIRST_STATE: Index = Index(1);
 
+/// Everything that a start has checked and opened before it starts the executors.
 pub struct LogExecutor {
     pub config: Config,
     pub raft: raft::Options,
@@ -63,85 +63,68 @@ pub struct LogExecutor {
     pub early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
     pub peer_identity: Arc<Identity>,
-    /// Number of open connections of each shard.
-    pub connections: Vec<Arc<AtomicUsize>>,
-    pub cpus: Vec<usize>,
     pub stop: Stop,
-    pub reports: mpsc::Sender<Report>,
-    /// Takes applied entries if the member has an archive.
-    pub archive: Option<Queue>,
 }
 
-/// The log shard's end of the channels with another shard.
-pub type LogEnd = (SendingEnd<ToShard>, ReceivingEnd<ToLog>);
-
 impl LogExecutor {
-    pub async fn run(mut self, log_ends: Vec<LogEnd>) -> Result<End, RunError> {
-        lower_blocking_work(self.cpus.clone()).await;
-        let inbox = Rc::new(Inbox::new(Prefetcher::new(&self.cpus)));
-        let local = Shard::new(0, Arc::clone(&self.shared), Uplink::Local(Rc::clone(&inbox)));
+    /// Runs the log shard until the member has ended. `archive` takes the applied entries, if the member has an archive.
+    pub async fn run(
+        mut self,
+        log_ends: Vec<LogEnd>,
+        archive: Option<Queue>,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<End, RunError> {
+        // Sending fails only if the main thread has given up the start, so the error is ignored.
+        let report = |report| drop(reports.send(report));
+        let shared = Arc::clone(&self.shared);
+        lower_blocking_work(shared.cpus.clone()).await;
+        let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.cpus)));
+        let local = Shard::new(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local);
-        let connections = self.connections.first().map(Arc::clone).unwrap_or_default();
-        let frontend = Frontend::start(
-            Rc::clone(&local),
-            options::net(&self.config, &self.shared),
-            connections,
-        );
-        let mut ports = vec![Rc::new(Port::Local(Rc::clone(&frontend)))];
-        ports.extend(connect_shards(&inbox, log_ends).await);
+        let frontend = Frontend::start(Rc::clone(&local), options::net(&self.config, &shared));
+        let ports = connect_shards(&frontend, &inbox, log_ends).await;
 
-        let Data { mut driver, disk } = self.open_data().await?;
+        let Data { mut driver, disk } = self.open_data(archive).await?;
         migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
         self.warn_of_flags(&driver);
-        self.report(Report::Opened);
+        report(Report::Opened);
 
-        let recorder = EndRecorder::start(
-            &self.config.state_dir(),
-            driver.writer().log().durable_end(),
-            &self.cpus,
-        );
-        let hasher = Rc::new(Hasher::new(&self.cpus));
+        let end = driver.writer().log().durable_end();
+        let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.cpus);
+        let hasher = Rc::new(Hasher::new(&shared.cpus));
         let (transport, peer_ports) =
             self.connect_peers((&inbox, &local), disk.clone(), &frontend, &driver, &hasher);
-        self.start_checks(&local, &inbox, &transport, &hasher);
+        let comparer = Comparer { shard: local, transport: Rc::clone(&transport), hasher };
+        self.start_checks(&comparer, &inbox);
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
         let opened = (!is_checked.get()).then(|| driver.publish());
-        let check = check_data(&local, Rc::clone(&transport), &hasher, opened, &is_checked);
-        if self.shared.limits.console {
-            sampling::start(&self.shared, &transport);
-            member_reports::start(&self.shared, &transport);
+        let check = check_data(&comparer, opened, &is_checked);
+        if shared.limits.console {
+            sampling::start(&shared, &transport);
+            member_reports::start(&shared, &transport);
         }
 
         let world = self.world(inbox, &ports, transport, &driver, &disk);
-        let defragmentations = Arc::clone(&self.shared.defragment);
-        let settings = self.member_settings();
-        let member = Member::new(world, settings, driver, disk, defragmentations)?;
-        let (tick, stop) = (self.config.heartbeat_interval, self.stop.flag());
-        let placement = Rc::new(Placement::new(std::mem::take(&mut self.connections)));
-        drop(self.early_probes.take());
+        let defragmentations = Arc::clone(&shared.defragment);
+        let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
+        let (tick, stop) = (self.config.heartbeat_interval, &self.stop);
+        drop(self.early_probes);
         // As in etcd, metrics and probes do not wait for a leader, and clients do.
-        let metrics = std::mem::take(&mut self.listeners.metrics);
-        let clients = Rc::new(RefCell::new(accept_clients(metrics, &ports, &placement)));
-        let on_ready = {
-            let listeners = std::mem::take(&mut self.listeners.clients);
-            let (clients, ports) = (Rc::clone(&clients), ports.clone());
-            let (reports, shared) = (self.reports.clone(), Arc::clone(&self.shared));
-            move || {
-                shared.is_serving.store(true, Ordering::Relaxed);
-                clients.borrow_mut().extend(accept_clients(listeners, &ports, &placement));
-                // The receiver has gone if the start was given up.
-                reports.send(Report::Ready).ok();
-            }
+        let accepting = RefCell::new(accept_clients(self.listeners.metrics, &ports, &shared));
+        let on_ready = || {
+            shared.is_serving.store(true, Ordering::Relaxed);
+            accepting.borrow_mut().extend(accept_clients(self.listeners.clients, &ports, &shared));
+            report(Report::Ready);
         };
-        let drained = ports.clone();
-        let on_stop = move || {
+        let on_stop = || {
             tracing::info!("stopping: no new connections, answering calls in flight");
-            self.report(Report::Stopping);
-            clients.borrow_mut().clear();
-            drained.iter().for_each(|port| port.post(ToShard::Drain));
+            report(Report::Stopping);
+            accepting.borrow_mut().clear();
+            ports.iter().for_each(|port| port.post(ToShard::Drain));
         };
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
+        drop(accepting);
         ports.iter().for_each(|port| port.post(ToShard::End));
         peer_port::finish(peer_ports).await;
         ended
@@ -150,7 +133,7 @@ impl LogExecutor {
     fn world(
         &self,
         inbox: Rc<Inbox>,
-        ports: &[Rc<Port>],
+        ports: &Rc<[Port]>,
         transport: Rc<Transport>,
         driver: &MemberDriver,
         disk: &runtime::Disk,
@@ -159,7 +142,7 @@ impl LogExecutor {
             disk: disk.clone(),
             inbox,
             shared: Arc::clone(&self.shared),
-            ports: ports.to_vec(),
+            ports: Rc::clone(ports),
             transport,
             data_dir: self.config.state_dir(),
             last: Cell::default(),
@@ -167,15 +150,14 @@ impl LogExecutor {
         }
     }
 
-    async fn open_data(&mut self) -> Result<Data, RunError> {
+    async fn open_data(&self, archive: Option<Queue>) -> Result<Data, RunError> {
         let config = &self.config;
         let alone = config.force_new_cluster.then(|| ProtoMember {
             peer_ur_ls: url::texts(&config.initial_advertise_peer_urls),
             ..self.shared.advertised.clone()
         });
-        let archive = self.archive.take();
-        let own = &self.claim.identity;
-        let mut data = Data::open(config, &self.raft, own, archive, alone, &self.cpus).await?;
+        let (own, cpus) = (&self.claim.identity, &self.shared.cpus);
+        let mut data = Data::open(config, &self.raft, own, archive, alone, cpus).await?;
         data.driver.log().let_writes_wait_for_space();
         Ok(data)
     }
@@ -187,11 +169,6 @@ impl LogExecutor {
         let own = self.shared.advertised.clone();
         let publishing = publish::run(Rc::clone(local), own);
         runtime::spawn_local(publishing).detach();
-    }
-
-    fn report(&self, report: Report) {
-        // The receiver has gone if the start was given up.
-        self.reports.send(report).ok();
     }
 
     /// Warns if flags that only a first start uses differ from those of the first start. Such a mistake may be the reason why
@@ -240,23 +217,16 @@ impl LogExecutor {
     }
 
     /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn start_checks(
-        &self,
-        local: &Rc<Shard>,
-        inbox: &Rc<Inbox>,
-        transport: &Rc<Transport>,
-        hasher: &Rc<Hasher>,
-    ) {
-        corruption::start((local, &self.stop), transport, hasher, &self.config);
+    fn start_checks(&self, comparer: &Comparer, inbox: &Rc<Inbox>) {
+        corruption::start(comparer, &self.stop, &self.config);
         let scrubber = Scrubber {
-            shard: Rc::clone(local),
-            transport: Rc::clone(transport),
-            hasher: Rc::clone(hasher),
+            shard: Rc::clone(&comparer.shard),
+            comparer: comparer.clone(),
             inbox: Rc::clone(inbox),
             config: self.config.clone(),
             identity: self.claim.identity.clone(),
             stop: self.stop.clone(),
-            pool: runtime::Pool::in_background("urd-scrub", 1, self.cpus.clone()),
+            pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.cpus.clone()),
         };
         runtime::spawn_local(scrubber.run()).detach();
     }
@@ -271,7 +241,7 @@ impl LogExecutor {
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
         Settings {
             member: self.shared.identity.member,
-            shards: self.cpus.len(),
+            shards: self.shared.cpus.len(),
             understands: UNDERSTOOD.highest,
             request_timeout: self.shared.limits.request_timeout(),
             election_timeout: config.election_timeout,
@@ -295,25 +265,23 @@ impl LogExecutor {
 /// Runs the initial check if there are `opened` data for it, and then sets `is_checked`.
 /// Completes only if the check fails.
 async fn check_data(
-    local: &Rc<Shard>,
-    transport: Rc<Transport>,
-    hasher: &Hasher,
+    comparer: &Comparer,
     opened: Option<View>,
     is_checked: &Cell<bool>,
 ) -> Result<End, RunError> {
     if let Some(opened) = opened {
-        initial_check::run(local, &transport, hasher, opened).await?;
+        initial_check::run(comparer, opened).await?;
         is_checked.set(true);
     }
     pending().await
 }
 
-/// Connects the other shards, in the order of their numbers.
-async fn connect_shards(inbox: &Rc<Inbox>, log_ends: Vec<LogEnd>) -> Vec<Rc<Port>> {
-    let mut ports = Vec::new();
-    for (to_shard, at_log) in log_ends {
+/// Connects the other shards. Returns the ports to all shards, in the order of their numbers.
+async fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>) -> Rc<[Port]> {
+    let mut ports = vec![Port::Local(Rc::clone(own))];
+    for (to_shard, at_log) in ends {
         let (outbox, mut receiver) = zip(Outbox::connect(to_shard), at_log.connect()).await;
-        ports.push(Rc::new(Port::Mesh(outbox)));
+        ports.push(Port::Mesh(outbox));
         let inbox = Rc::clone(inbox);
         runtime::spawn_local(async move {
             while let Some(message) = receiver.recv().await {
@@ -322,19 +290,20 @@ async fn connect_shards(inbox: &Rc<Inbox>, log_ends: Vec<LogEnd>) -> Vec<Rc<Port
         })
         .detach();
     }
-    ports
+    ports.into()
 }
 
 /// Accepts connections of clients until the tasks are dropped, and hands each one to a shard.
 fn accept_clients(
     listeners: Vec<Listening>,
-    ports: &[Rc<Port>],
-    placement: &Rc<Placement>,
+    ports: &Rc<[Port]>,
+    shared: &Arc<Shared>,
 ) -> Vec<Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
-        let (ports, placement) = (ports.to_vec(), Rc::clone(placement));
+        let (ports, shared) = (Rc::clone(ports), Arc::clone(shared));
         runtime::spawn_local(accept(bound.listen(), move |accepted| {
-            let port = ports.get(placement.place()).expect("invariant: every shard has a port");
+            let port =
+                ports.get(shared.placement.place()).expect("invariant: every shard has a port");
             port.post(ToShard::Connection(accepted, options.clone()));
         }))
     });

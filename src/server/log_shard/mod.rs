@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use urd_base::ids::MemberId;
@@ -24,6 +24,7 @@ use self::end_recorder::EndRecorder;
 use self::inbox::Inbox;
 use self::world::ServerWorld;
 use super::tasks::publish::is_published;
+use crate::system::stop::Stop;
 
 /// The time of the earliest scheduled pass, if there is one.
 #[derive(Default)]
@@ -108,7 +109,7 @@ impl Heartbeat {
 pub async fn run(
     mut member: Member<ServerWorld>,
     tick: Duration,
-    stop: Arc<AtomicBool>,
+    stop: &Stop,
     mut recorder: EndRecorder,
     is_checked: &Cell<bool>,
     on_ready: impl FnOnce(),
@@ -146,14 +147,11 @@ pub async fn run(
         }
         // A stop may outlast the wait for a leader. It must not open the listeners again.
         if on_stop.is_some()
-            && on_ready.is_some()
-            && is_checked.get()
-            && is_ready(&member)
-            && let Some(on_ready) = on_ready.take()
+            && let Some(on_ready) = on_ready.take_if(|_| is_checked.get() && is_ready(&member))
         {
             on_ready();
         }
-        let is_signalled = stop.load(Ordering::Relaxed);
+        let is_signalled = stop.is_set();
         if is_signalled || member.is_removed() {
             if let Some(on_stop) = on_stop.take() {
                 on_stop();

@@ -1,7 +1,6 @@
 //! The member's world in the server: the log shard's executor, its disk, the mesh and the connections to peers.
 
 use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,7 +44,7 @@ pub struct ServerWorld {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<Shared>,
     /// The port to each shard, in the order of the shards' numbers.
-    pub ports: Vec<Rc<Port>>,
+    pub ports: Rc<[Port]>,
     pub transport: Rc<Transport>,
     pub data_dir: PathBuf,
     /// The directory of the store.
@@ -102,13 +101,8 @@ impl World for ServerWorld {
             }
             let begun = Instant::now();
             let result = write.done.await;
-            inbox.push(Event::Written(Written {
-                result,
-                waiting,
-                bytes,
-                begun,
-                ended: Instant::now(),
-            }));
+            let written = Written { result, waiting, bytes, begun, ended: Instant::now() };
+            inbox.push(Event::Written(written));
         })
         .detach();
         None
@@ -174,7 +168,7 @@ impl World for ServerWorld {
         }
         let bytes = published.sizes.bytes_in_use;
         shared.compaction_hashes.hash_if_compacted(view, bytes, &shared.cpus);
-        shared.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
+        shared.bytes_in_use.store(bytes, Relaxed);
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.published.store(Arc::new(published));
         shared.is_auth_enabled.store(now.auth.0, Relaxed);
@@ -195,7 +189,7 @@ impl World for ServerWorld {
         if tokens.is_empty() && !has_ended {
             return;
         }
-        for port in &self.ports {
+        for port in self.ports.iter() {
             port.post(ToShard::Tokens { tokens: Arc::clone(&tokens), has_ended });
         }
     }
@@ -275,7 +269,7 @@ impl World for ServerWorld {
 impl ServerWorld {
     /// Notifies the shards that have watchers and have not been notified already.
     fn notify_watchers(&self, has_news: bool, has_v2_news: bool) {
-        for (watching, port) in self.shared.watching.iter().zip(&self.ports) {
+        for (watching, port) in self.shared.watching.iter().zip(self.ports.iter()) {
             let is_wanted = (has_news && watching.has_watchers.load(SeqCst))
                 || (has_v2_news && watching.has_v2_watchers.load(SeqCst));
             if is_wanted && !watching.is_notified.swap(true, SeqCst) {

@@ -53,43 +53,35 @@ pub enum ToShard {
 /// The channel ends of a shard other than the log shard.
 pub type ShardEnd = (SendingEnd<ToLog>, ReceivingEnd<ToShard>);
 
-/// The two ends of the channels between the log shard and one other shard, before their executors run.
-pub struct Link {
-    /// The ends that the log shard uses.
-    pub log_end: (SendingEnd<ToShard>, ReceivingEnd<ToLog>),
-    /// The ends that the other shard uses.
-    pub shard_end: ShardEnd,
-}
+/// The log shard's end of the channels with another shard.
+pub type LogEnd = (SendingEnd<ToShard>, ReceivingEnd<ToLog>);
 
-pub fn link() -> Link {
+/// Creates the channels between the log shard and one other shard, before their executors run.
+pub fn link() -> (LogEnd, ShardEnd) {
     let io = runtime::choice().io;
     let (to_shard, at_shard) = channel::bounded(io, CHANNEL_MESSAGES);
     let (to_log, at_log) = channel::bounded(io, CHANNEL_MESSAGES);
-    Link { log_end: (to_shard, at_log), shard_end: (to_log, at_shard) }
+    ((to_shard, at_log), (to_log, at_shard))
 }
 
 /// Posts messages to another executor, in order.
 pub struct Outbox<T: Send + 'static> {
-    sender: Rc<Sender<T>>,
+    sender: Sender<T>,
     /// Messages that found the channel full.
-    queue: Rc<RefCell<VecDeque<T>>>,
-    queued: Rc<Signal>,
+    queue: RefCell<VecDeque<T>>,
+    queued: Signal,
     /// Whether the task that sends `queue` is active. Meanwhile new messages are queued, to keep their order.
-    draining: Rc<Cell<bool>>,
+    draining: Cell<bool>,
 }
 
 impl<T: Send + 'static> Outbox<T> {
     /// Connects the channel, and starts the task that sends queued messages. Call it on the executor that will post.
-    pub async fn connect(sender: SendingEnd<T>) -> Self {
-        let outbox = Self {
-            sender: Rc::new(sender.connect().await),
-            queue: Rc::default(),
-            queued: Rc::default(),
-            draining: Rc::default(),
-        };
-        let (sender, queue) = (Rc::clone(&outbox.sender), Rc::clone(&outbox.queue));
-        let (queued, draining) = (Rc::clone(&outbox.queued), Rc::clone(&outbox.draining));
+    pub async fn connect(sender: SendingEnd<T>) -> Rc<Self> {
+        let (queue, queued, draining) = Default::default();
+        let outbox = Rc::new(Self { sender: sender.connect().await, queue, queued, draining });
+        let sending = Rc::clone(&outbox);
         runtime::spawn_local(async move {
+            let Self { sender, queue, queued, draining } = &*sending;
             loop {
                 queued.wait().await;
                 loop {

@@ -9,7 +9,7 @@ use crate::server::listeners::frontend::Frontend;
 pub enum Port {
     /// The shard on the same executor.
     Local(Rc<Frontend>),
-    Mesh(Outbox<ToShard>),
+    Mesh(Rc<Outbox<ToShard>>),
 }
 
 impl Port {

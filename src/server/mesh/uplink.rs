@@ -10,7 +10,7 @@ pub enum Uplink {
     /// This shard is on the log shard's executor.
     Local(Rc<Inbox>),
     /// This shard is on another executor, and sends through a channel.
-    Mesh(Outbox<ToLog>),
+    Mesh(Rc<Outbox<ToLog>>),
 }
 
 impl Uplink {

@@ -17,6 +17,14 @@ use crate::system::stop::Stop;
 /// Time in which the other members apply this member's newest revision.
 const LAG: Duration = Duration::from_millis(200);
 
+/// The parts of the log shard's executor that a comparison of the members' data needs.
+#[derive(Clone)]
+pub struct Comparer {
+    pub shard: Rc<Shard>,
+    pub transport: Rc<Transport>,
+    pub hasher: Rc<Hasher>,
+}
+
 /// The hashes of one revision.
 pub struct Poll {
     /// Each member's hash, this member's first. Members that lack the revision or do not respond are missing.
@@ -26,12 +34,8 @@ pub struct Poll {
 }
 
 /// Collects the members' hashes of `revision`. `None` if this member has no hash of it.
-pub async fn poll(
-    shard: &Shard,
-    transport: &Transport,
-    hasher: &Hasher,
-    (view, revision): (&View, i64),
-) -> Option<Poll> {
+pub async fn poll(comparer: &Comparer, view: &View, revision: i64) -> Option<Poll> {
+    let Comparer { shard, transport, hasher } = comparer;
     // While members copy an etcd, their data change within one revision.
     view.mirror().is_none().then_some(())?;
     let (begun, id) = (Instant::now(), shard.shared().identity.member);
@@ -50,20 +54,15 @@ pub async fn poll(
 }
 
 /// Whether a majority of the voters agrees on a hash of the view's revision that differs from this member's.
-pub async fn is_outvoted(
-    shard: &Shard,
-    transport: &Transport,
-    hasher: &Hasher,
-    view: &View,
-) -> bool {
-    let poll = poll(shard, transport, hasher, (view, view.revision().0)).await;
+pub async fn is_outvoted(comparer: &Comparer, view: &View) -> bool {
+    let poll = poll(comparer, view, view.revision().0).await;
     poll.is_some_and(|poll| poll.majority.is_some_and(|hash| hash != poll.hashes[0].1))
 }
 
 /// Compares the hash of the newest revision with the other members', and stops for a repair if a majority differs.
-pub async fn check_own(shard: &Rc<Shard>, transport: &Transport, hasher: &Hasher, stop: &Stop) {
-    let view = shard.published().view.clone();
-    if view.members().len() > 2 && is_outvoted(shard, transport, hasher, &view).await {
+pub async fn check_own(comparer: &Comparer, stop: &Stop) {
+    let view = comparer.shard.published().view.clone();
+    if view.members().len() > 2 && is_outvoted(comparer, &view).await {
         replace_own(stop);
     }
 }

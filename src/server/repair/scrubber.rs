@@ -17,16 +17,14 @@ use urd_engine::{CHECKPOINT_FILE, StoredFile};
 use urd_runtime::{self as runtime, Pool};
 use urd_wal::salvage;
 
-use super::divergence;
+use super::divergence::{self, Comparer};
 use super::known::Known;
 use super::restart::{self, Cause, HAS_PEERS};
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
 use crate::api::node::State;
 use crate::config::Config;
-use crate::peer::Transport;
 use crate::server::data_dir::StoredIdentity;
-use crate::server::hashes::hasher::Hasher;
 use crate::server::log_shard::inbox::Inbox;
 use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
@@ -43,8 +41,7 @@ const STOP_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Scrubber {
     pub shard: Rc<Shard>,
-    pub transport: Rc<Transport>,
-    pub hasher: Rc<Hasher>,
+    pub comparer: Comparer,
     pub inbox: Rc<Inbox>,
     pub config: Config,
     pub identity: StoredIdentity,
@@ -110,8 +107,7 @@ impl Scrubber {
             match outcome {
                 Err(damage) => restart::record(Cause::Damaged, &damage),
                 Ok(()) => {
-                    divergence::check_own(&self.shard, &self.transport, &self.hasher, &self.stop)
-                        .await;
+                    divergence::check_own(&self.comparer, &self.stop).await;
                     self.write_small_files().await;
                 }
             }
@@ -218,11 +214,9 @@ impl Scrubber {
     async fn can_be_spared(&self) -> bool {
         let (published, own) = (self.shard.published(), self.shard.state().identity.member);
         let voters: Vec<MemberId> = published.view.members().conf().0;
-        let mut others = 0;
-        for &voter in
-            voters.iter().filter(|voter| self.transport.connected_since(**voter).is_some())
-        {
-            match member_reports::request(&self.transport, voter).await {
+        let (transport, mut others) = (&self.comparer.transport, 0);
+        for &voter in voters.iter().filter(|voter| transport.connected_since(**voter).is_some()) {
+            match member_reports::request(transport, voter).await {
                 Ok(report) if voter < own && !report.damage.is_empty() => return false,
                 Ok(_) => others += 1,
                 Err(_) => {}

@@ -28,6 +28,7 @@ use crate::config::{self, Config};
 use crate::peer::{
     self, Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader, Transport,
 };
+use crate::rpc::Scope;
 use crate::server::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::server::error::RunError;
 use crate::server::listeners::certificates::Certificates;
@@ -101,7 +102,7 @@ pub fn run(
         cpus: cpus.to_vec(),
         members,
     };
-    let listeners = listen::for_peers(config, certificates, stop)?;
+    let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
     let (sender, ended) = mpsc::channel();
     let body = move || async move { drop(sender.send(session.run(listeners).await)) };
     let thread = executor::spawn("urd-repair", cpus[0], stop, || {}, body)?;
@@ -114,7 +115,7 @@ pub fn run(
             Err(RecvTimeoutError::Timeout) => stop.check()?,
         }
         manager.starting(STATUS);
-        manager.ping_watchdog_if_set();
+        manager.ping_watchdog();
     }
 }
 
@@ -210,8 +211,8 @@ impl Session {
         };
         let (store, log) =
             (open(self.config.tree_dir()).await?, open(self.config.log_dir()).await?);
-        let usual = urd_wal::Options::new(self.options.seed);
-        let log_options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, ..usual };
+        let salt = self.options.seed;
+        let log_options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default();
         Ok(Files { store, log, log_options, known_end, first: self.first })
     }

@@ -50,7 +50,6 @@ use crate::auth::{Authenticator, Passwords};
 use crate::fair::Turns;
 use crate::rpc::body::Body;
 use crate::rpc::call::Call;
-use crate::rpc::counters::Calls;
 use crate::rpc::gateway;
 use crate::rpc::scope::Scope;
 use crate::rpc::service::Service;
@@ -66,7 +65,7 @@ const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state of one executor that serves clients, with the requests that it has sent to the log shard.
 pub struct Shard {
-    id: usize,
+    pub id: usize,
     shared: Arc<Shared>,
     /// State of the services.
     state: ShardState,
@@ -173,11 +172,6 @@ impl Shard {
     pub fn count(&self) {
         self.shared.metrics.ranges(self.ranges.take());
         self.shared.metrics.watched(self.id, &self.state.watchers.borrow().watched());
-    }
-
-    /// Registers the counters of this shard's calls.
-    pub fn count_calls(&self, calls: &Arc<Calls>) {
-        self.shared.metrics.serve(self.id, calls);
     }
 
     /// Ends the streams, which would not end by themselves.

@@ -22,6 +22,7 @@ use crate::migrate::Migration;
 use crate::rpc::cors::Origins;
 use crate::rpc::slow::SlowLog;
 use crate::server::hashes::compaction_hashes::CompactionHashes;
+use crate::server::listeners::placement::Placement;
 use crate::server::mesh::watching::Watching;
 use crate::server::tasks::observers::Observers;
 use crate::system::progress::Progress;
@@ -61,6 +62,7 @@ pub struct Shared {
     pub v2_tally: Arc<Tally>,
     /// The CPUs that the shards run on.
     pub cpus: Vec<usize>,
+    pub placement: Placement,
     /// The watchers of each shard.
     pub watching: Vec<Watching>,
     /// Bytes of the data that are kept.

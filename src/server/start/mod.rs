@@ -14,34 +14,34 @@ pub(super) mod resolver;
 pub(super) mod restoring;
 pub(super) mod supervisor;
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use futures_lite::future::zip;
 use urd_base::limits;
-use urd_client::{Client, tls};
 use urd_member::End;
 use urd_runtime as runtime;
 
 use self::claim::Claim;
 use self::early_probes::EarlyProbes;
-use self::supervisor::{Report, Supervisor};
+use self::supervisor::Report;
 use super::data_dir::{DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
 use super::listeners::frontend::Frontend;
 use super::listeners::listen::{self, Listeners};
-use super::log_shard::log_executor::{LogEnd, LogExecutor};
+use super::log_shard::log_executor::LogExecutor;
 use super::mesh::uplink::Uplink;
-use super::mesh::{self, Link, Outbox, ToShard};
+use super::mesh::{self, Outbox, ShardEnd, ToShard};
 use super::repair::{restart, session};
 use super::shard::{Shard, Shared};
 use super::takeover::{self, TakeOver};
 use super::tasks::{archiving, migration};
 use crate::api::http::health::STARTING;
 use crate::config::{Config, Discovery};
+use crate::net;
+use crate::rpc::Scope;
 use crate::system::executor::{join, spawn};
 use crate::system::service_manager::ServiceManager;
 use crate::system::stop::Stop;
@@ -102,7 +102,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let damaged = stored.filter(|_| session::is_due(config));
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
-    let metrics = listen::for_metrics(config, &certificates, stop)?;
+    let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
     let reason = match (&of_etcd, &damaged) {
         (Some(_), _) => takeover::STATUS,
@@ -129,7 +129,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     // 4. The identity.
     if let (true, Some(Discovery::Registry(_))) = (is_first_start, &config.discovery) {
         // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
-        drop(listen::for_peers(config, &certificates, stop)?);
+        drop(listen::open(Scope::Peers, config, &certificates, stop)?);
     }
     manager.starting("asking the other members of the cluster");
     let claim = Claim::find(config, &data_dir, &certificates.peer, stop)?;
@@ -138,9 +138,12 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let listeners = Listeners::open(config, metrics, &certificates, stop)?;
     contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
 
+    let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd)?);
+    let raft = options::raft(config, shared.identity.member)?;
     let (peer_identity, config, stop) = (certificates.peer, config.clone(), stop.clone());
-    let prepared = Prepared { config, claim, cpus, listeners, early_probes, peer_identity, stop };
-    prepared.run(etcd, manager)
+    let log =
+        LogExecutor { config, raft, claim, shared, listeners, early_probes, peer_identity, stop };
+    run_executors(log, manager)
 }
 
 /// Opens the data directory. If another process has it, waits for a while, since a killed process takes some time to end.
@@ -177,106 +180,60 @@ impl Drop for Flushing {
     }
 }
 
-/// Everything that a start has checked and opened before it starts the executors.
-struct Prepared {
-    config: Config,
-    claim: Claim,
-    /// A CPU for each shard, the log shard's first.
-    cpus: Vec<usize>,
-    listeners: Listeners,
-    early_probes: Option<EarlyProbes>,
-    /// The certificate for connections with other members.
-    peer_identity: Arc<tls::Identity>,
-    stop: Stop,
-}
-
-impl Prepared {
-    /// Starts the executors, and waits until they have ended.
-    fn run(self, etcd: Option<Client>, manager: &ServiceManager) -> Result<End, RunError> {
-        let shared =
-            Arc::new(options::shared(&self.config, &self.claim.identity, &self.cpus, etcd)?);
-        let _flushing = Flushing(Arc::clone(&shared));
-        let connections: Vec<Arc<AtomicUsize>> = self.cpus.iter().map(|_| Arc::default()).collect();
-        let mut log_ends = Vec::new();
-        let mut threads = Vec::new();
-        shared.memory.set_limit(memory_limit::of(self.config.memory_limit));
-        for (id, connections) in connections.iter().enumerate().skip(1) {
-            let Link { log_end, shard_end } = mesh::link();
-            log_ends.push(log_end);
-            threads.push(self.spawn_shard(id, &shared, shard_end, Arc::clone(connections))?);
-        }
-
-        let archive = archiving::start(&self.config, &shared, &self.cpus, &self.stop)?;
-        let (archiver, archive) = archive.unzip();
-        let (reports, reported) = mpsc::channel();
-        let stop = self.stop.clone();
-        let log_cpu = *self.cpus.first().ok_or_else(|| SystemError::from(cpus::none()))?;
-        let Self { config, claim, cpus, listeners, early_probes, peer_identity, .. } = self;
-        let log = LogExecutor {
-            raft: options::raft(&config, shared.identity.member)?,
-            config,
-            claim,
-            cpus,
-            listeners,
-            early_probes,
-            peer_identity,
-            shared: Arc::clone(&shared),
-            connections,
-            stop: stop.clone(),
-            reports,
-            archive,
-        };
-        threads.push(spawn_log_shard(log, log_cpu, &stop, log_ends)?);
-
-        let ended = Supervisor { reports: reported, manager, shared, stop: &stop }.run()?;
-        for thread in threads {
-            join(thread)?;
-        }
-        if let Some(archiver) = archiver {
-            archiver.end();
-        }
-        Ok(ended)
+/// Starts the executors, and waits until they have ended.
+fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunError> {
+    let (shared, stop) = (Arc::clone(&log.shared), log.stop.clone());
+    let _flushing = Flushing(Arc::clone(&shared));
+    let mut log_ends = Vec::new();
+    let mut threads = Vec::new();
+    shared.memory.set_limit(memory_limit::of(log.config.memory_limit));
+    for id in 1..shared.cpus.len() {
+        let (log_end, shard_end) = mesh::link();
+        log_ends.push(log_end);
+        let (options, own) = (options::net(&log.config, &shared), Arc::clone(&shared));
+        let body = move || run_shard(id, own, options, shard_end);
+        threads.push(spawn_shard("urd-shard", id, &shared, &stop, body)?);
     }
 
-    /// Starts the executor of a shard that serves connections and nothing else.
-    fn spawn_shard(
-        &self,
-        id: usize,
-        shared: &Arc<Shared>,
-        (to_log, at_shard): mesh::ShardEnd,
-        connections: Arc<AtomicUsize>,
-    ) -> Result<JoinHandle<()>, RunError> {
-        let cpu = *self.cpus.get(id).ok_or_else(|| SystemError::from(cpus::none()))?;
-        let options = options::net(&self.config, shared);
-        let (shared, progress) = (Arc::clone(shared), Arc::clone(shared));
-        let on_wake = move || progress.progress.record_shard(id, Instant::now());
-        let thread = spawn("urd-shard", cpu, &self.stop, on_wake, move || async move {
-            // Each end waits for the other, so both directions are connected at once.
-            let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
-            let shard = Shard::new(id, shared, Uplink::Mesh(outbox));
-            let frontend = Frontend::start(shard, options, connections);
-            while let Some(message) = receiver.recv().await {
-                if matches!(message, ToShard::End) {
-                    break;
-                }
-                frontend.receive(message);
-            }
-        });
-        Ok(thread?)
-    }
-}
-
-fn spawn_log_shard(
-    log: LogExecutor,
-    cpu: usize,
-    stop: &Stop,
-    log_ends: Vec<LogEnd>,
-) -> Result<JoinHandle<()>, SystemError> {
-    let (reports, progress) = (log.reports.clone(), Arc::clone(&log.shared));
-    let on_wake = move || progress.progress.record_shard(0, Instant::now());
-    spawn("urd-log", cpu, stop, on_wake, move || async move {
-        let ended = log.run(log_ends).await;
+    let (archiver, archive) = archiving::start(&log.config, &shared, &stop)?.unzip();
+    let (reports, reported) = mpsc::channel();
+    let body = move || async move {
+        let ended = log.run(log_ends, archive, &reports).await;
         // The receiver has gone if the start was given up.
         reports.send(Report::Ended(ended)).ok();
-    })
+    };
+    threads.push(spawn_shard("urd-log", 0, &shared, &stop, body)?);
+
+    let ended = supervisor::run(&reported, manager, &shared, &stop)?;
+    threads.into_iter().try_for_each(join)?;
+    if let Some(archiver) = archiver {
+        archiver.end();
+    }
+    Ok(ended)
+}
+
+/// Starts the executor of shard `id` on its CPU. The executor reports its progress for the watchdog.
+fn spawn_shard<T: Future<Output = ()> + 'static>(
+    name: &str,
+    id: usize,
+    shared: &Arc<Shared>,
+    stop: &Stop,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<()>, SystemError> {
+    let (cpu, shared) = (*shared.cpus.get(id).ok_or_else(cpus::none)?, Arc::clone(shared));
+    spawn(name, cpu, stop, move || shared.progress.record_shard(id, Instant::now()), body)
+}
+
+/// Runs a shard that serves connections and nothing else.
+async fn run_shard(id: usize, shared: Arc<Shared>, options: net::Options, ends: ShardEnd) {
+    let (to_log, at_shard) = ends;
+    // Each end waits for the other, so both directions are connected at once.
+    let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
+    let frontend = Frontend::start(Shard::new(id, shared, Uplink::Mesh(outbox)), options);
+    while let Some(message) = receiver.recv().await {
+        if matches!(message, ToShard::End) {
+            break;
+        }
+        frontend.receive(message);
+    }
 }

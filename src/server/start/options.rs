@@ -27,6 +27,7 @@ use crate::rpc::slow::SlowLog;
 use crate::server::data_dir::StoredIdentity;
 use crate::server::error::RunError;
 use crate::server::hashes::compaction_hashes::CompactionHashes;
+use crate::server::listeners::placement::Placement;
 use crate::server::mesh::watching::Watching;
 use crate::server::shard::Shared;
 use crate::server::shard::shared::unix_nanoseconds;
@@ -94,6 +95,7 @@ pub fn shared(
         slow: Arc::new(SlowLog::new(config.monitoring.slow_apply, config.monitoring.slow_request)),
         v2_tally: Arc::default(),
         cpus: cpus.to_vec(),
+        placement: Placement::new(cpus.len()),
         watching: cpus.iter().map(|_| Watching::default()).collect(),
         bytes_in_use: AtomicU64::new(0),
         defragment: Arc::default(),

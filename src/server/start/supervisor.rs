@@ -1,7 +1,6 @@
 //! The main thread's work while the executors run: it passes the log shard's reports on to the service manager, and ends a start
 //! after a signal.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -28,73 +27,67 @@ pub enum Report {
     Ended(Result<End, RunError>),
 }
 
-pub struct Supervisor<'a> {
-    pub reports: Receiver<Report>,
-    pub manager: &'a ServiceManager,
-    pub shared: Arc<Shared>,
-    pub stop: &'a Stop,
-}
-
-impl Supervisor<'_> {
-    /// Handles the log shard's reports until it ends.
-    ///
-    /// # Errors
-    /// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
-    /// shard's thread still runs.
-    pub fn run(self) -> Result<End, RunError> {
-        let member = self.shared.identity.member;
-        let (mut is_open, mut is_ready) = (false, false);
-        loop {
-            let watchdog = self.manager.watchdog().filter(|_| is_ready);
-            let pause = match watchdog {
-                Some(period) => period / 4,
-                None if is_ready => REST,
-                None => POLL_INTERVAL,
-            };
-            match self.reports.recv_timeout(pause) {
-                Ok(Report::Opened) => {
-                    is_open = true;
-                    restart::HAS_OPENED.store(true, SeqCst);
-                }
-                Ok(Report::Ready) => {
-                    is_ready = true;
-                    restart::HAS_SERVED.store(true, SeqCst);
-                    let clients = &self.shared.advertised.client_ur_ls;
-                    tracing::info!(%member, ?clients, "ready to serve client requests");
-                    self.manager.ready(&format!("serving clients at {}", clients.join(",")));
-                }
-                // The member restarts for a repair, so the service manager must not see a stop.
-                Ok(Report::Stopping) if self.stop.is_set() && !self.stop.is_signalled() => {}
-                Ok(Report::Stopping) => {
-                    if !self.stop.is_set() {
-                        // The process will end successfully, so the service manager must see a successful start first.
-                        self.manager.ready("removed from the cluster");
-                    }
-                    self.manager.stopping("answering calls in flight");
-                }
-                Ok(Report::Ended(ended)) => return ended,
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    return Err(SystemError::Executor {
-                        what: "the log shard's thread ended".into(),
-                    }
-                    .into());
-                }
+/// Handles the log shard's reports until it ends.
+///
+/// # Errors
+/// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
+/// shard's thread still runs.
+pub fn run(
+    reports: &Receiver<Report>,
+    manager: &ServiceManager,
+    shared: &Shared,
+    stop: &Stop,
+) -> Result<End, RunError> {
+    let member = shared.identity.member;
+    let (mut is_open, mut is_ready) = (false, false);
+    loop {
+        let watchdog = manager.watchdog().filter(|_| is_ready);
+        let pause = match watchdog {
+            Some(period) => period / 4,
+            None if is_ready => REST,
+            None => POLL_INTERVAL,
+        };
+        match reports.recv_timeout(pause) {
+            Ok(Report::Opened) => {
+                is_open = true;
+                restart::HAS_OPENED.store(true, SeqCst);
             }
-            if !is_ready && restart::ORIGIN.has_opened {
-                self.manager.ping_watchdog_if_set();
+            Ok(Report::Ready) => {
+                is_ready = true;
+                restart::HAS_SERVED.store(true, SeqCst);
+                let clients = &shared.advertised.client_ur_ls;
+                tracing::info!(%member, ?clients, "ready to serve client requests");
+                manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
-            if is_open {
-                self.manager.starting("waiting for a leader: most members have to run");
-            } else {
-                self.stop.check()?;
-                self.manager.starting("reading the checkpoint and the log");
+            // The member restarts for a repair, so the service manager must not see a stop.
+            Ok(Report::Stopping) if stop.is_set() && !stop.is_signalled() => {}
+            Ok(Report::Stopping) => {
+                if !stop.is_set() {
+                    // The process will end successfully, so the service manager must see a successful start first.
+                    manager.ready("removed from the cluster");
+                }
+                manager.stopping("answering calls in flight");
             }
-            if let Some(period) = watchdog
-                && self.shared.progress.is_steady(Instant::now(), period / 2)
-            {
-                self.manager.ping_watchdog();
+            Ok(Report::Ended(ended)) => return ended,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => {
+                let what = "the log shard's thread ended".into();
+                return Err(SystemError::Executor { what }.into());
             }
+        }
+        if !is_ready && restart::ORIGIN.has_opened {
+            manager.ping_watchdog();
+        }
+        if is_open {
+            manager.starting("waiting for a leader: most members have to run");
+        } else {
+            stop.check()?;
+            manager.starting("reading the checkpoint and the log");
+        }
+        if let Some(period) = watchdog
+            && shared.progress.is_steady(Instant::now(), period / 2)
+        {
+            manager.ping_watchdog();
         }
     }
 }

@@ -30,13 +30,12 @@ const UPLOADED: &str = "uploaded";
 pub fn start(
     config: &Config,
     shared: &Arc<Shared>,
-    cpus: &[usize],
     stop: &Stop,
 ) -> Result<Option<(Archiver, Queue)>, RunError> {
     let Some(archive) = config.archive.clone() else { return Ok(None) };
     let Archive { place, interval, retention } = archive;
     tracing::info!(%place, "archiving for point-in-time restores");
-    let cpus = cpus.to_vec();
+    let cpus = shared.cpus.clone();
     let begin = move || {
         if let Err(error) = runtime::make_background(&cpus) {
             tracing::info!(%error, "the archive is written at the shards' own priority");
@@ -52,13 +51,8 @@ pub fn start(
             let owner = Owner { cluster, member };
             let opened = open(&directory, owner, stop)?;
             let view = move || shared.published.load().view.clone();
-            Archiver::start(
-                opened,
-                (Options { directory, interval, retention }, owner),
-                status,
-                begin,
-                view,
-            )
+            let options = Options { directory, interval, retention };
+            Archiver::start(opened, (options, owner), status, begin, view)
         }
         Destination::Bucket(address, recipients) => {
             let progress = config.state_dir().join(UPLOADED);
