@@ -41,12 +41,12 @@ pub use urd_store::storage::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     layout: Layout,
-    /// Whether other readers may hold the directory too.
+    /// Whether the locks are shared ones, which admit other read-only users.
     is_shared: bool,
     /// The files and directories that this process has locked. Closing one releases its lock.
     locks: Vec<File>,
@@ -59,12 +59,12 @@ impl DataDir {
         Self::locked(path, false)
     }
 
-    /// Keeps servers, but not other readers, from using an existing directory of either layout. Writes nothing.
+    /// Takes shared locks on an existing data directory, which keep out servers but not other readers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
         Self::existing(path, true)
     }
 
-    /// Locks an existing directory of either layout, for a tool that changes its files.
+    /// Takes exclusive locks on an existing data directory, for a tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         Self::existing(path, false)
     }
@@ -82,7 +82,7 @@ impl DataDir {
         let (layout, locks) = (Layout::Current, Vec::new());
         let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
         data_dir.lock_directory(path)?;
-        // A copy of a data directory may have no lock files.
+        // Lock only the lock files that exist: a copy of a data directory may have none.
         for directory in [path, &state_dir(path)] {
             if directory.join(LOCK).is_file() {
                 data_dir.lock_file(directory)?;
@@ -161,13 +161,13 @@ impl DataDir {
         }
     }
 
-    /// Stores the identity of a first start.
+    /// Writes `identity.json` at a member's first start.
     pub fn claim(&self, fresh: &StoredIdentity) -> Result<(), DataDirError> {
         make_private(&self.state_dir())?;
         store_identity(&self.state_dir(), fresh)
     }
 
-    /// The identity on disk, if a member was started here before.
+    /// Reads `identity.json`. `None` if no member has been started in this data directory.
     pub fn stored_identity(&self) -> Result<Option<StoredIdentity>, DataDirError> {
         read_identity(&self.state_dir())
     }

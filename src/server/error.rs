@@ -30,7 +30,7 @@ pub enum RunError {
     Dns(#[from] DnsError),
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// A signal ended the start, which is a success.
+    /// A signal has interrupted the start. The process exits with 0.
     #[error("stopped during the start")]
     Stopped,
     #[error(
@@ -60,7 +60,7 @@ pub enum RunError {
     Tokens(#[from] crate::auth::KeyError),
     #[error("{source} (for {purpose})")]
     Listen {
-        /// The flag with the address.
+        /// The flag that names the address which could not be bound.
         purpose: &'static str,
         source: BindError,
     },
@@ -125,7 +125,7 @@ impl From<crate::config::Failure> for RunError {
     }
 }
 
-/// The reasons after a colon, if there are any.
+/// Formats `reasons` as the end of an error message: `: REASONS`, or nothing.
 fn because(reasons: &str) -> String {
     if reasons.is_empty() { String::new() } else { format!(": {reasons}") }
 }

@@ -36,7 +36,7 @@ pub fn data(data_dir: &Path) -> Option<PathBuf> {
     Some(log).filter(|log| has_log(log))
 }
 
-/// Whether `database` is the member's checkpoint, or the copy of it that `scp -r` makes of the link.
+/// Whether `database` (`member/snap/db`) is Urd's link to its checkpoint, or the copy that `scp -r` makes of such a link.
 fn is_checkpoint(database: &Path, data_dir: &Path) -> bool {
     let head = |path: &Path| {
         let mut bytes = Vec::new();
@@ -56,7 +56,7 @@ pub fn block_etcd(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
 }
 
-/// Creates the missing paths that scripts for etcd expect in `member`. They are not synced, since each start does this.
+/// Creates the missing paths that scripts for etcd expect in `member`. Nothing is synced, since each start creates them again.
 pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     if data(data_dir).is_some() {
         return Ok(());
@@ -65,7 +65,7 @@ pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     block_etcd(data_dir)?;
     let (database, log) = (member.join("snap/db"), member.join("wal"));
     if !database.is_symlink() {
-        // An existing file here is only a copy of the checkpoint.
+        // Make way for the link: a regular file `snap/db` can only be a copy of Urd's checkpoint.
         fs::remove_file(&database).ok();
         symlink(to_checkpoint(), database)?;
     }

@@ -8,16 +8,16 @@ use urd_wal::disk::make_directory;
 
 use super::error::{DataDirError, io_error};
 
-/// An empty file of a member that has begun a migration.
+/// An empty marker file, which a member creates when it begins a migration from etcd.
 pub const MIGRATED: &str = "migrated";
 
-/// The names in a directory. One that cannot be listed has none.
+/// The names of a directory's entries. Empty if the directory cannot be listed.
 pub fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     let listed = fs::read_dir(directory).into_iter().flatten().flatten();
     listed.map(|entry| entry.file_name().to_string_lossy().into_owned())
 }
 
-/// Whether this is the name of a file of Urd's log.
+/// Whether `name` belongs to a file of Urd's write-ahead log.
 pub fn is_of_log(name: &str) -> bool {
     [".segment", ".spare", ".fill"].iter().any(|suffix| name.ends_with(suffix))
 }
@@ -27,7 +27,7 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_of_log(&name))
 }
 
-/// Writes `NAME.new` and renames it, so that the file is never incomplete.
+/// Replaces a file atomically and durably: writes and syncs `NAME.new`, and renames it to `NAME`.
 pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
     let write = || {

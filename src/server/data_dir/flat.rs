@@ -22,7 +22,8 @@ use super::log_end::LOG_END;
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
 const STAGING: &str = "member.moving";
-/// Replaces the identity file during a move. Earlier releases take it for a newer format. No identity may use format 4.
+/// The content of `identity.json` while the files move to `member/urd`. Earlier releases take it for a newer format, and refuse
+/// to start. No real identity may use format 4.
 const MARKER: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
 /// The files and directories that move to `member/urd`, besides the identity.
 const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
@@ -30,18 +31,19 @@ const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
 /// Where a data directory has the files of its member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// In `member/urd`, or there is no member.
+    /// The member's files are in `member/urd`, or there is no member yet.
     Current,
-    /// In the data directory itself.
+    /// The member's files are directly in the data directory, as earlier releases have them.
     Flat,
-    /// A move was interrupted.
+    /// The move of an earlier release's files to `member/urd` was interrupted.
     Moving,
 }
 
 impl Layout {
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         let path = data_dir.join(IDENTITY);
-        // An earlier release replaces the link by a file when it changes the identity's format.
+        // A regular `identity.json` does not prove the old layout, so test the link `tree` as well: an earlier release replaces
+        // the identity's link by a file when it changes the format.
         if path.is_symlink() || !path.is_file() || is_linked(data_dir) {
             return Ok(Self::Current);
         }
@@ -49,13 +51,13 @@ impl Layout {
         if bytes == MARKER {
             return Ok(if data_dir.join(STAGING).exists() { Self::Moving } else { Self::Current });
         }
-        // The file may belong to another program.
+        // Another program may have an `identity.json`, so it counts only if it parses or Urd's data lie beside it.
         let is_ours = identity::parse(&path, &bytes).is_ok() || data(data_dir, None).is_some();
         Ok(if is_ours { Self::Flat } else { Self::Current })
     }
 }
 
-/// The directory with a checkpoint or a log in the flat layout. A log in `wal_dir` does not count.
+/// The `tree` or `wal` directly in `data_dir` that has an earlier release's checkpoint or log. A log in `wal_dir` does not count.
 pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let (tree, log) = (tree_dir(data_dir), log_dir(data_dir, None));
     if tree.join(CHECKPOINT_FILE).exists() {
@@ -64,7 +66,7 @@ pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     Some(log).filter(|log| has_log(log) && !contains(log, wal_dir))
 }
 
-/// Whether `name` is a link or the marker that a move has left in `data_dir`.
+/// Whether `name` in `data_dir` is a link or a marker that was left when the files moved to `member/urd`.
 pub fn is_left(data_dir: &Path, name: &str) -> bool {
     let path = data_dir.join(name);
     match fs::read_link(&path) {
@@ -73,23 +75,23 @@ pub fn is_left(data_dir: &Path, name: &str) -> bool {
     }
 }
 
-/// Whether the data directory has been moved, even if `member` was removed later.
+/// Whether an earlier release's files were moved to `member/urd`, even if `member` was removed later.
 pub fn was_moved(data_dir: &Path) -> bool {
     is_left(data_dir, IDENTITY) || is_linked(data_dir)
 }
 
-/// Whether both layouts lead to the same checkpoint.
+/// Whether one of `tree` and `member/urd/tree` is a link to the other.
 fn is_linked(data_dir: &Path) -> bool {
     let target = fs::read_link(tree_dir(&state_dir(data_dir)));
     is_left(data_dir, "tree") || target.is_ok_and(|target| target == outward("tree"))
 }
 
-/// The target of a link in the data directory.
+/// The target of the link `name` in the data directory: `member/urd/NAME`.
 fn inward(name: &str) -> PathBuf {
     state_dir(Path::new("")).join(name)
 }
 
-/// The target of a link in `member/urd`, for a part that stays in the data directory.
+/// The target of the link `member/urd/NAME` to a file or directory that stays in the data directory.
 fn outward(name: &str) -> PathBuf {
     Path::new("../..").join(name)
 }
@@ -115,7 +117,7 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
         move_part(&from, &staging, name, wal_dir)
             .map_err(|source| io_error("move", &from, source))?;
     }
-    // An earlier release must not create these beside the links.
+    // Create missing directories now, so that they get links: an earlier release would create them outside `member/urd`.
     for directory in [tree_dir(&staging), log_dir(&staging, None)] {
         if !directory.is_symlink() {
             make_private(&directory)?;
@@ -145,7 +147,8 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
     symlink(outward(name), to)
 }
 
-/// Ends a move: links the files' former places to `member/urd`, if that has a member. After an error the marker stays.
+/// Links the former places of moved files to `member/urd`, so that earlier releases can use the data directory. After an error,
+/// `identity.json` remains a marker that those releases refuse.
 pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     let state = state_dir(data_dir);
     if !was_moved(data_dir) || !state.join(IDENTITY).exists() {
@@ -163,7 +166,7 @@ pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     }
     let directory = fs::File::open(data_dir)?;
     directory.sync_all()?;
-    // Left by a killed process, if it exists.
+    // Remove the temporary `identity.json.new` that a killed process may have left.
     fs::remove_file(&new).ok();
     symlink(inward(IDENTITY), &new)?;
     fs::rename(new, path)?;

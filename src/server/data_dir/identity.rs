@@ -14,7 +14,7 @@ const FORMAT: u32 = 2;
 /// The format for a member whose checkpoint the first release cannot read. That release would report a damaged checkpoint, but
 /// for this format it reports that a newer version is needed.
 const FORMAT_NEWER: u32 = 3;
-/// The format of versions without clusters.
+/// The format of `identity.json` in early versions, which ran only a single member.
 const FORMAT_ALONE: u32 = 1;
 
 /// A member's identity, as its data directory has it.
@@ -66,7 +66,7 @@ pub fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirE
     super::files::replace(directory, IDENTITY, &json)
 }
 
-/// Changes the format in a member's identity, so that the first release does not start with its checkpoint.
+/// Raises the format number in `identity.json`, so that Urd's first release, which cannot read the checkpoint, refuses to start.
 ///
 /// # Errors
 /// The identity cannot be read or written. The old one stays.

@@ -29,7 +29,7 @@ fn decode(bytes: &[u8]) -> Option<Position> {
     (encode(end) == text).then_some(end)
 }
 
-/// The position that the log of the member in `state_dir` must reach. Without a file, every log reaches it.
+/// Reads from the file `log-end` the position that the member's log must reach. Without the file, it is the lowest position.
 ///
 /// # Errors
 /// A warning for the operator: the file cannot be used.
@@ -44,7 +44,7 @@ pub fn read(state_dir: &Path) -> Result<Position, String> {
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
 }
 
-/// Removes the file durably, before a new log is written.
+/// Removes the file `log-end` durably. Call it before a new log is written.
 pub(in crate::server) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     match fs::remove_file(&path) {
@@ -55,7 +55,7 @@ pub(in crate::server) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// The error for a log that ends before the position in the file of `state_dir`.
+/// The error for a log that ends before the position recorded in the file `log-end`.
 pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
     DataDirError::LostLogEnd { record: state_dir.join(LOG_END), lost }
 }

@@ -20,7 +20,7 @@ const TOKEN: &str = "log-token";
 /// The file that records which member a log belongs to. Hidden, so that no release warns of an unknown file in the log.
 const OWNER: &str = ".owner";
 
-/// The content of [`OWNER`].
+/// The content of a log's file `.owner`: the random token of its member, and the path of that member's data directory.
 #[derive(PartialEq, Eq)]
 struct Owner {
     token: Vec<u8>,
@@ -39,7 +39,7 @@ fn token(state: &Path) -> Option<Vec<u8>> {
 
 fn absolute(data_dir: &Path) -> Vec<u8> {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    // `components` removes a slash at the end.
+    // Collect the components to drop a trailing slash, so that both spellings of a path compare equal.
     path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes()
 }
 
@@ -78,8 +78,8 @@ pub(in crate::server) fn check_free(log: &Path, data_dir: &Path) -> Result<(), D
     Ok(())
 }
 
-/// Refuses the log of another member than that in `state`. A log without an owner was written by an earlier release, or moved
-/// by the operator.
+/// Fails if `log` belongs to a member other than the one in `state`. A log without the file `.owner` is accepted: an earlier
+/// release wrote it, or the operator moved it.
 pub(in crate::server) fn check(state: &Path, log: &Path) -> Result<(), DataDirError> {
     match owner(log) {
         Some(owner) if has_log(log) && token(state).as_ref() != Some(&owner.token) => {
@@ -101,7 +101,7 @@ pub fn check_given(state: &Path, log: &Path) -> Result<(), DataDirError> {
     check(state, &directory)
 }
 
-/// Moves the log in a directory, if there is one, to a hidden directory in it.
+/// Moves the log files in `log`, if there are any, to its subdirectory `.replaced-TIME`.
 pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let files: Vec<String> = names(log).filter(|name| is_of_log(name)).collect();
     if files.is_empty() {
@@ -110,7 +110,7 @@ pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let aside = log.join(format!(".replaced-{}", now.as_millis()));
     make_private(&aside)?;
-    // The owner moves last, so that a later start can continue.
+    // Move the file `.owner` last: after a kill, the next start needs it to recognize the remaining files.
     let last = Some(OWNER).filter(|name| log.join(name).exists());
     for name in files.iter().map(String::as_str).chain(last) {
         let from = log.join(name);
@@ -131,7 +131,7 @@ pub(in crate::server) fn brings_log(state: &Path) -> bool {
     !own.is_symlink() && owner(&own).is_some() && has_log(&own)
 }
 
-/// Records that the member in `state` has been started: see [`brings_log`].
+/// Records that the member in `state` has been started, so that a later start does not move its log to `--wal-dir`.
 pub(in crate::server) fn mark_started(state: &Path) -> Result<(), DataDirError> {
     let own = log_dir(state, None);
     if owner(&own).is_none() {
@@ -141,7 +141,7 @@ pub(in crate::server) fn mark_started(state: &Path) -> Result<(), DataDirError> 
     sync(&own)
 }
 
-/// Moves the log that a restored member brings to `log`. After a kill, the next start begins again.
+/// Moves the log of a member that was restored without `--wal-dir` to that directory. After a kill, the next start repeats it.
 pub(in crate::server) fn adopt(
     state: &Path,
     log: &Path,
@@ -161,7 +161,7 @@ pub(in crate::server) fn adopt(
     Ok(())
 }
 
-/// Removes the files of a log that is not needed, and its owner last.
+/// Removes a log's files, the file `.owner` last. Errors are ignored.
 pub(in crate::server) fn remove(log: &Path) {
     for name in names(log).filter(|name| is_of_log(name)).chain([OWNER.to_owned()]) {
         fs::remove_file(log.join(name)).ok();

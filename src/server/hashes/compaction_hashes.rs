@@ -13,17 +13,17 @@ use urd_base::ids::Revision;
 use urd_runtime as runtime;
 use urd_store::{HashKv, HashScan, View};
 
-/// Hashes of compactions that are kept, as many as in etcd.
+/// Number of recent compactions whose hashes are kept. etcd keeps as many.
 const KEPT: usize = 10;
-/// Most bytes of data that are hashed after a compaction. That takes about a second.
+/// Largest store that is hashed after a compaction. Hashing this much takes about a second.
 const BYTES_MAX: u64 = 512 << 20;
 /// Bytes that are hashed at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The hashes that are kept, and the thread that computes new ones.
+/// The hashes of the last compacted revisions, for `HashKV`, and the thread that computes them.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
-    /// The last compaction that was seen.
+    /// The compacted revision of the last published state, to detect a new compaction.
     compacted: AtomicI64,
     thread: OnceLock<SyncSender<HashScan>>,
     hashes: Arc<Mutex<Vec<HashKv>>>,
@@ -34,7 +34,7 @@ impl CompactionHashes {
     /// `cpus` hashes it.
     pub fn hash_if_compacted(&self, view: &View, bytes: u64, cpus: &[usize]) {
         let Revision(compacted) = view.compacted();
-        // In a request, revision 0 means the newest one, so no hash is kept for it.
+        // Hash only a new compaction, and never revision 0, which in a `HashKV` request means the newest revision.
         if self.compacted.swap(compacted, Ordering::Relaxed) == compacted || compacted == 0 {
             return;
         }
@@ -84,6 +84,6 @@ fn run(scans: &Receiver<HashScan>, hashes: &Mutex<Vec<HashKv>>, cpus: &[usize]) 
 }
 
 fn lock(hashes: &Mutex<Vec<HashKv>>) -> MutexGuard<'_, Vec<HashKv>> {
-    // Nothing that panics runs under the lock.
+    // Poisoning is ignored: no code that can panic runs under this lock.
     hashes.lock().unwrap_or_else(PoisonError::into_inner)
 }

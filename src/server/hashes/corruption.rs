@@ -26,14 +26,14 @@ use crate::server::shard::Shard;
 use crate::server::tasks::response_log::log_response;
 use crate::system::stop::Stop;
 
-/// Which revision is compared.
+/// The revision at which a corruption check compares the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Which {
     Newest,
     Compacted,
 }
 
-/// Starts the checks whose interval is not zero.
+/// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless their interval is zero.
 pub fn start(comparer: &Comparer, stop: &Stop, config: &Config) {
     let checks = [
         (Which::Newest, config.corrupt_check_time),
@@ -58,7 +58,7 @@ async fn run(comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
             Which::Newest => view.revision().0,
             Which::Compacted => view.compacted().0,
         };
-        // The data of a compared revision cannot change. Before the first compaction there is nothing to compare.
+        // Skip a revision that was compared already, since its data cannot change, and a store that was never compacted.
         if revision <= compared {
             continue;
         }
@@ -68,7 +68,7 @@ async fn run(comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
     }
 }
 
-/// Compares all members. Returns whether all of them have responded.
+/// Compares the members' hashes of `revision`, and has those that differ repaired or flagged as CORRUPT. True if all responded.
 async fn compare(comparer: &Comparer, stop: &Stop, view: &View, revision: i64) -> bool {
     let Comparer { shard, transport, .. } = comparer;
     let Some(poll) = divergence::poll(comparer, view, revision).await else {

@@ -13,7 +13,7 @@ use urd_store::{HashScan, View};
 
 use crate::peer::Transport;
 
-/// Computes one hash at a time.
+/// Hashes the history of the keys on a background thread, one request at a time.
 pub struct Hasher(Pool);
 
 impl Hasher {
@@ -47,7 +47,8 @@ impl Hasher {
     }
 }
 
-/// The hash of `member` to compare with `own`. `None` if it does not respond, lacks the revision, or has compacted another one.
+/// Requests a peer's hash of the revision that this member has hashed. `None` if the peer does not respond, lacks the revision,
+/// or has another compacted revision.
 pub async fn hash_of(
     transport: &Transport,
     member: MemberId,

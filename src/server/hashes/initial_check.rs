@@ -31,18 +31,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The result of one comparison of hashes. Members that could not be compared count neither as same nor as different.
 struct Tally {
     revision: i64,
-    /// Members with the same data, including this one.
+    /// Number of members whose hash equals this member's, itself included.
     same: usize,
     different: Vec<MemberId>,
 }
 
-/// Completes once this member may serve clients. `opened` has its data from before raft started.
+/// Compares this member's data with its peers', and returns once it may serve clients. `opened` is the store before raft started.
 ///
 /// # Errors
 /// This member's data differ from those of other members.
 pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
     let Comparer { shard, transport, .. } = comparer;
-    // Revision 1 has no keys to compare.
+    // A store at revision 1 has no keys, so compare only after this member has caught up.
     let mut opened = Some(opened).filter(|view| view.revision().0 > 1);
     let mut attempt = 1;
     let Tally { revision, same, different } = loop {
@@ -54,7 +54,7 @@ pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
             None => current_view(shard).await,
         };
         let members = view.members().len();
-        // While members copy an etcd, their data change within one revision.
+        // Skip the check without peers, and during a migration from etcd, in which data change without a new revision.
         if members == 1 || view.mirror().is_some() {
             return Ok(());
         }
@@ -127,7 +127,7 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
     let (begun, applied, revision) = (Instant::now(), view.applied().0, view.revision().0);
     let mut tally = Tally { revision, same: 1, different: Vec::new() };
     let Ok(own) = hasher.hash(view.clone(), revision).await else { return tally };
-    // The other members need about as long for their hashes as this one has taken.
+    // Extend the timeout by twice this member's hashing time, since each peer needs about as long.
     let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
     let members = view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| transport.connected_since(*member).is_some());
@@ -155,7 +155,8 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
             }
         }
     }
-    // If this member is ahead of all others, it may have a larger backup of other data. An earlier revision shows that.
+    // If no peer has confirmed this member's data, compare at the revisions of lagging peers: this member may be ahead only
+    // because it was restored from a different, larger backup.
     for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
         if let Ok(own) = hasher.hash(view.clone(), reached).await
             && hash_of(transport, member, own, timeout).await.is_some_and(|hash| hash != own.hash)
@@ -166,8 +167,8 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
     tally
 }
 
-/// Whether two pairs of applied index and revision cannot come from the same data and log. Hashes miss this if one member was
-/// restored from an older backup than the other. Older releases report revision 0.
+/// Whether two members' `(applied index, revision)` cannot come from the same log. Hashes miss that if one member was restored
+/// from an older backup. Revision 0, which older releases report, contradicts nothing.
 fn contradict(own: (u64, i64), other: (u64, i64)) -> bool {
     let revisions = own.1.cmp(&other.1);
     other.1 != 0 && revisions != Ordering::Equal && revisions != own.0.cmp(&other.0)

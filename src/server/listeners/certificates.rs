@@ -8,13 +8,13 @@ use crate::config::{Config, Discovery, ListenAddress, ListenUrl};
 use crate::server::error::RunError;
 use crate::system::certificate::own_certificate;
 
-/// The directory of self-signed certificates, as in etcd.
+/// The subdirectory of the data directory for self-signed certificates. etcd uses the same name.
 pub const DIRECTORY: &str = "fixtures";
 
 pub struct Certificates {
-    /// The identity towards clients. `None` if no address for clients uses TLS.
+    /// The certificate and key for connections of clients. `None` if no address for clients uses TLS.
     pub client: Option<Arc<Identity>>,
-    /// The identity towards other members. Needed even if this member's own peer URLs do not use TLS, since those of others may.
+    /// The TLS settings for connections with peers. Needed even if this member's peer URLs use no TLS, since a peer's may.
     pub peer: Arc<Identity>,
 }
 
@@ -41,7 +41,7 @@ impl Certificates {
             load("client", &flags.client, flags.client_auto, &urls)
         });
         let server_domain = match &config.discovery {
-            // As in etcd, only a first start requires the domain in certificates. Later starts also accept the hosts' names.
+            // As in etcd, only a first start requires the discovery domain in peers' certificates. Later ones accept host names.
             Some(Discovery::Dns(domain)) if flags.peer.trusted_ca_file.is_none() => {
                 Some(ServerDomain { name: domain.name.clone(), is_required: is_first_start })
             }

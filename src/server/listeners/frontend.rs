@@ -15,14 +15,14 @@ use crate::net::{self, ListenerOptions};
 use crate::server::mesh::ToShard;
 use crate::server::shard::Shard;
 
-/// Interval at which a shard adds the counters of its connections to the member's.
+/// Interval at which a shard adds the counters of its connections to the member's metrics.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A shard together with its client connections.
 pub struct Frontend {
     shard: Rc<Shard>,
     connections: Rc<net::Connections>,
-    /// The part of the connections' counters that the member's already include.
+    /// The connections' counters as they were last added to the member's metrics.
     counted: Cell<Network>,
 }
 
@@ -69,7 +69,7 @@ impl Frontend {
                 })
                 .detach();
             }
-            // The executor's receive loop handles this message.
+            // Nothing to do: the executor's receive loop ends on this message.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
             ToShard::Tokens { tokens, has_ended } => {

@@ -25,7 +25,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Opens all URLs but those of `metrics`, which are open already.
+    /// Opens the listeners for clients and peers. The caller passes in those for metrics, which are open already.
     pub fn open(
         config: &Config,
         metrics: Vec<Listening>,
@@ -33,7 +33,7 @@ impl Listeners {
         stop: &Stop,
     ) -> Result<Self, RunError> {
         let open = |scope| open(scope, config, certificates, stop);
-        // If HTTP has URLs of --listen-client-http-urls, the others serve only gRPC, as in etcd.
+        // As in etcd, `--listen-client-urls` serves only gRPC if `--listen-client-http-urls` is given.
         let scope = match config.listen_client_http_urls[..] {
             [] => Scope::Clients,
             _ => Scope::Grpc,
@@ -68,7 +68,7 @@ pub fn open(
         let identity = identity.filter(|_| url.is_encrypted()).cloned();
         Ok((bound, ListenerOptions { scope, identity, is_tls_optional: has_twin(url) }))
     };
-    // One socket serves an address with and without TLS.
+    // If an address is listed both with and without TLS, open it once: one socket serves both.
     urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open).collect()
 }
 

@@ -18,7 +18,7 @@ use crate::net::accept;
 use crate::net::{self, ListenerOptions};
 use crate::peer::{self, PROTOCOL, Stream, Transport};
 
-/// Concurrent TLS handshakes on the peer port.
+/// Most concurrent TLS handshakes on a peer port. Further TLS connections are closed.
 const PEER_HANDSHAKES_MAX: usize = 1024;
 /// Number of bytes at the start of a connection that identify its protocol.
 const PROTOCOL_BYTES: usize = 4;
@@ -51,7 +51,7 @@ pub fn accept_all(
     accepting.collect()
 }
 
-/// Ends the tasks that accept peers, and waits until the thread for blocking work is idle: it needs the executor until then.
+/// Cancels the tasks that accept peers, and waits for pending blocking work, which must not outlive the executor.
 pub async fn finish(accepting: Vec<Task<()>>) {
     for task in accepting {
         task.cancel().await;
@@ -62,14 +62,14 @@ pub async fn finish(accepting: Vec<Task<()>>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    /// The frames that members exchange.
+    /// Urd's binary protocol between members.
     Frames,
     Tls,
 }
 
 impl PeerPort {
     async fn serve(&self, stream: TcpStream) {
-        // `None` if the client has sent too little in time, or has disconnected.
+        // Close the connection if it ends, or sends too few bytes in time to show its protocol.
         let Some(protocol) = in_time(recognize(&stream)).await.flatten() else { return };
         match (protocol, &self.options.identity) {
             (Protocol::Tls, Some(identity)) => self.serve_encrypted(stream, identity).await,
@@ -79,7 +79,7 @@ impl PeerPort {
                                  (`member update` changes it)";
                 self.transport.serve(Stream::Plain(stream), Some(objection.to_owned()));
             }
-            // A TLS client on an address without TLS gets the error that clients get.
+            // The HTTP server also takes TLS on an address without TLS, and rejects it as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
                 if let Some(frontend) = &self.frontend {
                     frontend.serve(stream, self.options.clone()).await;

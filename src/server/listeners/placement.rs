@@ -11,7 +11,7 @@ use urd_base::limits;
 /// While fewer connections than this are open, new ones go to the log shard.
 const FEW_CONNECTIONS: usize = 4;
 
-/// The load of a connection on the log shard, in quarters of that on another shard.
+/// A connection on the log shard counts 5/4 of one on another shard, because the log shard also runs raft.
 const LOG_SHARD_WEIGHT_QUARTERS: usize = 5;
 
 /// The number of open connections of each shard, the log shard's first.
@@ -24,7 +24,7 @@ impl Placement {
         Self { open: (0..shards).map(|_| AtomicUsize::new(0)).collect() }
     }
 
-    /// Chooses a shard, and counts the connection there.
+    /// Chooses the shard for a new connection, and counts the connection as open on that shard.
     pub fn place(&self) -> usize {
         let open: Vec<usize> = self.open.iter().map(|open| open.load(Relaxed)).collect();
         let shard = choose(&open);

@@ -12,7 +12,7 @@ use urd_wal::Position;
 
 use crate::server::data_dir::log_end::LogEndFile;
 
-/// Records the durable end of the log.
+/// Records the log's durable end in the file `log-end`, so that the next start can detect a truncated log.
 pub struct EndRecorder {
     /// The last position that was sent to the writing thread.
     sent: Position,
@@ -27,7 +27,7 @@ impl EndRecorder {
             let (file, directory) = (LogEndFile::create(data_dir, end)?, File::open(data_dir)?);
             let ((sender, ends), cpus) = (mpsc::channel(), cpus.to_vec());
             let thread = urd_base::thread::spawn("urd-log-end", move || {
-                // After an error, the thread stays on the CPU of the log shard.
+                // An error is ignored: the thread also works on the log shard's CPU, where it has started.
                 runtime::place(&cpus).ok();
                 file.sync()
                     .and_then(|()| directory.sync_all())
@@ -40,12 +40,12 @@ impl EndRecorder {
         Self { sent: end, thread: start().inspect_err(warn).ok() }
     }
 
-    /// Takes the durable end after a pass. It is recorded once a tick, and at once if it is in a new segment.
+    /// Has the log's durable `end` written to the file: once each raft tick, and at once if it is in a new segment.
     pub fn update(&mut self, end: Position, has_ticked: bool) {
         let is_due = if has_ticked { end != self.sent } else { end.segment != self.sent.segment };
         if is_due && let Some((sender, _)) = &self.thread {
             self.sent = end;
-            // The thread ends only after the sender is dropped.
+            // Sending cannot fail: the writing thread runs until the sender is dropped.
             sender.send(end).ok();
         }
     }
@@ -55,7 +55,7 @@ impl EndRecorder {
         self.update(end, true);
         if let Some((sender, thread)) = self.thread {
             drop(sender);
-            // A panic ends the process.
+            // Joining cannot fail, since a panic in the thread aborts the process.
             thread.join().ok();
         }
     }

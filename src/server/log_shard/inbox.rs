@@ -20,13 +20,13 @@ use crate::system::memory_pressure::Prefetcher;
 pub struct Inbox {
     events: RefCell<VecDeque<Event<runtime::Disk>>>,
     signal: Signal,
-    /// Set by reads that this executor serves.
+    /// Whether the log shard's executor has served a `Range` request since the member last asked.
     pub has_served_reads: Cell<bool>,
     /// Requests of peers that wait for the member's response.
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
     /// Reports the outcome of the most recently received snapshot to the task that waits for it.
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
-    /// The log's last entry, and the bytes of entries in memory, as of the last pass.
+    /// The log's last index, and the bytes of entries in memory. The sender of a snapshot sets its pace by them.
     pub log: Cell<(Index, usize)>,
     /// The durable end of each segment of the log, as of the last heartbeat.
     pub log_parts: RefCell<Vec<urd_wal::Position>>,
@@ -47,7 +47,7 @@ impl Inbox {
         }
     }
 
-    /// Adds an event, and starts a pass.
+    /// Queues an event for the member, and wakes the log shard's loop.
     pub fn push(&self, event: Event<runtime::Disk>) {
         self.events.borrow_mut().push_back(event);
         self.signal.set();
@@ -61,23 +61,23 @@ impl Inbox {
         self.push(Event::Request { shard, request });
     }
 
-    /// Swaps the events with an empty queue, whose memory is reused.
+    /// Takes the queued events by swapping them with `empty`, whose allocation is reused.
     pub fn swap(&self, empty: &mut VecDeque<Event<runtime::Disk>>) {
         std::mem::swap(&mut *self.events.borrow_mut(), empty);
     }
 
-    /// Waits for the next pass.
+    /// Waits until an event is queued, or the log shard's loop is woken.
     pub async fn wait(&self) {
         self.signal.wait().await;
     }
 
-    /// Starts a pass.
+    /// Wakes the log shard's loop without an event.
     pub fn wake(&self) {
         self.signal.set();
     }
 
-    /// Starts a pass after the executor has polled for I/O. While a task is always runnable, glommio polls only at its preemption
-    /// timer, so a request would wait that long for background work. A sleep avoids that: timers are polled with I/O.
+    /// Wakes the log shard's loop after the executor has polled for I/O. While a task is always runnable, glommio polls only at
+    /// its preemption timer, so requests would wait for background work. A sleep avoids that: timers are polled with I/O.
     pub fn wake_after_arrivals(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
         runtime::spawn_local(async move {
@@ -87,14 +87,14 @@ impl Inbox {
         .detach();
     }
 
-    /// Records a request of a peer. The receiver gets the member's response.
+    /// Registers a peer's request. The member responds with the returned ticket, and the receiver gets that response.
     pub fn expect_response(&self) -> (Ticket, oneshot::Receiver<PeerResponse>) {
         let (sender, receiver) = oneshot::channel();
         (self.tickets.borrow_mut().insert(sender), receiver)
     }
 
     pub fn respond(&self, ticket: Ticket, response: PeerResponse) {
-        // The peer may have disconnected.
+        // The response is dropped if the peer has disconnected.
         self.tickets.borrow_mut().remove(ticket).send(response).ok();
     }
 }

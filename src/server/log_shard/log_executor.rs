@@ -59,7 +59,7 @@ pub struct LogExecutor {
     pub claim: Claim,
     pub shared: Arc<Shared>,
     pub listeners: Listeners,
-    /// Answers probes until the data are open.
+    /// Answers health probes until the checkpoint and the log are open.
     pub early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
     pub peer_identity: Arc<Identity>,
@@ -109,7 +109,7 @@ impl LogExecutor {
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         let (tick, stop) = (self.config.heartbeat_interval, &self.stop);
         drop(self.early_probes);
-        // As in etcd, metrics and probes do not wait for a leader, and clients do.
+        // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = RefCell::new(accept_clients(self.listeners.metrics, &ports, &shared));
         let on_ready = || {
             shared.is_serving.store(true, Ordering::Relaxed);
@@ -262,8 +262,7 @@ impl LogExecutor {
     }
 }
 
-/// Runs the initial check if there are `opened` data for it, and then sets `is_checked`.
-/// Completes only if the check fails.
+/// Runs the initial corruption check on `opened`, if given, and sets `is_checked` when it passes. Returns only if it fails.
 async fn check_data(
     comparer: &Comparer,
     opened: Option<View>,

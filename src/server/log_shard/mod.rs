@@ -26,12 +26,12 @@ use self::world::ServerWorld;
 use super::tasks::publish::is_published;
 use crate::system::stop::Stop;
 
-/// The time of the earliest scheduled pass, if there is one.
+/// The earliest time at which the log shard's loop is scheduled to wake, if there is one.
 #[derive(Default)]
 struct Timer(Cell<Option<Instant>>);
 
 impl Timer {
-    /// Starts a pass at `at`, unless one is due earlier.
+    /// Wakes the log shard's loop at `at`, unless it is scheduled to wake earlier.
     fn set(self: &Rc<Self>, inbox: &Rc<Inbox>, at: Instant) {
         if self.0.get().is_some_and(|earlier| earlier <= at) {
             return;
@@ -49,7 +49,7 @@ impl Timer {
     }
 }
 
-/// Counts intervals of raft's clock, each of which starts a pass.
+/// Starts raft's clock: a task that counts a tick and wakes the log shard's loop in each `interval`. Returns the counter.
 fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     let ticks = Rc::new(Cell::new(0));
     let (inbox, counted) = (Rc::clone(inbox), Rc::clone(&ticks));
@@ -64,11 +64,11 @@ fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     ticks
 }
 
-/// Updates metrics and progress once in each heartbeat interval.
+/// Updates the metrics and the watchdog's progress once in each heartbeat interval.
 struct Heartbeat {
     interval: Duration,
     last: Instant,
-    /// When `/metrics` last got the traffic between members.
+    /// When the counters of peer traffic were last copied to the metrics.
     counted: Instant,
 }
 
@@ -81,7 +81,7 @@ impl Heartbeat {
         let (now, world) = (Instant::now(), member.world());
         let passed = now.duration_since(std::mem::replace(&mut self.last, now));
         let (driver, shared) = (member.driver(), &world.shared);
-        // A leader sends heartbeats with each interval. They are late if two have passed.
+        // A leader's heartbeat counts as late if more than two intervals have passed since the last one.
         if passed > 2 * self.interval && driver.node().leads() && !driver.node().is_alone() {
             shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);
         }
@@ -99,13 +99,13 @@ impl Heartbeat {
     }
 }
 
-/// Runs passes until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
+/// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
 ///
 /// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and `is_checked` is set. `on_stop`
 /// is called once, when `stop` is set or this member was removed from the cluster.
 ///
 /// # Errors
-/// The member had to end.
+/// The member cannot go on, for example after a failed write to its log.
 pub async fn run(
     mut member: Member<ServerWorld>,
     tick: Duration,
@@ -124,13 +124,13 @@ pub async fn run(
     inbox.wake();
     loop {
         inbox.wait().await;
-        // Tasks that are runnable now run first, so that their requests join this pass.
+        // Let the runnable tasks go first, so that their requests are handled in this iteration.
         futures_lite::future::yield_now().await;
         inbox.swap(&mut events);
         for event in events.drain(..) {
             member.receive(event)?;
         }
-        // A process that was paused has not measured time: one tick replaces all that it missed.
+        // Missed ticks count as one, so that raft's timeouts do not all expire after the process was paused.
         let has_ticked = ticks.take() > 0;
         if has_ticked {
             member.tick()?;
@@ -145,7 +145,7 @@ pub async fn run(
         if let Some(at) = next.at {
             timer.set(&inbox, at);
         }
-        // A stop may outlast the wait for a leader. It must not open the listeners again.
+        // Begin to accept clients once the member is ready, unless it has begun to stop.
         if on_stop.is_some()
             && let Some(on_ready) = on_ready.take_if(|_| is_checked.get() && is_ready(&member))
         {

@@ -33,27 +33,27 @@ use super::inbox::Inbox;
 use crate::peer::{SnapshotReader, Transport};
 use crate::server::shard::Shared;
 
-/// The receiver's longest pause after a piece.
+/// The receiver's longest pause after it has written a piece of a snapshot.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The sender's pause after a chunk, in units of the time that the chunk took.
 const PAUSES: u32 = 3;
-/// The sender's longest pause: on a slow disk a member should not wait much longer than it must.
+/// The sender's longest pause after a chunk. Pauses grow with a chunk's duration, which would stall a transfer on a slow disk.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Pauses never slow a transfer below this rate (30 s a gigabyte): until it ends, the cluster tolerates one failure less.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
-/// Extra bytes of entries that may gather in memory during a paced transfer. It leaves a margin below
+/// Extra bytes of raft entries that may gather in memory before a snapshot is sent without pauses. It leaves a margin below
 /// [`limits::CATCH_UP_BYTES_MAX`]: more entries gather while the follower catches up, and transfer times vary.
 const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
 pub struct Receiver {
     disk: runtime::Disk,
-    /// Held while a snapshot has files. A newer snapshot ends that transfer, and waits until they are removed or installed.
+    /// Held while a snapshot is received. A newer snapshot waits for it, until the older one's files are installed or removed.
     turn: Mutex<()>,
     shared: Arc<Shared>,
 }
 
-/// How fast a snapshot is sent.
+/// Chooses the pauses between the chunks of a snapshot, which leave disk and network to clients' writes.
 #[derive(Default)]
 struct Pace {
     /// The log's last entry when the last chunk was sent.
@@ -61,8 +61,8 @@ struct Pace {
 }
 
 impl Pace {
-    /// The pause after a chunk that took this long. `sent` is the part of the snapshot that was sent; the log ends at `last`, and
-    /// has `bytes` in memory.
+    /// The pause after a chunk whose transfer lasted `took`. `sent` is the fraction of the snapshot sent so far. The log ends at
+    /// `last`, and has `bytes` in memory.
     fn pause(&mut self, took: Duration, sent: f64, (last, bytes): (Index, usize)) -> Duration {
         let is_idle = std::mem::replace(&mut self.last, last) == last;
         let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
@@ -77,7 +77,7 @@ impl Receiver {
         Rc::new(Self { disk, turn: Mutex::new(()), shared })
     }
 
-    /// Receives a snapshot, which `header` announces, and reports to the sender what became of it.
+    /// Starts a task that receives and installs a snapshot, and reports the outcome to its sender.
     pub fn receive(
         self: Rc<Self>,
         inbox: Rc<Inbox>,
@@ -97,7 +97,7 @@ impl Receiver {
                 Ok(()) => tracing::info!(%from, took = ?begun.elapsed(), "installed a snapshot"),
                 Err(reason) => tracing::warn!(%from, "did not install a snapshot: {reason}"),
             }
-            // The sender may have disconnected. It will send another one.
+            // An error is ignored: a leader that has disconnected will send another snapshot.
             reader.finish(received).await.ok();
         })
         .detach();

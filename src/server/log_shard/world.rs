@@ -39,18 +39,18 @@ use crate::server::shard::shared::unix_nanoseconds;
 use crate::server::shard::tokens;
 use crate::server::start::member_list;
 
-/// The server's implementation of the member's world: executor, disk, mesh and connections to peers.
+/// The server's implementation of all I/O of a member: tasks, disk, and the channels to shards and peers.
 pub struct ServerWorld {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<Shared>,
-    /// The port to each shard, in the order of the shards' numbers.
+    /// The channel to each shard, in the order of the shards' numbers.
     pub ports: Rc<[Port]>,
     pub transport: Rc<Transport>,
     pub data_dir: PathBuf,
     /// The directory of the store.
     pub disk: runtime::Disk,
     pub last: Cell<Last>,
-    /// The learners as of the last change of the members.
+    /// The learners as of the last membership change, to count promotions.
     pub learners: RefCell<Vec<MemberId>>,
 }
 
@@ -62,7 +62,7 @@ pub struct Last {
     v2_index: u64,
     /// Whether authentication is enabled, and its revision.
     auth: (bool, u64),
-    /// Whether guests may use the v2 API although authentication is enabled.
+    /// Whether clients without credentials may use the v2 API although v3's authentication is enabled.
     is_v2_open: bool,
 }
 
@@ -87,7 +87,7 @@ impl World for ServerWorld {
         if waiting == Waiting::Thread && !after_messages {
             let begun = Instant::now();
             let polled = write.done.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            // A write that is still pending waits for space on the disk. The task below completes it.
+            // A blocking write is complete after one poll, unless the disk is full. In that case a task completes it.
             if let Poll::Ready(result) = polled {
                 return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
             }
@@ -95,8 +95,7 @@ impl World for ServerWorld {
         let inbox = Rc::clone(&self.inbox);
         runtime::spawn_local(async move {
             if waiting == Waiting::Thread {
-                // A new task begins at once. The tasks that send messages to peers are runnable by now, and run before one that
-                // yields.
+                // Yield before the write blocks this thread, so that the runnable tasks send their messages to peers first.
                 futures_lite::future::yield_now().await;
             }
             let begun = Instant::now();
@@ -108,14 +107,14 @@ impl World for ServerWorld {
         None
     }
 
-    /// Records in the data directory if the first release cannot read the checkpoint.
+    /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static {
         let data_dir = (format > Format::V1).then(|| self.data_dir.clone());
         async move {
             let Some(data_dir) = data_dir else { return };
             let noted = move || refuse_first_release(&data_dir);
             if let Err(error) = runtime::spawn_blocking(noted).await {
-                // The first release refuses the checkpoint's format anyway, with a text that is less clear.
+                // Only warn if `identity.json` keeps its format: the first release still refuses the checkpoint, less clearly.
                 tracing::warn!("{error}");
             }
         }
@@ -175,7 +174,7 @@ impl World for ServerWorld {
         if is_migrating {
             shared.migration.update_progress(&shared.published.load().view);
         }
-        // A watcher's user may have lost a permission.
+        // Watchers are woken for a change of users or roles as well, since their user may have lost a permission.
         let has_news = (now.revision, now.auth) != (last.revision, last.auth);
         let has_v2_news = (now.v2_index, now.auth) != (last.v2_index, last.auth);
         if has_news || has_v2_news {
@@ -208,7 +207,7 @@ impl World for ServerWorld {
 
     fn end_snapshot(&self, outcome: Result<(), String>) {
         if let Some(sender) = self.inbox.snapshot_outcome.take() {
-            // The peer may have disconnected.
+            // The outcome is dropped if the snapshot's sender has disconnected.
             sender.send(outcome).ok();
         }
     }
@@ -293,7 +292,6 @@ impl ServerWorld {
     }
 }
 
-/// The learners among `members`.
 pub fn learners(members: &Members) -> Vec<MemberId> {
     let learners = members.iter().filter(|member| member.is_learner);
     learners.map(|member| MemberId(member.id)).collect()

@@ -21,10 +21,10 @@ use super::log_shard::signal::Signal;
 use crate::auth::SimpleToken;
 use crate::net::ListenerOptions;
 
-/// Messages that a channel holds.
+/// Capacity of a channel between two shards, in messages.
 const CHANNEL_MESSAGES: usize = 256;
 
-/// A request of a shard.
+/// A request to the log shard, with the number of the shard that gets the response.
 pub struct ToLog {
     pub shard: usize,
     pub request: ShardRequest,
@@ -34,23 +34,23 @@ pub struct ToLog {
 pub enum ToShard {
     /// The member's response to a request.
     Response(Response),
-    /// Tokens that were assigned to users. The responses to these logins, and to later reads, follow.
+    /// New authentication tokens. They arrive before the responses to their logins, and to later reads.
     Tokens {
         tokens: Arc<[Arc<SimpleToken>]>,
-        /// Authentication was disabled meanwhile, which has ended all earlier tokens.
+        /// Whether authentication was disabled, which invalidates all tokens sent before this message.
         has_ended: bool,
     },
-    /// New data were published, and this shard has watchers.
+    /// Wakes the shard's watchers, because new changes were applied.
     Published,
-    /// Serve this connection.
+    /// An accepted connection for the shard to serve.
     Connection(AcceptedTcpStream, ListenerOptions),
-    /// Respond to all calls, then close the connections.
+    /// Asks the shard to finish the calls in flight, and to close its connections.
     Drain,
     /// The log is closed, and the shard's executor can end.
     End,
 }
 
-/// The channel ends of a shard other than the log shard.
+/// A shard's end of its channels to and from the log shard.
 pub type ShardEnd = (SendingEnd<ToLog>, ReceivingEnd<ToShard>);
 
 /// The log shard's end of the channels with another shard.
@@ -70,7 +70,7 @@ pub struct Outbox<T: Send + 'static> {
     /// Messages that found the channel full.
     queue: RefCell<VecDeque<T>>,
     queued: Signal,
-    /// Whether the task that sends `queue` is active. Meanwhile new messages are queued, to keep their order.
+    /// Whether a task is sending the messages that found the channel full. Meanwhile new ones are queued, to keep the order.
     draining: Cell<bool>,
 }
 

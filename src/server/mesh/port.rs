@@ -7,7 +7,7 @@ use crate::server::listeners::frontend::Frontend;
 
 /// Carries messages from the log shard's executor to one shard.
 pub enum Port {
-    /// The shard on the same executor.
+    /// The shard that runs on the log shard's executor, and is called directly.
     Local(Rc<Frontend>),
     Mesh(Rc<Outbox<ToShard>>),
 }

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use urd_base::ids::Revision;
 
-/// What the log shard must know about the watchers of one shard. Both share it without a lock.
+/// The state of one shard's watchers, which the log shard reads without a lock.
 #[derive(Default)]
 pub struct Watching {
     pub has_watchers: AtomicBool,
     pub has_v2_watchers: AtomicBool,
-    /// The shard is notified of a new state, and has not read it yet.
+    /// Whether a notification of new changes is on its way to the shard, so that the log shard need not send another.
     pub is_notified: AtomicBool,
     /// The shard has read all events before this revision.
     pub next: AtomicI64,

@@ -14,7 +14,7 @@ use crate::server::hashes::hasher::{Hasher, hash_of};
 use crate::server::shard::Shard;
 use crate::system::stop::Stop;
 
-/// Time in which the other members apply this member's newest revision.
+/// Time that peers get to apply a revision before this member asks for their hashes of it.
 const LAG: Duration = Duration::from_millis(200);
 
 /// The parts of the log shard's executor that a comparison of the members' data needs.
@@ -25,7 +25,7 @@ pub struct Comparer {
     pub hasher: Rc<Hasher>,
 }
 
-/// The hashes of one revision.
+/// The members' hashes of one revision.
 pub struct Poll {
     /// Each member's hash, this member's first. Members that lack the revision or do not respond are missing.
     pub hashes: Vec<(MemberId, u32)>,
@@ -36,11 +36,11 @@ pub struct Poll {
 /// Collects the members' hashes of `revision`. `None` if this member has no hash of it.
 pub async fn poll(comparer: &Comparer, view: &View, revision: i64) -> Option<Poll> {
     let Comparer { shard, transport, hasher } = comparer;
-    // While members copy an etcd, their data change within one revision.
+    // Compare nothing during a migration from etcd, in which data change without a new revision.
     view.mirror().is_none().then_some(())?;
     let (begun, id) = (Instant::now(), shard.shared().identity.member);
     let own = hasher.hash(view.clone(), revision).await.ok()?;
-    // The other members need about as long for their hashes as this one has taken.
+    // Extend the timeout by twice this member's hashing time, since each peer needs about as long.
     let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
     runtime::sleep(LAG.saturating_sub(begun.elapsed())).await;
     let mut hashes = vec![(id, own.hash)];
@@ -67,7 +67,7 @@ pub async fn check_own(comparer: &Comparer, stop: &Stop) {
     }
 }
 
-/// Stops this member for the repair.
+/// Marks this member's data as differing from the majority's, and stops it. The restart replaces the data.
 pub fn replace_own(stop: &Stop) {
     restart::record(Cause::Differs, REASON);
     stop.request();

@@ -35,7 +35,7 @@ use crate::system::stop::Stop;
 const RETRY: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The member of a list that has these peer URLs.
+/// Finds the member whose peer URLs are `urls`.
 fn with_urls<'a>(
     mut members: impl Iterator<Item = &'a Member>,
     urls: &[Url],
@@ -43,8 +43,8 @@ fn with_urls<'a>(
     members.find(|member| url::are_equivalent(&member_list::peer_urls(member), urls))
 }
 
-/// Returns the cluster and the id with which a first start joins it. `None` if the cluster has no former self of this member, or
-/// does not respond. `first` is the id that the member would have in a new cluster.
+/// Asks the leader to replace the member that has this one's name and peer URLs. Returns the cluster and the new member id, or
+/// `None` if there is no such member or no response. `first` is the id that this member would have in a new cluster.
 ///
 /// # Errors
 /// A signal has ended the wait for the leader's consent.
@@ -88,7 +88,7 @@ pub fn ask(
 pub struct Rejoins {
     shard: Rc<Shard>,
     pub transport: OnceCell<Weak<Transport>>,
-    /// The peer URLs of members that were removed here, and not added yet.
+    /// The peer URLs of members that this leader has removed for a rejoin, and not added again yet.
     removed: RefCell<BTreeSet<Vec<String>>>,
     turn: Mutex<()>,
 }
@@ -99,7 +99,7 @@ impl Rejoins {
         Self { shard: Rc::clone(shard), transport, removed, turn }
     }
 
-    /// Returns the new list of members, or why the request is refused.
+    /// Serves a request to rejoin. Returns the new list of members, or the reason for a refusal.
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _turn = self.turn.try_lock().map_err(|_| "it replaces a member now")?;
         let new = Member::decode(body).map_err(|error| error.to_string())?;

@@ -25,17 +25,17 @@ use crate::server::data_dir::DataDirError;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
-/// The environment variable that passes the [`Origin`] to a restarted process.
+/// The environment variable that tells a restarted process the number of restarts, and whether the data were open before.
 const VARIABLE: &str = "_URD_RESTART";
-/// The marker of a member whose data differ from those of a majority.
+/// The marker file that tells the next start that this member's data differ from those of a majority.
 pub(super) const DIFFERS: &str = "repair.differs";
 /// After this many restarts in a row without serving clients, all files are replaced. After `FAILURES_MAX`, the member exits.
 const FAILURES_TO_REPLACE: u32 = 2;
 const FAILURES_MAX: u32 = 4;
-/// Time for the log's thread to write its last lines.
+/// Time that the logging thread gets to write its queued lines before the process exits or restarts.
 const LAST_LINES: Duration = Duration::from_millis(50);
 
-/// What is wrong with the files.
+/// The reason why a member's files need a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Damaged,
@@ -48,9 +48,9 @@ pub enum Cause {
 /// State that earlier processes pass on when the member restarts for a repair.
 #[derive(Debug, Default)]
 pub struct Origin {
-    /// Restarts since a process has served clients.
+    /// Number of restarts since the member last served clients.
     failures: u32,
-    /// A former process has opened the data. So this is no first start, and `--force-new-cluster` has had its effect.
+    /// Whether a process before the restart had opened the data. If so, neither bootstrap nor `--force-new-cluster` is repeated.
     pub has_opened: bool,
 }
 
@@ -64,7 +64,7 @@ pub static HAS_SERVED: AtomicBool = AtomicBool::new(false);
 /// Whether the cluster has other members.
 pub static HAS_PEERS: AtomicBool = AtomicBool::new(false);
 
-/// The store's directory, which gets the repair markers, and the stop flags.
+/// The directory in which repair markers are created, and the flags that show whether a signal has arrived.
 static PLACE: OnceLock<(PathBuf, Stop)> = OnceLock::new();
 /// The first damage that this process has found.
 static FOUND: Mutex<Option<String>> = Mutex::new(None);
@@ -78,7 +78,7 @@ pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
     WAKE.store(writer.as_raw_fd(), SeqCst);
     urd_base::thread::spawn("urd-restart", move || {
         let mut signal = [0];
-        // The writer stays open, so this waits for a byte.
+        // Blocks until a byte requests a restart: the pipe's writing end is never closed.
         reader.read_exact(&mut signal).ok();
         if signal != [0] {
             record(Cause::Damaged, "a mapped file was cut short, or the disk cannot read it");
@@ -94,7 +94,7 @@ pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
     handle_bus_errors()
 }
 
-/// Logs damage and leaves its marker. The member goes on, and is not healthy.
+/// Logs damage, and creates the marker file that makes the next start repair it. The member goes on, but is not healthy.
 pub fn record(cause: Cause, reason: &str) {
     let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
     if found.as_deref() == Some(reason) {
@@ -116,12 +116,12 @@ pub fn record(cause: Cause, reason: &str) {
     found.get_or_insert_with(|| reason.to_owned());
 }
 
-/// The first damage that was [recorded](record).
+/// The description of the first damage that this process has found in its files.
 pub fn found() -> Option<String> {
     FOUND.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// Restarts without waiting for any request.
+/// Records damage, and restarts the process without waiting for requests in flight.
 pub fn now(cause: Cause, reason: &str) -> ! {
     record(cause, reason);
     wake(0)
@@ -146,7 +146,7 @@ fn cause(error: &RunError) -> Option<Cause> {
         RunError::Failed(Failure::Checkpoint(storage::Failure::Damaged(_)))
         | RunError::OpenLog { source: OpenError::Damaged(_), .. }
         | RunError::Replay(raft::Fatal::Read(ReadError::Damaged(_))) => true,
-        // Only other members have what is missing.
+        // A missing file counts as damage only if there are peers to fetch its data from.
         RunError::Failed(Failure::Checkpoint(storage::Failure::Io { source, .. })) => {
             has_peers && source.kind() == io::ErrorKind::NotFound
         }
@@ -167,7 +167,7 @@ fn execute() {
     thread::sleep(LAST_LINES);
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
-    // `/proc/self/exe` works after the binary was replaced, but the process would be named `exe`.
+    // Prefer the binary's path: `/proc/self/exe` works even after the binary was replaced, but names the process `exe`.
     let binary = match env::current_exe() {
         Ok(path) if path.exists() => path,
         Ok(_) => "/proc/self/exe".into(),
@@ -197,7 +197,7 @@ fn handle_bus_errors() -> io::Result<()> {
     extern "C" fn handler(_: c_int) {
         wake(1);
     }
-    // SAFETY: the handler calls only functions that are safe there, and never returns to the access that has failed.
+    // SAFETY: the handler calls only async-signal-safe functions, and never returns to the access that has failed.
     let former = unsafe { libc::signal(libc::SIGBUS, handler as *const () as libc::sighandler_t) };
     if former == libc::SIG_ERR { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -34,9 +34,9 @@ use crate::system::stop::Stop;
 /// of the first start.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Pages that reads may verify again in each `LOOK_INTERVAL`.
+/// Most pages whose checksums reads verify a second time in each `LOOK_INTERVAL`. Verifying at every read would be too slow.
 const RECHECKS: u32 = 512;
-/// Interval at which a damaged member checks whether it can stop.
+/// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Scrubber {
@@ -75,7 +75,7 @@ impl Scrubber {
             if let Some(known) = self.known().filter(|known| written.as_ref() != Some(known)) {
                 HAS_PEERS.store(known.members().len() > 1, SeqCst);
                 let (copy, state) = (known.clone(), self.config.state_dir());
-                // On a full disk, the next scrub writes it.
+                // If the file `members` cannot be written, as on a full disk, only warn: the next scrub writes it.
                 if let Err(error) = runtime::spawn_blocking(move || copy.write(&state)).await {
                     tracing::warn!("{error}");
                 }
@@ -143,7 +143,7 @@ impl Scrubber {
                 })
             });
             if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // An installed snapshot deletes the files before it is published.
+                // Wait before checking that the file is still in use: installing a snapshot deletes the old files first.
                 runtime::sleep(STOP_INTERVAL).await;
                 if is_manifest || files().contains(&file) {
                     self.shard.state().scrubs.update(|it| it.is_index_damaged = file.is_index());
@@ -164,7 +164,7 @@ impl Scrubber {
                 })
             });
             if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // The segment may have been deleted: the list of segments is only updated at each heartbeat.
+                // Wait before checking that the segment is still in use: the list of segments is updated only at heartbeats.
                 runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
                 if parts().iter().any(|part| part.segment == end.segment) {
                     return Err(damage);
@@ -236,7 +236,7 @@ fn read(
         Ok(mut reader) => verify(&name, &mut reader).map(|()| reader.offset),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(format!("{name} is missing")),
         Err(error) if error.raw_os_error() == Some(libc::EIO) => Err(format!("{name}: {error}")),
-        // A lack of descriptors or memory is no damage.
+        // Skip the file after other errors, such as a lack of descriptors or memory: they do not show damage.
         Err(error) => {
             tracing::warn!(%error, "the scrub skips {name}");
             Ok(0)

@@ -41,15 +41,15 @@ use crate::system::executor;
 use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 
-/// The reason in failed probes, and the service manager's status.
+/// The text that failed health probes and the service manager show during a repair.
 pub const STATUS: &str = crate::api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub(super) const REPAIRED: &str = "repaired";
-/// A data directory with the files of a member whose data differed from the majority's.
+/// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
 const KEPT: &str = "differing";
 const RETRY: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Attempts that fail for so long are not logged: the other members may be electing a leader.
+/// Time before failed repair attempts are logged. Early failures are normal: the other members may be electing a leader.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 /// Election timeouts for which a repair waits for a leader, before it turns to other members.
 const LEADER_WAIT: u32 = 4;
@@ -61,19 +61,19 @@ pub fn is_due(config: &Config) -> bool {
     names.iter().any(|name| config.tree_dir().join(name).exists())
 }
 
-/// The members of the cluster, as far as the directory knows them without its store.
+/// The cluster's members without opening the store: from the file `members`, or else the initial ones.
 fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     let first = || identity.initial_members.iter().map(record).collect();
     Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Records whether a repair would have other members to ask. An empty list of members means that this one joined a cluster.
+/// Records whether this member has peers to repair its files from. One that knows no members has joined a cluster, so it has.
 pub fn count_peers(config: &Config, identity: &StoredIdentity) {
     HAS_PEERS
         .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);
 }
 
-/// Returns when the member can start, or with [`End::Removed`].
+/// Repairs the member's files. Returns `None` when the member can start, or [`End::Removed`] if it was removed from the cluster.
 ///
 /// # Errors
 /// The member has no peers and cannot repair its files alone, or a signal has arrived.
@@ -132,7 +132,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
             data_dir::names(from).filter(|name| name != DIFFERS && !name.ends_with(".spare"))
         {
             let (from, to) = (from.join(&name), to.join(&name));
-            // The log may be on another file system.
+            // Copy a file that cannot be linked: the log may be on another file system.
             fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
         }
         Ok(())
@@ -217,7 +217,7 @@ impl Session {
         Ok(Files { store, log, log_options, known_end, first: self.first })
     }
 
-    /// The error of a member without peers.
+    /// The error for a failed repair of a member without peers. If data are lost, it names the backup to restore.
     fn failure(&self, setback: Setback, damage: Option<String>) -> RunError {
         let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
             return RunError::Repair(setback.to_string());
@@ -242,11 +242,11 @@ impl Session {
     }
 }
 
-/// Responds to other members under repair, and takes snapshots. It drops raft's messages.
+/// Serves peers during a repair: accepts snapshots, sends intact data to other damaged members, and drops raft's messages.
 #[derive(Default)]
 struct Service {
     pieces: Rc<Pieces>,
-    /// The newest transfer that has begun: its sender, its header, and its chunks.
+    /// The newest incoming snapshot: its sender, its header, and the reader of its chunks.
     snapshot: RefCell<Option<(MemberId, Bytes, SnapshotReader)>>,
     is_removed: Cell<bool>,
 }
@@ -288,7 +288,7 @@ struct Around {
     disk: runtime::Disk,
     state_dir: PathBuf,
     peers: RefCell<Vec<MemberId>>,
-    /// When the other members have elected a leader, if they can.
+    /// The deadline until which the repair waits for the other members to elect a leader.
     leader_due: Instant,
 }
 
@@ -320,7 +320,7 @@ impl Surroundings for Around {
     }
 
     fn expects_leader(&self) -> bool {
-        // A single other member is no majority.
+        // Do not wait for a leader with only one peer, which cannot win an election alone.
         self.peers.borrow().len() > 1 && Instant::now() < self.leader_due
     }
 

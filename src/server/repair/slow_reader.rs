@@ -28,7 +28,7 @@ impl SlowReader {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut buffer = MmapMut::map_anon(READ_BYTES)?;
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
-        // Some file systems refuse `O_DIRECT` when opening, others only when reading.
+        // Try one read: some file systems accept `O_DIRECT` when opening, and refuse it only when reading.
         let direct = direct.and_then(|file| file.read_at(&mut buffer, 0).map(|_| file));
         Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0 })
     }
@@ -43,7 +43,7 @@ impl SlowReader {
 
     /// Appends the next bytes, and returns their number.
     pub(super) fn read(&mut self, out: &mut Vec<u8>) -> io::Result<usize> {
-        // A short read was the last one, and a direct read cannot begin there.
+        // After a short read the file has ended. Do not read again: `O_DIRECT` fails at an unaligned offset.
         if !self.offset.is_multiple_of(READ_BYTES as u64) {
             return Ok(0);
         }

@@ -9,7 +9,7 @@ use crate::server::log_shard::signal::Signal;
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]
 pub(super) struct Answers {
-    /// When each entry was published, and the number of its responses in this shard.
+    /// For each raft entry, when readers first saw it, and how many of its responses this shard sends.
     entries: RefCell<Vec<(Instant, usize)>>,
     added: Signal,
 }
@@ -21,8 +21,8 @@ impl Answers {
         self.added.set();
     }
 
-    /// Measures the time from publishing to sending, for ever. The responses are sent when this task runs: the sending tasks were
-    /// woken earlier, and tasks run in the order in which they were woken.
+    /// Records the time from publishing each entry to sending its responses, and never returns. The responses have been sent when
+    /// this task runs: the sending tasks were woken earlier, and tasks run in the order in which they were woken.
     pub(super) async fn measure(&self, metrics: &Metrics) {
         loop {
             self.added.wait().await;

@@ -13,14 +13,14 @@ use super::shared::unix_nanoseconds;
 pub(super) struct LeaderWatch {
     /// The time since which no leader is known.
     lost_at: Cell<Option<Instant>>,
-    /// Whether no leader has been known for a while.
+    /// Whether no leader has been known for three election timeouts.
     is_lost: watch::Sender<bool>,
     /// The last known leader, and when this shard learned of it, in nanoseconds of Unix time.
     known: Cell<Option<(MemberId, i64)>>,
 }
 
 impl LeaderWatch {
-    /// Records the current leader. It counts as lost after `patience`.
+    /// Records the current leader. After `patience` without one, the leader counts as lost.
     pub(super) fn record(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
         self.since(leader);
         let lost_at = match leader {
@@ -44,7 +44,7 @@ impl LeaderWatch {
     pub(super) fn lost(&self) -> impl Future<Output = ()> + 'static + use<> {
         let mut is_lost = self.is_lost.subscribe();
         async move {
-            // An error means that the shard has ended, and with it the streams.
+            // An error means that the shard has ended, which ends the wait as a lost leader does.
             is_lost.wait_for(|it| *it).await.ok();
         }
     }

@@ -15,7 +15,7 @@ type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);
 /// The lease requests of one shard that wait for a response.
 pub(super) struct LeaseRequests {
     open: RefCell<Vec<(Key, LeaseRequest)>>,
-    /// The waiters of the requests in `open`, and of the requests that were sent.
+    /// The callers that wait for a response, whether or not their request has been sent to the log shard yet.
     waiters: RefCell<Slab<Waiter>>,
     /// Chooses ids for new leases.
     pub(super) ids: RefCell<SplitMix64>,
@@ -45,13 +45,13 @@ impl LeaseRequests {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {
             if let (_, Some(waiter)) = waiters.remove(key) {
-                // The client may have gone.
+                // The response is dropped if the client has disconnected.
                 waiter.send(response).ok();
             }
         }
     }
 
-    /// Ends the requests that were made too long ago.
+    /// Sends `response` to each caller whose request has timed out.
     pub(super) fn end_overdue(
         &self,
         is_overdue: impl Fn(Instant) -> bool,

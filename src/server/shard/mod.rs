@@ -67,7 +67,7 @@ const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Shard {
     pub id: usize,
     shared: Arc<Shared>,
-    /// State of the services.
+    /// The state that the API's handlers keep on this shard, such as watchers and authentication tokens.
     state: ShardState,
     uplink: Uplink,
     batches: RefCell<Batches<Waiter, Read>>,
@@ -76,13 +76,13 @@ pub struct Shard {
     leases: LeaseRequests,
     /// Callers that wait for a transfer of leadership.
     transfers: RefCell<Slab<oneshot::Sender<Result<(), Error>>>>,
-    /// Set when requests can be sent to the log shard.
+    /// Wakes the task that sends the queued requests to the log shard.
     flush: Signal,
-    /// Set when a new state is published.
+    /// Wakes the task that delivers new events to watchers.
     news: Signal,
     answers: Answers,
     leader: LeaderWatch,
-    /// Ranges that are not in the member's counters yet.
+    /// Served `Range` requests that have not been added to the metrics yet.
     ranges: Cell<u64>,
     /// Threads for long computations.
     computing: Pool,
@@ -90,9 +90,9 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Creates a shard whose tasks [`Shard::start`] starts.
+    /// Creates a shard. Call [`Shard::start`] to start its tasks.
     pub fn new(id: usize, shared: Arc<Shared>, uplink: Uplink) -> Rc<Self> {
-        // Each shard begins at another place of the sequence.
+        // Give each shard another seed, so that the shards choose different lease ids.
         let seed = SplitMix64::new(shared.start.wrapping_add(id as u64)).draw();
         Rc::new(Self {
             id,
@@ -141,7 +141,7 @@ impl Shard {
         self.spawn(async move {
             loop {
                 shard.flush.wait().await;
-                // All tasks that can run now may add to the batch first.
+                // Yield first, so that all runnable tasks can add their requests to the batch.
                 futures_lite::future::yield_now().await;
                 shard.send_requests();
                 shard.catch_up_with_etcd();
@@ -163,18 +163,18 @@ impl Shard {
         });
     }
 
-    /// Sends a request to the member.
+    /// Sends a request to the log shard, which runs raft.
     pub fn request(&self, request: ShardRequest) {
         self.uplink.post(ToLog { shard: self.id, request });
     }
 
-    /// Adds this shard's counters to the member's.
+    /// Adds this shard's counts of ranges and watchers to the metrics.
     pub fn count(&self) {
         self.shared.metrics.ranges(self.ranges.take());
         self.shared.metrics.watched(self.id, &self.state.watchers.borrow().watched());
     }
 
-    /// Ends the streams, which would not end by themselves.
+    /// Ends long-lived streams, such as watches, for a shutdown.
     pub fn drain(&self) {
         self.draining.send_replace(true);
         self.state.watchers.borrow_mut().wake_all();
@@ -195,7 +195,7 @@ impl Shard {
         requests.for_each(|request| self.request(request));
     }
 
-    /// Continues reads after this member has applied everything that the followed etcd has.
+    /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
     fn catch_up_with_etcd(self: &Rc<Self>) {
         let reads = self.reads_of_etcd.take();
         if reads.is_empty() {
@@ -244,7 +244,7 @@ impl Shard {
             }
             Response::Leases(responses) => self.leases.settle(responses),
             Response::LeaderMoved { key, outcome } => {
-                // The client may have gone.
+                // The outcome is dropped if the client has disconnected.
                 self.transfers.borrow_mut().remove(key).send(outcome).ok();
             }
         }
@@ -255,7 +255,7 @@ impl Shard {
         self.news.set();
     }
 
-    /// Adds a request of about `bytes` bytes to the open batch.
+    /// Adds a write of about `bytes` bytes to the next batch for the log shard, or fails it if too many are waiting.
     fn append(&self, bytes: usize, waiter: Waiter, append: impl FnOnce(&mut BatchBuilder)) {
         let mut batches = self.batches.borrow_mut();
         // A busy shard accepts requests only from connections that have few in progress.
@@ -318,7 +318,7 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
     }
 }
 
-/// Details of the shard's request at `place` of a slow entry.
+/// Describes the request with index `place` in a slow raft entry, for the warning in the log.
 fn details_of(entry: &SlowEntry, place: usize) -> Details {
     let Some((command, stages)) = entry.request(place) else { return Details::default() };
     Details::of_command(&command, Some(api_stages(&stages)))

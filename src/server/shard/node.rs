@@ -111,7 +111,7 @@ impl Tasks for Shard {
     fn drained(&self) -> impl Future<Output = ()> + 'static {
         let mut draining = self.draining.subscribe();
         async move {
-            // An error means that the shard has ended.
+            // An error means that the shard has ended, which ends the wait as a drain does.
             draining.wait_for(|draining| *draining).await.ok();
         }
     }
@@ -142,7 +142,7 @@ impl Log for Shard {
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
         let (sender, receiver) = oneshot::channel();
         if self.shared.migration.is_on() {
-            // The store may not know of the migration yet.
+            // Reject v2 writes before raft: the store would accept them until the migration's first entry is applied.
             sender.send(Err(Rejected::Migrating.into())).ok();
             return receiver;
         }
@@ -209,7 +209,7 @@ impl Watching for Shard {
     fn set_watching(&self, watching: bool) {
         let own = self.watching();
         if watching && !own.has_watchers.load(SeqCst) {
-            // The shard needs all events until its watch hub reports how far it has read.
+            // Claim to need all revisions, until the shard reports how far its watchers have read.
             own.next.store(0, SeqCst);
         }
         own.has_watchers.store(watching, SeqCst);

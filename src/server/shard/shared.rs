@@ -37,41 +37,41 @@ pub struct Shared {
     pub start: u64,
     /// Time of the start, in nanoseconds of Unix time.
     pub started: i64,
-    /// `--cors`.
+    /// The origins that `--cors` allows.
     pub origins: Origins,
-    /// `--host-whitelist`. Empty: all are allowed.
+    /// The host names of `--host-whitelist`. If it is empty, all are allowed.
     pub allowed_hosts: Vec<String>,
     pub published: ArcSwap<Published>,
-    /// Whether v3's authentication is enabled in `published`, so that requests need not look there.
+    /// Whether v3's authentication is enabled. A copy, so that requests need not load the published state.
     pub is_auth_enabled: AtomicBool,
     /// Whether the start is complete, and the member accepts clients.
     pub is_serving: AtomicBool,
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
-    /// `--auth-token`, with its keys.
+    /// The kind of authentication tokens (`--auth-token`), with the keys that sign them.
     pub tokens: Arc<Tokens>,
     pub bcrypt_cost: u32,
-    /// The budget for requests and responses.
+    /// The memory budget for requests and responses.
     pub memory: Arc<Memory>,
     pub metrics: Metrics,
-    /// `--audit-log` and `--enable-distributed-tracing`.
+    /// The audit log and the tracer. `None` without `--audit-log` and `--enable-distributed-tracing`.
     pub observers: Option<Observers>,
     /// Warnings about slow requests.
     pub slow: Arc<SlowLog>,
     /// Counters for v2's statistics.
     pub v2_tally: Arc<Tally>,
-    /// The CPUs that the shards run on.
+    /// The CPU of each shard, the log shard's first.
     pub cpus: Vec<usize>,
     pub placement: Placement,
-    /// The watchers of each shard.
+    /// For each shard, whether it has watchers, and up to which revision they have read.
     pub watching: Vec<Watching>,
-    /// Bytes of the data that are kept.
+    /// Size of the store without its free space, which counts against the quota.
     pub bytes_in_use: AtomicU64,
     /// Requested defragmentations.
     pub defragment: Arc<Requests>,
     /// The progress of shards and log writes, for the service manager's watchdog.
     pub progress: Progress,
-    /// The busiest prefixes and clients, if the console is enabled.
+    /// The key prefixes and clients with the most requests, if the web console is enabled.
     pub busiest: Option<Arc<Busiest>>,
     /// Reports of the other members, for the console.
     pub member_reports: MemberReports,
@@ -81,9 +81,9 @@ pub struct Shared {
     pub compaction_hashes: CompactionHashes,
 }
 
-/// Nanoseconds of Unix time.
+/// The current time, in nanoseconds of Unix time.
 pub fn unix_nanoseconds() -> i64 {
-    // Before 1970, the clock is wrong anyway.
+    // A clock before 1970 is wrong, and counts as 0.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

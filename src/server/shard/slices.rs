@@ -16,14 +16,14 @@ use crate::api::node::State;
 /// A timer of this length expires when no task can run, and after the executor has polled for new packets. Yielding instead
 /// would delay that poll for up to 100 ms (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
-/// The first pause after a slice while the CPU is shared. It doubles as long as the shard has to wait.
+/// The first pause between slices of a large read while another process competes for the CPU. It doubles while that lasts.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// How often to look whether the shard had to wait for its CPU.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// The shard counts as sharing its CPU if it has waited for the CPU more than `1 / WAITED_PART` of the time.
 const WAITED_PART: u32 = 20;
-/// How often to check whether there is memory for a response again.
+/// Interval at which a waiting large read checks whether there is memory for its response.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Lets everything else run that is ready, and lets the executor look for new packets.
@@ -39,7 +39,7 @@ pub(super) async fn grant_turns<N: State>(shard: Rc<N>) {
         turns.wanted().await;
         runtime::sleep(pace.pause).await;
         if !turns.grant() {
-            // There is no memory for a response.
+            // No waiting read has memory for its response yet, so try again later.
             runtime::sleep(MEMORY_INTERVAL).await;
         }
         let now = Instant::now();
@@ -55,7 +55,7 @@ struct Waits(Option<File>);
 impl Waits {
     /// Opens the kernel's counter for the calling thread.
     fn open() -> Self {
-        // Some kernels have no `schedstat`.
+        // On a kernel without `schedstat`, the time spent waiting for a CPU counts as zero.
         Self(File::open("/proc/thread-self/schedstat").ok())
     }
 
@@ -71,12 +71,12 @@ fn waited(statistics: &[u8]) -> Option<u64> {
     std::str::from_utf8(statistics).ok()?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-/// The pause after each slice.
+/// Adapts the pause between slices of large reads to the competition for the shard's CPU.
 #[derive(Debug)]
 struct Pace {
     pause: Duration,
     looked: Instant,
-    /// The total wait for a CPU, and the commit index, at the last check.
+    /// The thread's total wait for a CPU, as of the last check.
     waited: Duration,
     committed: Index,
 }

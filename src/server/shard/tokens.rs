@@ -7,19 +7,19 @@ use urd_store::auth::{Auth, Change};
 
 use crate::auth::{Secret, SimpleToken};
 
-/// The tokens that are valid after `changes`, and whether all earlier ones have ended. `auth` has the users after the changes.
+/// The tokens that `changes` create, and whether they invalidate all earlier tokens. `auth` has the users after the changes.
 pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<SimpleToken>]>, bool) {
     let mut tokens: Vec<Arc<SimpleToken>> = Vec::new();
     let mut has_ended = false;
     for change in changes {
         match change {
             Change::Login { user, token } => {
-                // A user that is gone has no tokens.
+                // Create no token for a user that was deleted after the login.
                 if let Some(hash) = auth.user(&user).map(|user| user.password_hash().clone()) {
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
                 }
             }
-            // Tokens of earlier calls end because they have the former password hash. Those in `tokens` have the new one.
+            // Drop the user's tokens of this batch, which carry the new password hash. Older tokens fail by their old hash.
             Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
             Change::Disabled => {
                 tokens.clear();

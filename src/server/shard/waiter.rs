@@ -14,7 +14,7 @@ use crate::rpc::Event;
 use crate::rpc::reply::{Reply, Respond};
 use crate::rpc::slow::Stages;
 
-/// Takes the outcome of a request.
+/// A caller that waits for the outcome of a proposed request.
 pub(super) enum Waiter {
     Call(Box<dyn Respond>),
     /// A put, a deletion or a transaction.
@@ -24,7 +24,7 @@ pub(super) enum Waiter {
 }
 
 impl Waiter {
-    /// Sends the outcome to the client. `view` is the state in which the request was published.
+    /// Sends the outcome of a write to the client. `view` is the first published state that includes the write.
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
@@ -38,14 +38,14 @@ impl Waiter {
             (Self::Write(reply), outcome) => {
                 v3::txn::answer_write(shard, (published, view), reply, outcome)
             }
-            // The client may have gone.
+            // The outcome is dropped if the client has disconnected.
             (Self::V2(waiting), Ok(Response::V2(outcome))) => drop(waiting.send(Ok(*outcome))),
             (Self::V2(waiting), Err(rejected)) => drop(waiting.send(Err(rejected.into()))),
             (Self::V2(_), Ok(_)) => unreachable!("invariant: its request is of v2"),
         }
     }
 
-    /// Reports the stages of a write that was published at `published`.
+    /// Adds the durations of a write's stages to its call's trace. `published` is when readers first saw the write.
     pub(super) fn written(&mut self, stages: &Stages, published: Instant) {
         match self {
             Self::Call(reply) => reply.record(Event::Written(stages, published)),

@@ -21,14 +21,14 @@ use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 use crate::server::error::RunError;
 
-/// Adds the first members to a store without members: that of a new cluster, or of a version that did not store members.
-/// `entries` is the log that will be applied to it.
+/// Adds the initial members to a store that has none: in a new cluster, or after a version that did not store members. `entries`
+/// is the log that will be applied to the store.
 pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &Entries<'_, D>) {
     let first: Vec<Member> = stored.initial_members.iter().map(record).collect();
     if first.is_empty() || !store.members().is_empty() {
         return;
     }
-    // Only versions that did not store members began a log at index 1.
+    // A log that begins at index 1 comes from a version that did not store members. Its store must not be bootstrapped.
     let is_older = entries.first() == 1 && entries.last() > 0;
     if store.applied() == Index(0) && !is_older {
         store.bootstrap(&first);
@@ -37,7 +37,7 @@ pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &
     }
 }
 
-/// A first member as a record of the store.
+/// Converts an initial member from `identity.json` to etcd's `Member` message.
 pub fn record(first: &InitialMember) -> Member {
     Member {
         id: first.id,
@@ -56,7 +56,7 @@ pub fn of_new_cluster(config: &Config) -> StoredIdentity {
 /// The identity of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify it.
 ///
 /// # Errors
-/// `--initial-cluster` has other members than the cluster. The texts are etcd's.
+/// `--initial-cluster` has other members than the cluster. The error texts are etcd's.
 pub fn join(
     running: &MemberList,
     config: &Config,

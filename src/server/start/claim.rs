@@ -23,18 +23,18 @@ use crate::system::stop::Stop;
 
 /// The identity of this member, with what a start needs to know of its cluster.
 pub struct Claim {
-    /// The ids, and the first members of the cluster.
+    /// The ids of the cluster and this member, and the initial members.
     pub identity: StoredIdentity,
-    /// The cluster that this member joins, until it has its first data.
+    /// The members of the running cluster that this member joins. `None` in a new cluster, or if this member has data.
     pub running: Option<MemberList>,
-    /// At a later start, the flags that only a first start uses.
+    /// The `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
     pub first_flags: FirstFlags,
     /// Whether the data directory was empty.
     pub is_first: bool,
 }
 
 impl Claim {
-    /// Reads the data directory. A first start checks the flags that only it uses, and asks the other members.
+    /// Reads the member's identity from the data directory. A first start derives it from the flags and the running members.
     pub fn find(
         config: &Config,
         data_dir: &DataDir,
@@ -58,7 +58,7 @@ impl Claim {
                     Some(Discovery::Dns(_)) => {
                         discovery::complete(config, &Resolver::new(stop), stop)?
                     }
-                    // A token leads only to the members of a new cluster.
+                    // Use `--initial-cluster`: a discovery token finds only the members of a new cluster.
                     _ => None,
                 };
                 let config = found.as_ref().unwrap_or(config);
@@ -106,20 +106,20 @@ fn of_new_cluster(
 ) -> Result<StoredIdentity, RunError> {
     let mut fresh = bootstrap::of_new_cluster(config);
     if let Some(Discovery::Dns(_)) = config.discovery {
-        // The members start from equal stores, but each knows only its own name. They publish their names later.
+        // Clear all names, which the members publish later: their stores must be equal, but with DNS each knows only its own.
         fresh.initial_members.iter_mut().for_each(|member| member.name.clear());
     }
     let own = MemberId(fresh.member_id);
     if config.initial_cluster.members.len() == 1 {
         return Ok(fresh);
     }
-    // Running members know whether this one has run before. The start also continues if none of them runs.
+    // Refuse to bootstrap again if a running member has seen this one start before. If none responds, go on.
     match discovery::members(config, certificates, stop) {
         Ok(running) if running.cluster.0 == fresh.cluster_id && running.has_started(own) => {
             Err(RunError::AlreadyBootstrapped(own))
         }
         Err(error @ RunError::MemberIsEtcd { .. }) => {
-            // The member that runs etcd may be the next one to change to Urd.
+            // Only warn about a peer that still runs etcd: it may be the next one to change to Urd.
             tracing::warn!("{error}");
             Ok(fresh)
         }

@@ -24,8 +24,8 @@ use crate::server::data_dir::{
 use crate::server::listeners::certificates;
 use crate::server::repair::known::{Known, MEMBERS};
 
-/// The configuration with the data directory to use. Without `--data-dir` that is etcd's default, if it exists or this binary
-/// is called `etcd`, unless Urd's default has a member.
+/// Chooses the data directory if `--data-dir` is not given. Urd's default is used if it has a member. If not, etcd's default
+/// `NAME.etcd` is used if it exists or this binary is called `etcd`.
 pub fn with_data_dir(config: &Config) -> Config {
     let mut config = config.clone();
     if config.is_data_dir_given {
@@ -43,8 +43,8 @@ pub fn with_data_dir(config: &Config) -> Config {
     config
 }
 
-/// Checks the directories, and moves the files of an earlier release. A refusal changes nothing. The data of an etcd must be
-/// taken over before.
+/// Checks that this start may use the data directory, and moves an earlier release's files to `member/urd`. A refusal changes
+/// nothing. Data of an etcd must be converted before this call.
 pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
     if data_dir.layout() != Layout::Current {
         if let Some(other) = data_in_member(config)? {
@@ -62,7 +62,7 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     let has_peers = known.is_some_and(|known| known.members().len() > 1);
     match data_dir.stored_identity()? {
         Some(_) => match check_later_start(config) {
-            // An empty `--wal-dir` is more likely a disk that is not mounted.
+            // Repair a missing log from the peers, except with `--wal-dir`, whose disk is more likely just not mounted.
             Err(DataDirError::NoLog { directory, other: None })
                 if has_peers && config.wal_dir.is_none() =>
             {
@@ -77,15 +77,15 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     }
 }
 
-/// Creates and locks the member's directories. `fresh` is the identity of a first start: after an error, such a start leaves no
-/// `member`.
+/// Creates and locks the member's directories. A first start passes its identity in `fresh`; if it fails, the new directory
+/// `member` is removed again.
 pub fn create(
     config: &Config,
     data_dir: &mut DataDir,
     fresh: Option<&StoredIdentity>,
 ) -> Result<(), DataDirError> {
     if fresh.is_some() {
-        // The other members may have taken long to respond.
+        // Check the directory again: it may have changed while this start waited for the other members.
         check_first_start(config)?;
     }
     let created = create_directories(config, data_dir, fresh);
@@ -127,7 +127,7 @@ fn create_directories(
 /// `--wal-dir`, unless it names the default directory.
 fn outside_log(config: &Config) -> Option<&Path> {
     let default = config::log_dir(&config.state_dir(), None);
-    // A link at the default place leads out of `member`, so it is not followed.
+    // Do not follow a symlink at the log's default path: its target is outside the directory `member`.
     let is_default = |log: &Path| match (fs::metadata(log), fs::symlink_metadata(&default)) {
         (Ok(log), Ok(default)) => (log.dev(), log.ino()) == (default.dev(), default.ino()),
         _ => false,
@@ -143,7 +143,7 @@ pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
     !has_member && (has_log || etcd_paths::data(&config.data_dir).is_some())
 }
 
-/// A path in `member` that has data, of whichever program. A log of Urd in `--wal-dir` does not count.
+/// A path in the directory `member` with data of Urd, etcd or another program. A log of Urd in `--wal-dir` does not count.
 fn data_in_member(config: &Config) -> Result<Option<PathBuf>, DataDirError> {
     let (member, state) = (config.data_dir.join(MEMBER), config.state_dir());
     let of_urd = Some(state).filter(|state| names(state).next().is_some());
@@ -167,7 +167,7 @@ fn check_first_start(config: &Config) -> Result<(), DataDirError> {
     let (log, tree) = (config::log_dir(&state, None), config.tree_dir());
     let own = Some(tree).filter(|tree| tree.join(CHECKPOINT_FILE).exists());
     let own = own.or(Some(log).filter(|log| has_log(log)));
-    // A move may have left a mount point with files of a member that was removed later.
+    // Files in an earlier release's layout block a first start, unless the move to `member/urd` left them on a mount point.
     let flat = flat::data(data_dir, config.wal_dir.as_deref());
     if let Some(directory) = own.or(flat.filter(|_| !flat::was_moved(data_dir))) {
         return Err(DataDirError::LogWithoutIdentity(directory));
@@ -176,7 +176,7 @@ fn check_first_start(config: &Config) -> Result<(), DataDirError> {
     if !names.is_empty() {
         return Err(DataDirError::NotEmpty { directory: data_dir.join(MEMBER), names });
     }
-    // etcd starts a proxy for its v2 API in such a directory, not a member.
+    // Refuse the data directory of a v2 proxy: etcd would start a proxy there, not a member.
     if data_dir.join("proxy/cluster").exists() {
         let names = vec!["proxy".to_owned()];
         return Err(DataDirError::NotEmpty { directory: data_dir.clone(), names });
@@ -186,7 +186,7 @@ fn check_first_start(config: &Config) -> Result<(), DataDirError> {
 
 fn check_later_start(config: &Config) -> Result<(), DataDirError> {
     let state = config.state_dir();
-    // `mv restored/member DATA/member` makes this if `DATA/member` exists.
+    // Refuse `member/member`, a misplaced restore: `mv restored/member DATA/member` creates it if `DATA/member` exists.
     let nested = Some(config.data_dir.join(MEMBER).join(MEMBER)).filter(|path| path.exists());
     if let Some(other) = etcd_paths::data(&config.data_dir).or(nested) {
         return Err(DataDirError::BesideMember { state, other });
@@ -201,14 +201,14 @@ fn check_later_start(config: &Config) -> Result<(), DataDirError> {
 /// Checks that the member whose files are in `state` has a log.
 fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
     let directory = config::log_dir(state, config.wal_dir.as_deref());
-    // If the directory cannot be read, opening the log returns the error.
+    // Accept a directory that cannot be read: opening the log reports that error later.
     let is_readable = match fs::read_dir(&directory) {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     let has_served =
         config::tree_dir(state).join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
-    // A repair has removed the log, and was interrupted.
+    // The log may be missing if an interrupted repair was replacing all files.
     let is_replaced = config::tree_dir(state).join(Marker::Replace.file_name()).exists();
     if !is_readable || !has_served || is_replaced || has_log(&directory) {
         return Ok(());
@@ -239,14 +239,14 @@ pub fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, Dat
     Ok(found)
 }
 
-/// Whether this is a name that file systems, volumes, network storage, editors or backup tools leave in any directory.
+/// Whether `name` is one that file systems, volumes, network storage, editors or backup tools leave in any directory.
 fn is_trace(name: &str) -> bool {
     name.starts_with(['.', '#'])
         || name.ends_with('~')
         || ["lost+found", "aquota.user", "aquota.group", "@eaDir"].contains(&name)
 }
 
-/// Sorted names in a directory, without those that `is_trace` matches.
+/// Sorted names in a directory, without hidden files, `lost+found` and similar leftovers.
 fn entries(directory: &Path) -> Result<Vec<String>, DataDirError> {
     match fs::read_dir(directory) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {

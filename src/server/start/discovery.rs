@@ -109,7 +109,7 @@ fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberL
     }
 }
 
-/// Sends a request to each address, until the response is a list of members. Otherwise returns the reasons.
+/// Sends a request to one address after another, until one responds with a list of members. If none does, returns their errors.
 ///
 /// # Errors
 /// A signal ended the start.
@@ -122,7 +122,7 @@ pub fn ask_each(
     let mut reasons = Vec::new();
     for address in addresses {
         let text = address.to_string();
-        // A signal cannot interrupt the lookup of a name, for which the executor would wait.
+        // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
         let (identity, body) = (Arc::clone(identity), body.clone());
         let responded =
             stop.unless_set(2 * PATIENCE, move || request(&address, &identity, kind, body))?;

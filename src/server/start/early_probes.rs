@@ -21,7 +21,7 @@ use crate::system::stop::{POLL_INTERVAL, Stop};
 /// A start that takes longer than this begins to answer probes. It is half of Kubernetes' default timeout for a probe.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// How long the start waits for probes that are connected when the log shard takes the listeners. An idle connection uses it up.
+/// Longest wait for open probe connections to finish before the log shard takes the listeners. An idle one takes all of it.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// Answers probes until it is dropped. Dropping it blocks until its descriptors of the listeners are closed.
@@ -35,7 +35,7 @@ impl EarlyProbes {
         cpus: &[usize],
         stop: &Stop,
     ) -> Option<Self> {
-        // The log shard has the first CPU.
+        // Use the last CPU, since the log shard is busy on the first one.
         let (cpu, stop) = (*cpus.last().filter(|_| !listeners.is_empty())?, stop.clone());
         let start = || -> io::Result<Self> {
             let listeners =
@@ -62,7 +62,7 @@ impl Drop for EarlyProbes {
     fn drop(&mut self) {
         if let Some((end, thread)) = self.0.take() {
             drop(end);
-            // A panic ends the process.
+            // Joining cannot fail, since a panic in the thread aborts the process.
             thread.join().ok();
         }
     }
@@ -80,9 +80,9 @@ async fn serve(
         sleep(POLL_INTERVAL).await;
     }
     drop(accepting);
-    // The last accepted connection registers when its task first runs.
+    // Let the task of the last accepted connection run, so that the connection counts as open.
     yield_now().await;
-    // A drain closes connections whose request has not been read yet.
+    // Give open connections time to finish before the drain, which would close those whose request is still unread.
     or(connections.drained(), sleep(grace)).await;
     connections.drain();
     or(connections.drained(), sleep(POLL_INTERVAL)).await;

@@ -12,7 +12,7 @@ use super::member_list::peer_urls;
 use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 
-/// `--name` and the `--initial-...` flags of a start after the first.
+/// `--name` and the `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
 #[derive(Debug, Default)]
 pub struct FirstFlags {
     name: String,
@@ -27,7 +27,7 @@ pub struct FirstFlags {
 #[derive(Debug, PartialEq, Eq)]
 enum Difference {
     Token,
-    /// The members differ. Both lists have the form of `--initial-cluster`.
+    /// `--initial-cluster` lists other members than at the first start. Both lists have the syntax of that flag.
     Members {
         given: String,
         first: String,
@@ -54,7 +54,7 @@ impl FirstFlags {
             name: config.name.clone(),
             advertised: if is_given { advertised.clone() } else { Vec::new() },
             cluster: config.initial_cluster.members.values().flatten().cloned().collect(),
-            // Members that were found by DNS or a token are not in the flags.
+            // With discovery there is nothing to compare: the flags do not list the members.
             difference: difference(config, stored).filter(|_| config.discovery.is_none()),
         }
     }
@@ -80,7 +80,7 @@ impl FirstFlags {
         }
         let all: Vec<Url> = members.iter().flat_map(peer_urls).collect();
         if let Some(difference) = &self.difference
-            // No warning if the flag has the present members.
+            // Do not warn if `--initial-cluster` was updated to list the current members.
             && (*difference == Difference::Token || !are_equivalent(&all, &self.cluster))
         {
             warnings.push(format!("{difference}: it counts for a first start only"));

@@ -19,7 +19,7 @@ use urd_store::members::Members;
 
 use crate::peer::{Address, Endpoint, Peer};
 
-/// Bytes of the list of members that a joining member accepts from another one.
+/// Largest encoded list of members that a joining member accepts.
 const MEMBER_LIST_BYTES_MAX: usize = 4 << 20;
 const FORMAT: u8 = 1;
 pub const REQUEST: &[u8] = &[FORMAT];
@@ -35,7 +35,7 @@ pub struct MemberList {
 #[error("not a list of members: {0}")]
 pub struct MalformedList(String);
 
-/// Whether this version can respond to a request.
+/// Whether `bytes` is a request for the list of members in a format that this version knows.
 #[must_use]
 pub fn is_request(bytes: &[u8]) -> bool {
     bytes == REQUEST
@@ -51,10 +51,10 @@ pub fn response(cluster: ClusterId, members: &Members) -> Bytes {
 }
 
 impl MemberList {
-    /// Decodes a response, which may come from any process.
+    /// Decodes a list of members from an untrusted response.
     ///
     /// # Errors
-    /// It is too long, incomplete, of another format, or not valid for a cluster.
+    /// The response is too long, incomplete, of another format, or not valid for a cluster.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedList> {
         let malformed = |what: String| Err(MalformedList(what));
         if bytes.len() > MEMBER_LIST_BYTES_MAX {
@@ -91,7 +91,7 @@ impl MemberList {
     }
 }
 
-/// `{ClusterID:1 Members:[a=http://127.0.0.1:2380(2)] }`
+/// Formats the list for error messages: `{ClusterID:1 Members:[a=http://127.0.0.1:2380(2)]}`.
 impl fmt::Display for MemberList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{ClusterID:{} Members:[", self.cluster)?;
@@ -103,12 +103,12 @@ impl fmt::Display for MemberList {
     }
 }
 
-/// Whether a majority has recorded a start of this member. Client URLs show that: an initial member has a name even before.
+/// Whether `member` has ever published its client URLs. Its name would prove nothing: initial members have one before they start.
 pub fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }
 
-/// The peers of member `own`.
+/// The ids and addresses of all members except `own`, for the transport.
 pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own: MemberId) -> Vec<Peer> {
     members
         .filter(|member| member.id != own.0)
@@ -119,7 +119,7 @@ pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own: MemberId) -> Ve
         .collect()
 }
 
-/// The address in a peer URL.
+/// Converts a peer URL to the TCP address or unix socket that the transport connects to.
 pub fn address(url: &Url) -> Address {
     let endpoint = match url.scheme() {
         Scheme::Http | Scheme::Https => {

@@ -63,12 +63,12 @@ pub fn run(config: &Config) -> Result<(), RunError> {
     }
     match ended {
         Ok(End::Stopped) => tracing::info!("stopped"),
-        // This is a success, so that a service manager does not start the member again.
+        // A removed member exits with 0, so that a service manager does not start it again.
         Ok(End::Removed) => tracing::warn!(
             "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
              it as a new member"
         ),
-        // The log is not open yet, so nothing has to be closed.
+        // A signal during the start is a clean stop: the log is not open yet, so nothing has to be closed.
         Err(RunError::Stopped) => {
             manager.stopping("stopped during the start");
             tracing::info!("stopped during the start");
@@ -79,14 +79,14 @@ pub fn run(config: &Config) -> Result<(), RunError> {
 }
 
 fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, RunError> {
-    // 1. The system.
+    // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
     resources::raise_limits();
     let cpus = cpus::of(config).map_err(SystemError::from)?;
     resources::check(cpus.len()).map_err(SystemError::from)?;
-    // One more executor answers probes during the start.
+    // Count an executor for each shard, and one more that answers health probes during the start.
     runtime::choose(config.io, cpus.len() + 1).map_err(SystemError::from)?;
 
-    // 2. The data directory. Its lock is held until the end of this function.
+    // Step 2: lock and check the data directory. The lock is held until the member has ended.
     manager.starting("waiting for another process that uses the data directory");
     let mut data_dir = lock(config, stop)?;
     takeover::finish_interrupted(config)?;
@@ -95,7 +95,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         false => contents::prepare(config, &mut data_dir).map(|()| None)?,
     };
 
-    // 3. The certificates, and the listeners for metrics.
+    // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair the data.
     let stored = if of_etcd.is_none() { data_dir.stored_identity()? } else { None };
     let is_first_start = of_etcd.is_none() && stored.is_none();
     stored.iter().for_each(|identity| session::count_peers(config, identity));
@@ -112,7 +112,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     };
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
     if of_etcd.is_some() || restores {
-        // A start that cannot listen leaves the directory as it is.
+        // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
         drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
         match of_etcd {
             Some(of_etcd) => of_etcd.run(stop)?,
@@ -126,7 +126,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         return Ok(end);
     }
 
-    // 4. The identity.
+    // Step 4: read the member's identity, or derive it at a first start.
     if let (true, Some(Discovery::Registry(_))) = (is_first_start, &config.discovery) {
         // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
         drop(listen::open(Scope::Peers, config, &certificates, stop)?);
@@ -134,7 +134,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     manager.starting("asking the other members of the cluster");
     let claim = Claim::find(config, &data_dir, &certificates.peer, stop)?;
 
-    // 5. The other listeners.
+    // Step 5: open the listeners for clients and peers, and create the member's directories.
     let listeners = Listeners::open(config, metrics, &certificates, stop)?;
     contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
 
@@ -199,7 +199,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     let (reports, reported) = mpsc::channel();
     let body = move || async move {
         let ended = log.run(log_ends, archive, &reports).await;
-        // The receiver has gone if the start was given up.
+        // Sending fails only if the main thread has given up the start, so the error is ignored.
         reports.send(Report::Ended(ended)).ok();
     };
     threads.push(spawn_shard("urd-log", 0, &shared, &stop, body)?);
@@ -227,7 +227,7 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 /// Runs a shard that serves connections and nothing else.
 async fn run_shard(id: usize, shared: Arc<Shared>, options: net::Options, ends: ShardEnd) {
     let (to_log, at_shard) = ends;
-    // Each end waits for the other, so both directions are connected at once.
+    // Connect both channels concurrently: each `connect` waits for the log shard's end.
     let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
     let frontend = Frontend::start(Shard::new(id, shared, Uplink::Mesh(outbox)), options);
     while let Some(message) = receiver.recv().await {

@@ -30,18 +30,18 @@ use crate::server::data_dir::{
     log_owner, sync,
 };
 
-/// The place and identity of a new member.
+/// The directories and the identity of a new member.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The future `--data-dir`: absent, or an empty directory.
     pub data_dir: PathBuf,
     /// The future `--wal-dir`, if the log is not to be in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The ids, and the members that the cluster begins with.
+    /// The ids of the cluster and the member, and the members that the cluster begins with.
     pub identity: StoredIdentity,
 }
 
-/// Why no data directory was made. Its files are removed.
+/// Why a data directory could not be built. The incomplete files are removed.
 #[derive(Debug, Error)]
 pub enum Error {
     #[error(transparent)]
@@ -60,7 +60,7 @@ pub enum Error {
     Log { directory: PathBuf, reason: String },
 }
 
-/// Checks what [`NewMember::begin`] checks, for a caller with long work before that.
+/// Checks that both directories are empty or absent, so that a caller can fail before long work.
 ///
 /// # Errors
 /// One of the directories has files, or cannot be listed.
@@ -85,18 +85,18 @@ pub struct NewMember {
 }
 
 impl NewMember {
-    /// Begins a data directory.
+    /// Creates and locks the temporary directory in which the data directory is built.
     ///
     /// # Errors
     /// One of the directories has files, or another process is building there.
     pub fn begin(target: Target) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let place = &target.data_dir;
-        // Either directory may be a mount point.
+        // Build inside `member` or the data directory if it exists: it may be a mount point, which a rename cannot replace.
         let building = match [&place.join(MEMBER), place].into_iter().find(|path| path.exists()) {
             Some(existing) => existing.join(".incomplete"),
             None => {
-                // `components` removes a slash at the end.
+                // Collect the components to drop a trailing slash before the suffix is added.
                 let mut name = place.components().collect::<PathBuf>().into_os_string();
                 name.push(".incomplete");
                 PathBuf::from(name)
@@ -104,7 +104,7 @@ impl NewMember {
         };
         let lock = DataDir::open(&building)?;
         for name in data_dir::names(&building) {
-            // Files of an earlier attempt.
+            // Remove what an interrupted attempt has left in the build directory.
             let path = building.join(name);
             let removed = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
             removed.map_err(|source| io_error("remove", &path, source))?;
@@ -179,12 +179,12 @@ impl NewMember {
             log_owner::remove(&built_log);
         }
         written?;
-        // After an error, the first start creates these paths again, and warns if it cannot.
+        // An error is ignored: the first start creates the links for etcd's scripts again, and warns if it cannot.
         etcd_paths::fill(&self.target.data_dir, self.target.wal_dir.as_deref()).ok();
         Ok(())
     }
 
-    /// Where to write the log: in `building` if it will be in the data directory, otherwise in its final directory.
+    /// Where to write the log: in the build directory if it moves with the data directory, otherwise in `--wal-dir` itself.
     fn log_directory(&self) -> PathBuf {
         let Some(wal_dir) = &self.target.wal_dir else {
             return log_dir(&self.lock.state_dir(), None);
@@ -195,7 +195,7 @@ impl NewMember {
         }
     }
 
-    /// Whether the data directory existed, and so contains `building`.
+    /// Whether the build directory is inside the data directory, because that existed already.
     fn is_within(&self) -> bool {
         self.building.starts_with(&self.target.data_dir)
     }
@@ -231,7 +231,7 @@ impl NewMember {
         Ok(())
     }
 
-    /// Moves the directory or its files to their final names.
+    /// Renames the build directory to the data directory, or only its `member/urd` if the data directory exists.
     fn install(&self) -> Result<(), Error> {
         let place = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {

@@ -77,7 +77,7 @@ impl Data {
     async fn force_new_cluster(&mut self, own: &Member) -> Result<(), RunError> {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
         self.driver.force_new_cluster(own).map_err(RunError::Replay)?;
-        // The change is not in the log, so a checkpoint must contain it before the next entry.
+        // The forced change of members is not in the log, so write a checkpoint with it before the next entry.
         Ok(self.driver.write_checkpoint(&self.disk).await.map_err(Failure::from)?)
     }
 }

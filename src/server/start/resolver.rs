@@ -116,7 +116,7 @@ impl Resolver {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
-        // A signal ends the pause, and the next lookup returns the error.
+        // An error means that a signal has ended the pause. It is ignored, since the next lookup returns it.
         self.stop.retry(RETRY.min(left), || None::<()>).ok();
         Ok(())
     }

@@ -19,16 +19,16 @@ use crate::server::data_dir::io_error;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
-/// The reason in failed probes.
+/// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";
 const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Makes the member's directory, unless its cluster runs already. After an error nothing is left.
+/// Restores the data directory from `--restore-from`, unless the cluster runs already. An error leaves no files.
 pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<(), RunError> {
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
     let place = restore.place.clone();
-    // List the archive first: if the cluster has not started afterwards, the listing has no uploads of the new cluster.
+    // List the archive before asking the peers: if none of them has started by then, the listing has no uploads of theirs.
     let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
     let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
     let running = discovery::members(config, certificate, stop).ok();

@@ -14,12 +14,12 @@ use crate::system::SystemError;
 use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 
-/// How long to wait for the next report if there is no watchdog.
+/// How long the main thread waits at a time for a report of the log shard, if there is no watchdog to ping.
 const REST: Duration = Duration::from_secs(3600);
 
-/// Reports of the log shard's thread, in this order.
+/// The stages of its life that the log shard reports to the main thread, in the order of the variants.
 pub enum Report {
-    /// Checkpoint and log are open. From now on the log shard handles a signal.
+    /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts to SIGTERM and SIGINT.
     Opened,
     Ready,
     /// The log shard is stopping, after a signal or because this member was removed from the cluster.

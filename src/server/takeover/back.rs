@@ -22,7 +22,7 @@ use urd_store::Store;
 use super::files::Files;
 use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths};
 
-/// Why a member was not reverted.
+/// Why a member's data were not converted back to etcd's files.
 #[derive(Debug, Error)]
 pub enum Error {
     #[error(transparent)]
@@ -44,7 +44,7 @@ pub enum Error {
     Uncommitted(u64),
 }
 
-/// The data of a member of Urd.
+/// The data of a stopped member of Urd, to be converted to etcd's files.
 pub struct Member {
     pub identity: StoredIdentity,
     pub hard_state: HardState,
@@ -56,13 +56,13 @@ pub struct Member {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Includes v2's keys, which an etcd 3.6 rejects.
+    /// Whether to export v2's keys. etcd 3.6 rejects data that has them.
     pub has_v2: bool,
-    /// Drops the log from the first entry on that cannot be translated.
+    /// Whether to cut the log at the first uncommitted entry that etcd's log has no form for, instead of failing.
     pub drops_uncommitted: bool,
 }
 
-/// A data directory to revert. The caller has locked it.
+/// A data directory whose member goes back from Urd to etcd. The caller has locked it.
 pub struct Revert {
     files: Files,
 }
@@ -73,7 +73,7 @@ impl Revert {
         Self { files: Files::new(data_dir, wal_dir) }
     }
 
-    /// Completes an interrupted attempt or take-over. Returns whether the directory has etcd's data now.
+    /// Completes an interrupted revert or take-over. Returns whether the directory has etcd's data now.
     ///
     /// # Errors
     /// A file cannot be moved.
@@ -101,7 +101,7 @@ impl Revert {
         Ok(self.files.reverted())
     }
 
-    /// Whether etcd's kept files have the member's term, vote and last entry, and so the same log.
+    /// Whether the files kept from etcd have the member's term, vote and last entry, so that etcd can simply get them back.
     fn is_unchanged(&self, member: &Member) -> bool {
         let Member { identity, hard_state, store, tail } = member;
         let applied = Position { index: store.applied().0, term: store.term().0 };

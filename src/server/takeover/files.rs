@@ -30,7 +30,7 @@ const EXPORTED: &str = "etcd.new";
 const REVERTING: &str = "urd.reverting";
 const REVERTED: &str = "urd.reverted";
 
-/// The paths of a member.
+/// The paths in a data directory between which etcd's and Urd's files are moved.
 pub(super) struct Files {
     pub(super) data_dir: PathBuf,
     pub(super) member: PathBuf,
@@ -67,7 +67,7 @@ impl Files {
         self.member.join("wal")
     }
 
-    /// The directory of etcd's log. A restore without `--wal-dir` has it in `member`, whatever the server's flag is.
+    /// The directory of etcd's log: `member/wal` if that has one, as after a restore without `--wal-dir`, or else `--wal-dir`.
     pub(super) fn etcd_log(&self) -> PathBuf {
         let default = self.default_log();
         self.wal_dir.clone().filter(|_| !etcd_paths::has_log(&default)).unwrap_or(default)
@@ -94,16 +94,16 @@ impl Files {
         Ok(())
     }
 
-    /// Removes the files of a take-over that was not decided.
+    /// Removes the partly converted data of a take-over that has not moved etcd's files yet.
     pub(super) fn remove_building(&self) -> Result<(), DataDirError> {
         remove(&self.member.join(BUILT))?;
         remove(&self.member.join(format!("{BUILDING}.incomplete")))?;
         remove(&self.building())
     }
 
-    /// Replaces etcd's files by the member in [`Files::building`].
+    /// Moves etcd's files aside, and the converted member to `member/urd`.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
-        // Remove the files of an earlier take-over first: together with `urd.new`, they would mark this one as decided.
+        // Remove the files of an earlier take-over first: after a kill, a start would conclude that etcd's files are moved.
         let earlier = self.kept_logs().chain([self.kept(), self.reverted(), self.exported()]);
         earlier.into_iter().try_for_each(|path| remove(&path))?;
         make_private(&self.kept())?;
@@ -118,7 +118,7 @@ impl Files {
             .map_err(|source| io_error("create a directory in", &self.snap(), source))?;
         let default = self.default_log();
         if etcd_paths::has_log(&default) && !flat::contains(&default, self.wal_dir.as_deref()) {
-            // A mount point cannot be renamed. Then its files move within it.
+            // An error is ignored: a mount point cannot be renamed, and its files move to its subdirectory `.etcd` instead.
             rename(&default, &self.kept().join("wal")).ok();
         }
         for log in self.wal_dir.iter().chain([&default]) {
@@ -132,7 +132,7 @@ impl Files {
         remove(&self.exported())
     }
 
-    /// Replaces Urd's member by the one in [`Files::exported`], or by the kept files if there is none.
+    /// Replaces Urd's files by the data exported for etcd, or by etcd's original files if nothing was exported.
     pub(super) fn switch_to_etcd(&self) -> Result<(), DataDirError> {
         remove(&self.reverted())?;
         rename(&state_dir(&self.data_dir), &self.member.join(REVERTING))?;
@@ -146,7 +146,7 @@ impl Files {
         };
         if snap.exists() {
             let default = self.default_log();
-            // The link to Urd's log has no target any more.
+            // Remove `member/wal` if it is the link to Urd's log, which dangles now.
             if !default.exists() {
                 remove(&default)?;
             }
@@ -170,7 +170,7 @@ impl Files {
         self.remove_exported()
     }
 
-    /// Gives a file that root has made to the owner of `member`, as which etcd runs.
+    /// Changes the owner of a file that root has created to the owner of `member`, so that etcd can open it.
     fn give_to_owner(&self, path: &Path) -> Result<(), DataDirError> {
         let give = || {
             let (member, file) = (fs::metadata(&self.member)?, fs::symlink_metadata(path)?);
@@ -183,7 +183,7 @@ impl Files {
     }
 }
 
-/// Whether this is the name of a file of etcd's log, or of the next one, which etcd allocates ahead.
+/// Whether `name` is a segment of etcd's log, or the next segment, which etcd preallocates.
 fn is_of_etcd_log(name: &str) -> bool {
     name.ends_with(".wal") || ["0.tmp", "1.tmp"].contains(&name)
 }
@@ -213,7 +213,7 @@ fn move_log(from: &Path, to: &Path) -> Result<(), DataDirError> {
     sync(from)
 }
 
-/// Renames durably.
+/// Renames a file or directory, and syncs both parent directories.
 fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
     fs::rename(from, to).map_err(|source| io_error("move", from, source))?;
     [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)

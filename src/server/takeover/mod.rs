@@ -65,7 +65,7 @@ use super::start::new_member::{NewMember, Target};
 use crate::config::Config;
 use crate::system::stop::Stop;
 
-/// The status in the log and the probes during a take-over.
+/// The text that the log and failed health probes show while etcd's data are converted.
 pub(super) const STATUS: &str = "taking over the data of etcd";
 
 /// Free space for the two small segments that the log has after a start, and for the first checkpoints.
@@ -76,11 +76,11 @@ pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
     Files::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
 }
 
-/// The data of a stopped etcd. No etcd can start on them while this exists.
+/// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
 pub(super) struct TakeOver<'a> {
     config: &'a Config,
     files: Files,
-    /// Holds the lock that etcd takes at its start.
+    /// etcd's open database. Its file lock keeps etcd from starting.
     database: Database,
 }
 
@@ -112,7 +112,7 @@ impl<'a> TakeOver<'a> {
         Ok(Self { config, files, database })
     }
 
-    /// Makes a member of Urd from the data, and moves etcd's files aside. An error before the moves changes nothing.
+    /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves changes nothing.
     pub(super) fn run(self, stop: &Stop) -> Result<(), RunError> {
         let (begun, files) = (Instant::now(), &self.files);
         tracing::info!(path = ?self.config.data_dir, "{STATUS}");
@@ -196,7 +196,7 @@ impl<'a> TakeOver<'a> {
         Ok(member.finish_with(Some(store), &hard_state, &entries)?)
     }
 
-    /// Bytes that the checkpoint may take. Its size is not known before it is built: etcd's file may be mostly free pages.
+    /// Free bytes that the converted store may take. Its size is not known in advance: etcd's file may be mostly free pages.
     fn usable_bytes(&self) -> Result<u64, Error> {
         let log = self.config.wal_dir.as_deref().filter(|log| log.exists());
         let needed = u64::from(limits::SEGMENT_BYTES) + SPARE_BYTES;
@@ -214,11 +214,11 @@ impl<'a> TakeOver<'a> {
     }
 
     fn no_space(&self) -> Error {
-        // The incomplete checkpoint does not count.
+        // Remove the incomplete store first, so that its space counts as free.
         self.files.remove_building().ok();
         let path = self.files.member.clone();
         let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
-        // Many small keys take more space than in etcd.
+        // Ask for more than is free even if etcd's database would fit: many small keys take more space in Urd.
         Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
     }
 }

@@ -19,14 +19,13 @@ use crate::server::shard::Shared;
 use crate::system::SystemError;
 use crate::system::stop::Stop;
 
-/// The file that records how far the bucket has this member's entries.
+/// The file that records up to which entry this member's log has been uploaded to the archive's bucket.
 const UPLOADED: &str = "uploaded";
 
 /// Starts the archiver if there is an archive.
 ///
 /// # Errors
-/// The directory belongs to another member. That it cannot be used for another reason is no error: the archiver tries
-/// again.
+/// The archive's directory belongs to another member, or is locked. After other errors of the directory, the archiver retries.
 pub fn start(
     config: &Config,
     shared: &Arc<Shared>,
@@ -83,7 +82,7 @@ fn open(
     owner: Owner,
     stop: &Stop,
 ) -> Result<Result<Directory, OpenError>, RunError> {
-    // A process that was killed takes a while to end.
+    // Retry while the directory is locked: a killed process takes a while to end.
     let opened = stop.retry(LOCK_TIMEOUT, || match Directory::open(directory, owner) {
         Err(OpenError::InUse(_)) => None,
         opened => Some(opened),

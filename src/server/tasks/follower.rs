@@ -25,13 +25,13 @@ use crate::server::shard::{Shard, Shared};
 
 type Outcome = Result<(), String>;
 
-/// A step to propose, and the receiver of its outcome.
+/// An encoded step of the migration from etcd to propose, and the channel for its outcome.
 struct Proposal {
     message: Bytes,
     outcome: oneshot::Sender<Outcome>,
 }
 
-/// Lets the migration's follower of etcd read this member's published view, and propose entries.
+/// Gives the thread that copies from etcd access to this member: its store, its metrics, and proposals.
 struct Link {
     shared: Arc<Shared>,
     proposals: mpsc::UnboundedSender<Proposal>,
@@ -61,7 +61,7 @@ impl Member for Link {
             sender.send(Err(text)).ok();
             return receiver;
         }
-        // An error drops the sender, which tells the follower that the member is stopping.
+        // An error drops `sender`, which shows the caller that the member is stopping.
         self.proposals.send(Proposal { message, outcome: sender }).ok();
         receiver
     }
@@ -85,14 +85,13 @@ impl Member for Link {
     }
 }
 
-/// Starts the follower on a new thread, and proposes its steps until the member stops. `directory` gets the snapshots of
-/// etcd.
+/// Starts the thread that copies from etcd, and proposes its changes until the member stops. `directory` takes etcd's snapshots.
 pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let (proposals, mut arrived) = mpsc::unbounded_channel();
     let link = Link { shared: Arc::clone(shard.shared()), proposals };
     let cpus = shard.shared().cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
-        // If this is refused, the thread stays on the CPU of the executor that started it.
+        // An error is ignored: the thread also works on the CPU of the executor that started it.
         urd_runtime::place(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
@@ -104,12 +103,12 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
         tracing::error!(%error, "cannot follow etcd: start a thread");
     }
     let mut stopping = pin!(shard.drained());
-    // Changes that are not proposed when the member stops are not lost: the next leader reads them from etcd.
+    // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads them from etcd again.
     loop {
         let stopped = after(stopping.as_mut(), None);
         let Some(Proposal { message, outcome }) = or(arrived.recv(), stopped).await else { return };
         let reply = callback(|response| {
-            // An error means that the follower has ended.
+            // The outcome is dropped if the thread that copies from etcd no longer waits for it.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();
         });
         shard.propose(Kind::Mirror, &message, reply);

@@ -16,11 +16,11 @@ use crate::peer::Transport;
 use crate::server::shard::Shared;
 use crate::server::shard::shared::unix_nanoseconds;
 
-/// Interval at which the log shard looks whether reports are wanted.
+/// Interval at which the log shard checks whether the web console has asked for the members' status reports.
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the task that requests reports for the open consoles.
+/// Starts the task that requests the members' status reports while the web console is open.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {
@@ -34,7 +34,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     .detach();
 }
 
-/// Requests the reports of all members now, and makes them the known ones.
+/// Requests the status reports of all members, and caches them for the web console.
 pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
     let published = shared.published.load_full();
@@ -64,7 +64,7 @@ pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberRe
     MemberReport::decode(body).map_err(|error| error.to_string())
 }
 
-/// The report of this member.
+/// This member's status report: its raft position, sizes, counters and health.
 pub fn own(shared: &Shared) -> MemberReport {
     let published = shared.published.load();
     MemberReport {

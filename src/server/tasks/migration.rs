@@ -41,7 +41,7 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 /// Checks whether the member's data permit a migration, and starts or continues it.
 ///
 /// # Errors
-/// The data are not from a migration, or the file cannot be written.
+/// The data are not from a migration, or the marker file `migrated` cannot be written.
 pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.shared().migration;
     check(migration, view, data_dir)?;
@@ -66,7 +66,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
             return Ok(());
         }
         if is_empty(view) {
-            // Sync the marker file: the member could not start again without it.
+            // Create the file `migrated` durably: without it, a start with `--migrate-from` is refused after the migration.
             let synced = fs::File::create(&mark)
                 .and_then(|file| file.sync_all())
                 .and_then(|()| fs::File::open(data_dir)?.sync_all());

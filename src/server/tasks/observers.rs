@@ -44,7 +44,7 @@ impl Observers {
         Ok((audit.is_some() || tracer.is_some()).then_some(Self { audit, tracer }))
     }
 
-    /// Follows a call from its arrival to its response.
+    /// Wraps a call, so that the tracer and the audit log record it and its response.
     #[cold]
     pub fn observe(&self, call: Call) -> Call {
         let call = match &self.tracer {

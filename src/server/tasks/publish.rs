@@ -17,7 +17,7 @@ use crate::api::node::{Log, State};
 use crate::rpc::reply::callback;
 use crate::server::shard::Shard;
 
-/// How long to wait before looking again for a leader, or before another try.
+/// Pause between attempts to publish this member's name and client URLs.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// Whether the list of members has the name and the client URLs of `own`.
@@ -35,7 +35,7 @@ pub fn is_published(published: &Published, own: &Member) -> bool {
 pub async fn run(shard: Rc<Shard>, own: Member) {
     while shard.is_starting() {
         let published = shard.published();
-        // A member that joins is not in the list at first.
+        // A joining member must wait until it is in its own list of members before it publishes its name and URLs.
         let is_member = published.view.members().get(MemberId(own.id)).is_some();
         if is_member && published.leader.is_some() && !is_published(&published, &own) {
             let (sender, response) = oneshot::channel();
@@ -49,7 +49,7 @@ pub async fn run(shard: Rc<Shard>, own: Member) {
                 Ok(Err(status)) => {
                     tracing::warn!("cannot publish name and URLs yet: {}", status.message);
                 }
-                // The member is stopping.
+                // The proposal was dropped because the member is stopping, so give up.
                 Err(_) => return,
             }
         }

@@ -6,7 +6,7 @@ use crate::rpc::reply::{Respond, callback};
 pub fn log_response(what: &'static str) -> Box<dyn Respond> {
     callback(move |response| match response {
         Ok(_) => tracing::debug!("done: {what}"),
-        // A client was faster, or the leader has changed. The caller checks again later.
+        // A failure is harmless, since the caller checks again later: a client was faster, or the leader has changed.
         Err(status) => tracing::debug!("did not {what}: {}", status.message),
     })
 }

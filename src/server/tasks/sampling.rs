@@ -15,7 +15,7 @@ use crate::peer::Transport;
 use crate::server::shard::Shared;
 use crate::server::shard::shared::unix_nanoseconds;
 
-/// Starts the task that takes samples.
+/// Starts the task that samples request rates and write latencies for the web console.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {

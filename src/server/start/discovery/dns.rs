@@ -18,7 +18,7 @@ use crate::server::start::resolver::Resolver;
 use crate::system::stop::Stop;
 
 const SERVICE: &str = "etcd-server";
-/// Time for the lookup of all names in the search list.
+/// Timeout of the SRV lookups, for all domains in the resolver's search list together.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub fn members(

@@ -23,7 +23,7 @@ pub enum DnsError {
 /// Errors of `--discovery-token`.
 #[derive(Debug, Error)]
 pub enum TokenError {
-    /// The flags are those of a member that joins a running cluster.
+    /// `--discovery-token` is combined with `--initial-cluster-state=existing`.
     #[error(
         "discovery URL should not be set when joining existing initial cluster: --discovery-token begins a new cluster, so name \
          the running members with --initial-cluster instead"

@@ -18,11 +18,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Deserialize)]
 struct Versions {
     etcdserver: String,
-    /// Only Urd has this field.
+    /// Only Urd sends this field, so a peer without it is etcd.
     urdcluster: Option<u64>,
 }
 
-/// The peer URL and the version of a member that is etcd.
+/// Asks each of the peer URLs for `/version`. Returns the URL and the version of the first peer that is etcd.
 ///
 /// # Errors
 /// A signal ended the start.

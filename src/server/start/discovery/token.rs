@@ -37,7 +37,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Discovery practically never times out: the other members may start much later.
 const PATIENCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// Registers this member and waits for the others.
+/// Registers this member at the discovery cluster, and waits until all initial members have registered.
 pub fn members(
     config: &Config,
     registry: &Registry,
@@ -68,7 +68,7 @@ struct Registration {
     client: Client,
     request_timeout: Duration,
     token: String,
-    /// Common prefix of the token's keys.
+    /// Prefix of this cluster's keys at the discovery cluster: `/_etcd/registry/TOKEN`.
     prefix: String,
     key: String,
     record: String,
@@ -170,7 +170,7 @@ impl Registration {
 
     /// The key range in which members register at the discovery cluster.
     fn range(&self) -> (Bytes, Bytes) {
-        // `0` is the character after `/`.
+        // `0` follows `/` in ASCII, so the range has exactly the keys with the prefix `members/`.
         (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into())
     }
 
@@ -201,7 +201,7 @@ impl Registration {
     }
 }
 
-/// Whether a retry would fail as well.
+/// Whether an error of the discovery cluster is permanent, so that a retry is useless.
 fn is_final(status: &Status) -> bool {
     matches!(
         status.code(),
