@@ -31,7 +31,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // Dropped last: that writes the queued lines.
+    // The guard lives until `main` returns: dropping it writes the queued log lines.
     let _log = match logging::init(&config.log) {
         Ok(guard) => guard,
         Err(error) => {

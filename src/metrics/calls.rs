@@ -13,7 +13,7 @@ use crate::rpc::Method;
 use crate::rpc::counters::{BOUNDS, Calls, Count, MethodCounters, REQUEST_BOUNDS};
 use crate::rpc::method::Streaming;
 
-/// Renders the sums of all shards' counters.
+/// Renders the metrics of gRPC calls, summed over all shards.
 pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
     let of_shards = |method| shards.clone().map(move |calls| calls.method(method));
     type Value = fn(&MethodCounters) -> &Count;
@@ -53,7 +53,7 @@ pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> 
     show_clients(page, shards);
 }
 
-/// Renders the metrics of calls that only members have.
+/// Renders the metrics of calls that a member has and a proxy lacks: durations of requests, and failed promotions.
 pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
     let name = "etcd_server_request_duration_seconds";
     page.head(name, "Durations of reads, and of requests that go through raft.", "histogram");
@@ -79,7 +79,7 @@ pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'
     }
 }
 
-/// etcd's name for the requests of a method. `None` if it does not measure them.
+/// The label `type` that etcd gives the requests of `method`. `None` if etcd does not measure them.
 fn request_type(method: Method) -> Option<String> {
     use Method::{Alarm, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Txn};
     let (service, name) = method.names();

@@ -11,14 +11,14 @@ use super::page::Page;
 
 /// Bucket bounds for writes: etcd's, which begin at 1 ms, and smaller ones for fast disks.
 const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));
-/// Bounds for checkpoints and defragmentations.
+/// Bucket bounds for the durations of checkpoints and defragmentations.
 const TREE_BOUNDS: [Duration; 13] = doubling(Duration::from_millis(100));
 
 #[derive(Debug)]
 pub struct Disk {
     pub(super) log_writes: Histogram<17>,
     pub(super) log_bytes: AtomicU64,
-    /// From entries being durable in the log until they are applied and published.
+    /// Time from the commit of entries until they are applied and visible to readers.
     pub(super) commits: Histogram<17>,
     pub(super) checkpoints: Histogram<13>,
     pub(super) checkpoint_writes: Histogram<17>,

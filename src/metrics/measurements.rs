@@ -9,7 +9,7 @@ use urd_member::stages::Stages;
 use super::Metrics;
 
 impl Metrics {
-    /// Counts a measurement. A commit is slow if it takes longer than `slow_commit`.
+    /// Adds a measurement of the member to its metric. Applying entries counts as slow if it takes longer than `slow_commit`.
     pub fn measure(&self, measurement: Measurement<'_>, slow_commit: Duration) {
         let Self { disk, server, store, .. } = self;
         let add = |counter: &AtomicU64, more: usize| _ = counter.fetch_add(more as u64, Relaxed);

@@ -8,12 +8,12 @@ use super::page::Page;
 
 #[derive(Debug, Default)]
 pub struct Migration {
-    /// Errors that interrupted the copying.
+    /// Errors that interrupted the copying from etcd.
     pub failures: AtomicU64,
-    /// Seconds of Unix time up to which all changes of the source are copied; 0 before that is known.
+    /// Unix time in seconds up to which all of etcd's changes are copied; 0 while it is not known.
     pub caught_up: AtomicU64,
     pub held_leases: AtomicU64,
-    /// Watchers that are left at etcd.
+    /// Watchers that are still connected to etcd after the switch to this cluster.
     pub watchers: AtomicU64,
 }
 

@@ -15,7 +15,7 @@ impl Page {
         self.0.push('\n');
     }
 
-    /// Begins a metric. Its series must follow.
+    /// Writes the `HELP` and `TYPE` lines of a metric. Its series must follow.
     pub(super) fn head(&mut self, name: &str, help: &str, kind: &str) {
         self.line(format_args!("# HELP {name} {help}"));
         self.line(format_args!("# TYPE {name} {kind}"));
@@ -60,14 +60,14 @@ impl Page {
         self.duration_series(of, name, &[]);
     }
 
-    /// Adds a histogram with these labels to the metric that [`Page::head`] has begun.
+    /// Adds the buckets, sum and count of a labelled histogram to the metric that [`Page::head`] has begun.
     pub(super) fn duration_series<const N: usize>(
         &mut self,
         of: &Histogram<N>,
         name: &str,
         labels: Labels<'_>,
     ) {
-        // Other threads go on counting, and Prometheus requires buckets that agree with the count.
+        // Render a copy: other threads go on counting, and Prometheus requires buckets that agree with the count.
         let of = of.clone();
         let mut bucket = |bound: &dyn Display, below: u64| {
             let labels = [labels, &[("le", bound)]].concat();
@@ -76,7 +76,7 @@ impl Page {
         let mut below = 0;
         for (bound, count) in of.bounds.iter().zip(of.buckets()) {
             below += count;
-            // `as_secs_f64` rounds twice, and would print 1.6384 as 1.6383999999999999.
+            // Divide the nanoseconds: `as_secs_f64` rounds twice, and would print 1.6384 as 1.6383999999999999.
             bucket(&(bound.as_nanos() as f64 / 1e9), below);
         }
         let count = of.count();
@@ -86,7 +86,7 @@ impl Page {
     }
 }
 
-/// Appends the value of a label. Clients choose some of them, so they may contain any character.
+/// Appends the escaped value of a label. Clients choose some values, so any character may occur.
 fn escape(page: &mut String, text: &str) {
     for character in text.chars() {
         match character {

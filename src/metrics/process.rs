@@ -76,14 +76,14 @@ fn start_of_the_system() -> Option<u64> {
 }
 
 fn open_descriptors() -> Option<u64> {
-    // Since Linux 6.2 the size of this directory is the number of open files. Listing thousands of them takes milliseconds.
+    // Since Linux 6.2 the directory's size is the number of open files. Only list it on older kernels: that takes milliseconds.
     match fs::metadata("/proc/self/fd").ok()?.len() {
         0 => Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64),
         open => Some(open),
     }
 }
 
-/// Bytes that the process' network namespace has received and sent.
+/// Renders the bytes that the process' network namespace has received and sent.
 fn show_traffic(page: &mut Page, netstat: &str) {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else { return };

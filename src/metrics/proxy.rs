@@ -8,7 +8,7 @@ use crate::rpc::counters::Calls;
 /// Counters of the work that a proxy saves its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// Watchers that share the watch of another one.
+    /// Watchers that share another watcher's watch at the cluster.
     pub watchers: usize,
     /// Watch responses that the cluster did not have to send.
     pub events: u64,

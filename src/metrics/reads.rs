@@ -8,26 +8,26 @@ use super::Metrics;
 use super::page::Page;
 use crate::api::node::Measured;
 
-/// etcd's bounds for ranges.
+/// etcd's bucket bounds for the durations of `Range` requests.
 const RANGE_BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
-/// etcd's bounds for hashes.
+/// etcd's bucket bounds for the durations of `Hash` and `HashKV` requests.
 const HASH_BOUNDS: [Duration; 15] = doubling(Duration::from_millis(10));
 
 #[derive(Debug)]
 pub(super) struct Reads {
-    /// Durations of ranges, by shard.
+    /// Durations of `Range` requests, by shard.
     ranges: Vec<Ranges>,
     hashes: Histogram<15>,
     key_hashes: Histogram<15>,
 }
 
-/// The ranges of one shard: failed ones, then successful ones. Shards share no cache lines.
+/// Durations of one shard's `Range` requests: `[failed, successful]`. Aligned, so that shards share no cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Ranges([Histogram<20>; 2]);
 
 impl Metrics {
-    /// Counts a read of a shard.
+    /// Records the duration of a `Range`, `Hash` or `HashKV` request that `shard` has served.
     pub fn read(&self, shard: usize, measured: Measured, took: Duration) {
         match measured {
             Measured::Range { is_success } => {

@@ -12,9 +12,9 @@ use super::page::Page;
 
 /// etcd's bucket bounds for the download of a snapshot by a client.
 const BOUNDS: [Duration; 17] = doubling(Duration::from_millis(10));
-/// etcd's bounds for receiving a snapshot.
+/// etcd's bucket bounds for the time to receive a snapshot.
 const SAVE_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));
-/// etcd's bounds for flushing a received snapshot.
+/// etcd's bucket bounds for the time to flush a received snapshot.
 const FLUSH_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Metrics {
         });
     }
 
-    /// Counts a snapshot of the leader that is durable here. `writing` is the part of `took` that the disk needed.
+    /// Counts a snapshot that this member has received and made durable. `writing` is the part of `took` that the disk needed.
     pub fn snapshot_saved(&self, took: Duration, writing: Duration) {
         self.snapshots.saves.observe(took);
         self.snapshots.flushes.observe(writing);

@@ -13,7 +13,7 @@ use super::page::Page;
 const BOUNDS: [Duration; 24] = doubling(Duration::from_micros(1));
 const NAMES: [&str; 5] = ["queue", "log", "replicate", "apply", "answer"];
 
-/// A histogram for each stage, in the order of [`NAMES`].
+/// A histogram of durations for each stage of a write, in the order of [`NAMES`].
 #[derive(Debug)]
 pub(super) struct Stages([Histogram<24>; 5]);
 
@@ -23,7 +23,7 @@ impl Default for Stages {
     }
 }
 
-/// The counts of the stages' histograms at one time.
+/// A copy of the histograms of a write's stages. Two copies give the percentiles of the time between them.
 #[derive(Clone, Copy, Debug)]
 pub struct StageCounts([Counts; 5]);
 
@@ -67,7 +67,7 @@ impl Metrics {
         StageCounts(self.stages.0.each_ref().map(counts))
     }
 
-    /// Counts an entry that was applied and published. `took`: how long it spent in each stage but the last.
+    /// Counts the `requests` of an applied entry. `took` has the times for queue, log write, replication and apply.
     pub(super) fn put(&self, took: [Duration; 4], requests: u64) {
         for (stage, took) in self.stages.0.iter().zip(took) {
             stage.observe_many(took, requests);

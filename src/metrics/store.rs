@@ -13,10 +13,10 @@ use super::page::Page;
 use crate::api::operations::Operations;
 use crate::api::v3::watch::Watched;
 
-/// etcd's bounds for pauses of a compaction. The metric is in milliseconds and the page prints seconds, so a second
-/// here is a millisecond there.
+/// etcd's bucket bounds for the pauses of a compaction. Histograms print seconds, but this metric is in milliseconds, so its
+/// bounds and values are multiplied by 1000.
 const PAUSE_BOUNDS: [Duration; 13] = doubling(Duration::from_secs(1));
-/// etcd's bounds for whole compactions, with a second for each millisecond.
+/// etcd's bucket bounds for the duration of a compaction, multiplied by 1000 because the metric is in milliseconds.
 const COMPACTION_BOUNDS: [Duration; 14] = doubling(Duration::from_secs(100));
 /// Bucket bounds for the TTLs of leases: from a second to three months.
 const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
@@ -48,7 +48,7 @@ pub(super) struct Counts {
     pub(super) last_compaction: AtomicU64,
 }
 
-/// The last [`Watched`] that one shard has reported, as atomic counters.
+/// The counts of watch streams, watchers and events that one shard has last reported.
 #[derive(Debug, Default)]
 struct Watchers {
     streams: AtomicU64,
@@ -59,7 +59,7 @@ struct Watchers {
 }
 
 impl Metrics {
-    /// Counts served ranges.
+    /// Adds served `Range` requests to `etcd_mvcc_range_total`.
     pub fn ranges(&self, ranges: u64) {
         self.store.counts.ranges.fetch_add(ranges, Relaxed);
     }

@@ -11,7 +11,7 @@ use urd_client::Client;
 use urd_store::View;
 use urd_store::mirror::Phase;
 
-/// Bytes that each request which waits for etcd counts in addition to its message.
+/// Bytes that a request forwarded to etcd counts against the limit on forwarded bytes, besides its message.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// How long an error in copying from etcd counts as current. The next attempt begins within 5 s, and may take 7 s.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
@@ -24,19 +24,19 @@ pub struct Migration {
     is_on: AtomicBool,
     /// Id of etcd's cluster. 0: not known yet.
     cluster: AtomicU64,
-    /// Whether this member has had a complete copy since its start, which includes etcd's users.
+    /// Whether this member has had a complete copy of etcd's data and users at any time since its start.
     has_copied: AtomicBool,
     /// Whether etcd's users have been copied, perhaps without the data.
     has_users: AtomicBool,
     /// This member's last error in copying from etcd, and its time.
     failure: watch::Sender<Option<(Instant, String)>>,
-    /// Bytes of requests that wait for etcd.
+    /// Bytes of the requests that were forwarded to etcd and wait for its response.
     waiting: AtomicUsize,
     progress: watch::Sender<Progress>,
     is_aborted: watch::Sender<bool>,
 }
 
-/// The share of a request in the bytes that may wait for etcd. Dropping it frees them.
+/// Counts a request against the limit on bytes forwarded to etcd, until it is dropped.
 #[derive(Debug)]
 pub struct Waiting<'a> {
     all: &'a AtomicUsize,
@@ -49,7 +49,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Progress of the migration in the newest view.
+/// Progress of the migration from etcd, as of the last applied entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.
@@ -87,7 +87,7 @@ impl Migration {
         self.client.as_ref()
     }
 
-    /// Counts a request of `bytes` that will wait for etcd. `None` if too many bytes wait already.
+    /// Counts a request of `bytes` that is forwarded to etcd. `None` if too many bytes wait for etcd already.
     pub fn begin_waiting(&self, bytes: usize) -> Option<Waiting<'_>> {
         let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
         let before = self.waiting.fetch_add(bytes, Relaxed);
@@ -125,7 +125,7 @@ impl Migration {
         *self.progress.borrow()
     }
 
-    /// Waits until `condition` is true for the newest view.
+    /// Waits until the migration's progress meets `condition`.
     pub async fn wait_for(&self, condition: impl Fn(&Progress) -> bool) -> Progress {
         let mut progress = self.progress.subscribe();
         let found = progress.wait_for(condition).await.map(|progress| *progress);
@@ -146,7 +146,7 @@ impl Migration {
         if let (Some(cluster), Some(client)) = (cluster, &self.client)
             && self.cluster.swap(cluster, Relaxed) != cluster
         {
-            // --migrate-from may name another cluster since the last start.
+            // Accept only the etcd cluster with which the migration began: `--migrate-from` may name another one by now.
             client.stay_with(cluster);
         }
         let phase = match view.mirror() {

@@ -16,12 +16,12 @@ pub async fn count(client: &Client) -> Vec<Watchers> {
     counts.collect()
 }
 
-/// The numbers of watchers and of watch streams.
+/// Reads the numbers of watchers and of watch streams from etcd's `/metrics` page.
 fn parse(page: &[u8]) -> Result<(i64, i64), String> {
     let page = String::from_utf8_lossy(page);
     let gauge = |name: &str| {
         let text = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        // Large numbers have an exponent.
+        // Parse a float, because Prometheus' format prints large numbers with an exponent.
         let number = text.and_then(|text| text.parse::<f64>().ok());
         number
             .map(|number| i64::from(number as u32))

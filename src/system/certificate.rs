@@ -25,7 +25,7 @@ pub fn own_certificate(
     let settings = tls::Settings {
         cert_file: Some(certificate.clone()),
         key_file: Some(key.clone()),
-        // The other members' certificates are self-signed as well.
+        // Do not verify the other members' certificates, which are self-signed like this one.
         skip_server_verification: true,
         ..settings.clone()
     };
@@ -35,7 +35,7 @@ pub fn own_certificate(
     };
     if certificate.exists() && key.exists() {
         match Identity::load(&settings) {
-            // A process that was killed between the two writes below leaves files that do not match.
+            // Generate both files again if the key does not match the certificate, as after a kill between their writes.
             Err(tls::Error::File { cause: Cause::OtherKey { .. }, .. }) => {}
             Ok(identity) if identity.warnings().iter().any(is_expired) => {}
             loaded => return Ok(loaded?),

@@ -32,7 +32,7 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     Ok(assign(config.shards, chosen, first))
 }
 
-/// The CPU of a server with one shard. `salt` distinguishes it from other servers.
+/// Chooses the CPU of a server with one shard. Servers with different `salt` tend to get different CPUs.
 pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
     let cpus = assign(NonZeroUsize::new(1), &allowed()?, hash(salt));
     cpus.first().copied().ok_or_else(none)
@@ -54,7 +54,8 @@ fn within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
     NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))
 }
 
-/// A CPU for each shard, in turn. The log shards are the busiest, so `first` differs between the servers of a machine.
+/// Assigns `cpus` to the shards round robin, from index `first` on. Servers on one machine differ in `first`, so that their log
+/// shards, which are the busiest, get different CPUs.
 fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first: u64) -> Vec<usize> {
     let count = shards.map_or(cpus.len(), NonZeroUsize::get);
     let first = first % (cpus.len().max(1) as u64);
@@ -85,7 +86,7 @@ impl Hasher for Fnv {
         }
     }
 
-    /// The low bits are mixed with the high ones, since FNV distributes the low ones badly and a remainder uses them.
+    /// Mixes the high bits into the low ones, which FNV distributes badly, and which choose the CPU.
     fn finish(&self) -> u64 {
         self.0 ^ (self.0 >> 32)
     }

@@ -44,7 +44,7 @@ impl FileError {
     /// The error for a failed operation on `path`. `context` names the operation, such as "write".
     pub fn new(context: &'static str, path: &Path, source: io::Error) -> Self {
         if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
-        // `path` itself, or the first of its parents that exists.
+        // Find the file that is in the way: `path` itself, or its nearest parent that exists.
         && let Some(other) = path.ancestors().find(|part| fs::symlink_metadata(part).is_ok())
         && !other.is_dir()
         {

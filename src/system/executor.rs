@@ -42,9 +42,9 @@ where
 {
     let failed =
         |error: io::Error| SystemError::Executor { what: format!("start {name}: {error}") };
-    // The first executor that begins takes the body: one that was given up may still wake up.
+    // Only the first executor that begins gets the body: one that has timed out may still wake up later.
     let body = Arc::new(Mutex::new(Some(body)));
-    // The number of the attempt that has begun, or an error. The receiver has gone if the start was given up.
+    // Each thread sends the number of its attempt once its executor runs, or an error. Sends fail after this function returns.
     let (reports, reported) = mpsc::channel();
     let mut threads = Vec::new();
     loop {

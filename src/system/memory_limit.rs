@@ -30,20 +30,20 @@ fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64>
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
         let (root, names): (_, &[_]) = if controllers.is_empty() {
-            // Above `memory.high` the kernel throttles a process until it hardly runs.
+            // `memory.high` counts as a limit, because above it the kernel throttles a process until it hardly runs.
             ("/sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|controller| controller == "memory") {
             ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         } else {
             continue;
         };
-        // The path may be the host's, where a container sees only its own group, as the root.
+        // Try all ancestors up to the root: the path may be the host's, while a container sees its own cgroup as the root.
         let above = Path::new(path.trim_start_matches('/')).ancestors();
         for group in above {
             files.extend(names.iter().map(|name| Path::new(root).join(group).join(name)));
         }
     }
-    // Without a limit the file has `max`, or a huge number.
+    // A cgroup without a limit has `max`, which is skipped as no number, or a huge number.
     files.iter().filter_map(|file| read(file)?.trim().parse().ok()).min()
 }
 

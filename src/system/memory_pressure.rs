@@ -19,29 +19,29 @@ use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_runtime::{Pool, Usage};
 
-/// Shortest interval between two readings of the kernel's counters.
+/// Shortest interval between two readings of the kernel's counters of page faults and disk reads.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
 /// faults are normal, for example for a page of the binary that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
-/// Prefetching pays above one disk read per this many writes: it costs them 1 ms, about as much as a slow disk's read.
+/// Prefetching is on above one disk read per this many writes. It costs so many writes 1 ms, about one read of a slow disk.
 const REVISIONS_PER_READ: u64 = 250;
-/// The time in which faults and reads are counted.
+/// The period over which major page faults and disk reads are counted to detect memory pressure.
 const WINDOW: Duration = Duration::from_secs(1);
 /// Memory pressure ends after this long without a disk read, and prefetching after this long without frequent reads.
 const QUIET: Duration = Duration::from_secs(2);
-/// Threads that prefetch for the member.
+/// Threads that read the pages of raft entries' keys from disk before the entries are applied.
 const PREFETCH_THREADS: usize = 16;
-/// Threads that read for connections. They are separate, so that such a read does not wait for prefetched entries.
+/// Threads that serve clients' reads under memory pressure. A separate pool, so that reads do not queue behind prefetching.
 const READ_THREADS: usize = 8;
 
-/// Counters since the start of the process.
+/// A sample of the counters of page faults and disk reads, which count from the start of the process.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     at: Instant,
     /// Page faults that had to wait for a disk.
     faults: u64,
-    /// Pages that were read from a disk. Those that were requested ahead cause no fault.
+    /// Pages that were read from a disk, including read-ahead, which causes no fault.
     reads: u64,
     /// Pages read from a disk that the log shard has waited for, or that were prefetched.
     misses: u64,
@@ -82,11 +82,11 @@ impl Growth {
     }
 }
 
-/// Whether there is memory pressure.
+/// Decides from samples of page faults and disk reads whether there is memory pressure.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pressure {
     looked: Option<Instant>,
-    /// The counters at the start of the current window.
+    /// The sample from which faults and disk reads are counted. It is replaced every second.
     window: Option<Look>,
     /// The last sample of the counters that showed a disk read; `None` without memory pressure.
     read: Option<Look>,
@@ -131,7 +131,7 @@ pub struct Prefetcher {
     pages: Pool,
     /// Number of pages that the prefetch threads have read from the disk.
     prefetched: Arc<AtomicU64>,
-    /// Threads that read for connections.
+    /// Threads that serve clients' reads for the log shard under memory pressure.
     pub reads: Rc<Pool>,
 }
 
@@ -172,7 +172,7 @@ impl Prefetcher {
         self.pressure.get().is_worth_prefetching()
     }
 
-    /// Reads the counters if that is due. `revision` is the store's. Returns whether [`Prefetcher::is_on`] has changed.
+    /// Samples the kernel's counters if that is due. `revision` is the store's. Returns whether memory pressure began or ended.
     pub fn look(&self, now: Instant, revision: Revision) -> bool {
         let mut pressure = self.pressure.get();
         if !pressure.is_due(now) {

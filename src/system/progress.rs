@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// For each shard, when it was last seen to run.
+/// When each shard last ran, and since when a log write is pending, so that the watchdog can detect a hang.
 pub struct Progress {
     start: Instant,
     /// When each shard last ran, in milliseconds since `start`.

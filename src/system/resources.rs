@@ -14,7 +14,7 @@ use super::memory_limit;
 
 /// File descriptors of an executor: its rings or its epoll instance, and those that wake it.
 const DESCRIPTORS_PER_SHARD: u64 = 8;
-/// File descriptors for the other files that a start opens, and for the first connections.
+/// File descriptors needed besides those of the executors: for the data files, the listeners and the first connections.
 const OTHER_DESCRIPTORS: u64 = 64;
 /// Threads of an executor: the one that runs it, and one for its blocking calls.
 const THREADS_PER_SHARD: usize = 2;
@@ -60,7 +60,7 @@ pub enum Missing {
     },
 }
 
-/// Raises the soft limits to the hard ones, as Go's programs do with that of open files.
+/// Raises the soft resource limits to the hard ones, as Go programs such as etcd do for open files.
 pub fn raise_limits() {
     for resource in [Resource::Nofile, Resource::Memlock, Resource::Nproc, Resource::As] {
         let limit = getrlimit(resource).maximum;
@@ -91,7 +91,7 @@ pub fn check(shards: usize) -> Result<(), Missing> {
     check_threads(shards)
 }
 
-/// Starts threads to find out whether they are allowed, since other processes count for the limits as well.
+/// Checks that enough threads can be started by starting them: the limits alone do not tell, since other processes count too.
 fn check_threads(shards: usize) -> Result<(), Missing> {
     let needed = OTHER_THREADS + THREADS_PER_SHARD * shards;
     let (hold, held) = mpsc::channel::<()>();
@@ -100,7 +100,7 @@ fn check_threads(shards: usize) -> Result<(), Missing> {
     let mut refused = None;
     while threads.len() < needed && refused.is_none() {
         let held = Arc::clone(&held);
-        // The thread ends when `hold` is dropped.
+        // Each test thread blocks until the channel is closed, so that all of them exist at the same time.
         let wait = move || drop(held.lock().map(|held| held.recv()));
         match thread::Builder::new().spawn(wait) {
             Ok(thread) => threads.push(thread),
@@ -110,7 +110,7 @@ fn check_threads(shards: usize) -> Result<(), Missing> {
     drop(hold);
     let started = threads.len();
     for thread in threads {
-        // The thread does not panic.
+        // Joining cannot fail: the test threads only wait, and never panic.
         thread.join().ok();
     }
     refused.map_or(Ok(()), |source| Err(Missing::Threads { started, needed, shards, source }))

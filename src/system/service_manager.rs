@@ -68,15 +68,15 @@ impl ServiceManager {
         }
     }
 
-    /// The member serves clients.
+    /// Sends `READY=1` with `status`, once.
     pub fn ready(&self, status: &str) {
         if !self.is_ready.replace(true) {
             self.send(&format!("READY=1\nSTATUS={status}"));
         }
     }
 
-    /// The member begins to stop. systemd counts a service that was never ready as failed, so call [`Self::ready`] before if
-    /// the end is a success.
+    /// Sends `STOPPING=1` with `status`, once. systemd counts a service that was never ready as failed, so call [`Self::ready`]
+    /// first if the end is a success.
     pub fn stopping(&self, status: &str) {
         if !self.is_stopping.replace(true) {
             self.send(&format!("STOPPING=1\nSTATUS={status}"));

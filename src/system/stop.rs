@@ -23,7 +23,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// to the process group.
 const REPEAT_TIME: Duration = Duration::from_secs(1);
 
-/// Set when a signal has arrived, or the member stops itself. The second flag is for signals only.
+/// Two flags that ask the member to stop. SIGTERM and SIGINT set both; the member's own request sets only the first.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>, Arc<AtomicBool>);
 
@@ -43,7 +43,7 @@ impl Stop {
             std::thread::sleep(REPEAT_TIME);
             is_overdue.store(true, Ordering::SeqCst);
         };
-        // If no thread can be started, the check of the resources fails next, and names the limit.
+        // An error is ignored: if no thread can be started, the check of the resources fails next, and names the limit.
         urd_base::thread::spawn("urd-signals", arm).ok();
         Ok(stop)
     }
@@ -101,7 +101,7 @@ impl Stop {
         let (sender, receiver) = mpsc::channel();
         let give_up = Instant::now() + patience;
         let waited_for = move || {
-            // The caller may have given up.
+            // The result is dropped if the caller has stopped waiting.
             sender.send(work()).ok();
         };
         urd_base::thread::spawn("urd-start", waited_for)

@@ -22,13 +22,13 @@ use super::entries::Entries;
 use super::{Follower, Interruption, Member, Proposals};
 
 const FILE: &str = "etcd-snapshot.part";
-/// Approximate number of changes that one entry clears.
+/// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
-/// Cost of a change in the budget of a scan, besides its bytes.
+/// Bytes that a scan of the history charges to its budget for each change, besides the change's own size.
 const CHANGE_COST_BYTES: usize = 256;
 const LEASES_PER_ENTRY: usize = 10_000;
 
-/// A complete snapshot. Dropping it removes the file.
+/// A downloaded and verified snapshot of etcd. Dropping it removes its file.
 pub(super) struct Download {
     pub(super) database: Database,
     _file: Temporary,
@@ -38,13 +38,13 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // After an error, the next start removes the file.
+        // An error is ignored: the next start removes the file.
         std::fs::remove_file(&self.0).ok();
     }
 }
 
 impl<M: Member> Follower<M> {
-    /// Removes the file of an earlier process that was killed.
+    /// Removes the downloaded snapshot that a killed process may have left.
     pub(super) fn remove_leftover(&self) {
         drop(Temporary(self.directory.join(FILE)));
     }
@@ -67,7 +67,7 @@ impl<M: Member> Follower<M> {
             }
         }
         drop(file);
-        // On another thread: to hash gigabytes must not delay new changes.
+        // Verify the snapshot on another thread: hashing gigabytes must not delay the copying of new changes.
         let checked = tokio::task::spawn_blocking(move || {
             let database = Database::open(&path)?;
             snapshot::verify(&database).map(|()| database)
@@ -81,7 +81,7 @@ impl<M: Member> Follower<M> {
     pub(super) async fn copy(&self, download: &Download) -> Result<(), Interruption> {
         let (begun, database) = (Instant::now(), &download.database);
         let position = restore::position(database, 0)?;
-        // Some changes before the compacted revision may still exist.
+        // Take the compacted revision from etcd's metadata (-1: none), since older changes may still be in the database.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);
         let snapshot = Snapshot { revision: position.revision.0, compacted };
         tracing::info!(
@@ -160,7 +160,7 @@ impl<M: Member> Follower<M> {
     }
 }
 
-/// A record of the bucket `key`; `None` for one without a key.
+/// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user key.
 fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
     let Some(change) = restore::change(key, value)? else { return Ok(None) };
     let (revision, sub) = change.revision;

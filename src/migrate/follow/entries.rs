@@ -8,9 +8,9 @@ use prost::Message;
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_store::mirror::{Change, Changes};
 
-/// Size of an entry, unless a single revision is larger.
+/// Most bytes of copied changes in one raft entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Approximate size of the entries into which a larger revision is split.
+/// Approximate size of the raft entries into which a very large revision is split.
 const PART_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_BYTES: usize = 48;
@@ -26,9 +26,9 @@ pub struct Entries {
     source_revision: i64,
     changes: Vec<Change>,
     bytes: usize,
-    /// Number and bytes of the changes before the last revision.
+    /// Number and bytes of the buffered changes that belong to complete revisions, which are all but the newest.
     whole: (usize, usize),
-    /// Entries of the incomplete revision so far.
+    /// Number of raft entries made so far for a revision that is being split.
     part: u32,
     ready: VecDeque<Changes>,
 }
@@ -39,7 +39,7 @@ impl Entries {
         Self { after, last: after, source_revision: after, ..Self::default() }
     }
 
-    /// Sets the newest revision that etcd has reported.
+    /// Records `revision` as etcd's newest, unless a later one is known.
     pub fn raise_source_revision(&mut self, revision: i64) {
         self.source_revision = self.source_revision.max(revision);
     }
@@ -49,7 +49,7 @@ impl Entries {
         let bytes = change.key.len() + change.value.len() + CHANGE_BYTES;
         if self.last != change.revision {
             if self.part > 0 || bytes > CHANGE_BYTES_MAX {
-                // The parts of a revision have no changes of another one.
+                // End the entry: a revision that is split must not share an entry with another revision.
                 self.end();
             }
             self.whole = (self.changes.len(), self.bytes);

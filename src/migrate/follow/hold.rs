@@ -16,9 +16,9 @@ use crate::migrate::watchers;
 
 /// Time between two searches for leases that may have expired.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// For this many held leases, the time between two searches grows by a second.
+/// The interval between searches for expired leases grows by a second per this many held leases.
 const LEASES_PER_SECOND: u32 = 10_000;
-/// Longest time for which a remaining TTL is believed. A member of etcd that has just lost leadership reports centuries.
+/// Upper bound on a remaining TTL that etcd reports: a member of etcd that has just lost leadership reports centuries.
 const REMAINING_MAX: Duration = Duration::from_secs(60);
 const LEASES_PER_ENTRY: usize = 1024;
 /// Time between two counts of etcd's watchers.
@@ -27,7 +27,8 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: Member> Follower<M> {
-    /// Releases held leases once they expire at etcd, until the hold has ended or the member stops. Only the leader acts.
+    /// Lets each lease that was copied from etcd expire in this cluster once it has expired at etcd. Only the leader acts.
+    /// Returns when leases are no longer held back for etcd, or when the member stops.
     pub(super) async fn release_leases(&self) {
         let is_on = || self.member.view().hold().is_some() && !self.member.is_stopping();
         while is_on() {
@@ -54,7 +55,7 @@ impl<M: Member> Follower<M> {
             let (held, now) = (due.len(), Instant::now());
             self.member.record_held(held);
             if held == 0 {
-                // No lease is ever held again.
+                // All leases are released and no new one is ever held, so wait until the caller drops this future.
                 return std::future::pending().await;
             }
             due.retain(|id| expiries.get(id).is_none_or(|expiry| *expiry <= now));
@@ -86,7 +87,7 @@ impl<M: Member> Follower<M> {
         let found = self.client.lease_times(ids.to_vec()).await?;
         let (now, mut leases) = (Instant::now(), Vec::new());
         for (&id, times) in ids.iter().zip(found) {
-            // etcd rounds towards zero, so 0 may be a lease that lives. It reports -1 for a lease that does not exist.
+            // Only a negative TTL means that the lease is gone: etcd rounds towards zero, so a live lease may report 0.
             match u64::try_from(times.ttl) {
                 Ok(seconds) => {
                     expiries.insert(id, now + Duration::from_secs(seconds).min(REMAINING_MAX));
@@ -94,14 +95,14 @@ impl<M: Member> Follower<M> {
                 Err(_) => leases.push(id),
             }
         }
-        // A former leader of etcd does not know the renewals of the new one.
+        // Release nothing if etcd's term has changed: the TTLs may come from a former leader that has missed renewals.
         if leases.is_empty() || self.term_of_etcd().await? != term {
             return Ok(());
         }
         self.propose_all([Step::Release(Release { leases, ends_hold: false })]).await
     }
 
-    /// etcd's term after a linearizable read.
+    /// etcd's current raft term, from the header of a linearizable read.
     async fn term_of_etcd(&self) -> Result<u64, Interruption> {
         Ok(self.range(0).await?.header.map_or(0, |header| header.raft_term))
     }

@@ -41,7 +41,7 @@ use super::is_empty;
 const UNDER_WAY_MAX: usize = 4;
 /// How often the task that copies from etcd checks whether this member is the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Checks of the cluster version before a warning: 30 s.
+/// Number of checks (30 s in all) that may find the cluster version too low for a migration before a warning is logged.
 const VERSION_WAITS: u32 = 300;
 /// Pauses after errors: the first one, and the limit up to which it doubles.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
@@ -54,7 +54,7 @@ pub trait Member: Send + Sync + 'static {
 
     fn is_stopping(&self) -> bool;
 
-    /// Proposes a step. Its outcome arrives when a view with the step is published. An error is a text for the log.
+    /// Proposes a step of the migration to raft. The receiver gets `Ok` once readers see the step, or an error text to log.
     fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>>;
 
     /// Counts an error of etcd or of a proposal, and keeps its text for `urdctl migrate status`.
@@ -63,7 +63,7 @@ pub trait Member: Send + Sync + 'static {
     /// Reports that this cluster has all changes that etcd had at `time`.
     fn record_caught_up(&self, time: SystemTime);
 
-    /// Reports the number of held leases. 0 when this member stops leading.
+    /// Reports how many leases are kept from expiring because etcd may renew them. 0 when this member stops leading.
     fn record_held(&self, leases: usize);
 
     /// Reports the number of watchers at etcd after the switch. 0 when this member stops leading.
@@ -73,7 +73,7 @@ pub trait Member: Send + Sync + 'static {
 /// Why copying from etcd is interrupted.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
-    /// The leader continues the migration instead of this member.
+    /// This member is not the leader, and only the leader copies from etcd.
     #[error("this member is not the leader")]
     NotLeading,
     /// The migration was aborted, or is finished.
@@ -105,8 +105,8 @@ enum Interruption {
     File { path: PathBuf, error: std::io::Error },
 }
 
-/// Follows etcd until the migration and the hold on its leases have ended, or the member stops. `directory` is for a temporary
-/// snapshot of etcd.
+/// Copies from etcd until the migration has ended and no lease is held back for etcd any more, or until the member stops.
+/// `directory` takes a temporary snapshot of etcd.
 pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
     let follower = Follower {
         member,
@@ -149,7 +149,7 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
     }
 }
 
-/// Whether the migration has ended with a switch.
+/// Whether the migration has succeeded: this cluster has etcd's data, and accepts writes.
 fn is_finished(view: &View) -> bool {
     view.mirror().is_none() && !is_empty(view)
 }
@@ -158,12 +158,12 @@ struct Follower<M> {
     member: M,
     client: Client,
     directory: PathBuf,
-    /// Checks that found the cluster version too low.
+    /// Number of checks that have found the cluster version too low to begin the migration.
     waits: Cell<u32>,
-    /// Whether the next watch requests fragments. etcd needs minutes to split a revision with 200,000 deletions, but cannot send
-    /// more than 2 GiB at once.
+    /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays silent: etcd needs minutes to
+    /// split a revision with 200,000 deletions, but cannot send more than 2 GiB unsplit.
     fragments: Cell<bool>,
-    /// The lease whose TTL was compared last.
+    /// The lease id after which the next comparison of TTLs with etcd's continues.
     checked_lease: Cell<i64>,
 }
 
@@ -171,7 +171,7 @@ struct Follower<M> {
 type Endless = Result<std::convert::Infallible, Interruption>;
 
 impl<M: Member> Follower<M> {
-    /// Does the work of the current phase.
+    /// Does the work of the migration's current phase: begins it, copies a snapshot, or follows etcd's changes.
     async fn work(&self) -> Endless {
         let view = self.member.view();
         let Some(mirror) = view.mirror() else {
@@ -188,7 +188,7 @@ impl<M: Member> Follower<M> {
             Phase::Following | Phase::Switching => match self.copy_until_interrupted().await {
                 Err(interruption @ Interruption::Compacted) => {
                     tracing::warn!(%interruption, "copying etcd's data again from the start");
-                    // The data stay until their replacement is here: etcd may be lost meanwhile.
+                    // Download the new snapshot before clearing the old copy, which is all that is left if etcd fails meanwhile.
                     let download = self.download().await?;
                     self.clear().await?;
                     self.copy(&download).await?;
@@ -202,7 +202,7 @@ impl<M: Member> Follower<M> {
 
     async fn begin(&self, view: &View) -> Result<(), Interruption> {
         if !view.members().version().has(Feature::Migration) {
-            // The cluster version is raised some seconds after all members have started.
+            // Wait for the cluster version to rise, which happens some seconds after all members have started.
             tokio::time::sleep(LOOK_INTERVAL).await;
             let waits = self.waits.get() + 1;
             self.waits.set(waits);

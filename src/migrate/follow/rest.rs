@@ -26,13 +26,14 @@ use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member};
 
 /// Shortest time between two comparisons of compactions, leases and users with etcd's.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// This many leases make the time between comparisons a second longer, so that long lists do not load etcd.
+/// Comparisons with etcd are a second further apart per this many leases, so that listing the leases does not load etcd.
 const LEASES_PER_SECOND: usize = 10_000;
 /// How long a watch may be silent while etcd has newer revisions.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Largest database of an etcd 3.4 that is downloaded again for changed passwords while its writes are stopped.
+/// Largest database of an etcd 3.4 that is downloaded again during the switch. Only a snapshot shows changed passwords, and
+/// etcd's writes are stopped during the download.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// Number of known leases whose TTLs are checked: in a regular comparison, and in the final one.
+/// Number of copied leases whose TTLs are compared with etcd's at a time: `[regularly, at the switch]`.
 const TTLS_COMPARED: [usize; 2] = [64, 512];
 const LEASES_PER_ENTRY: usize = 10_000;
 
@@ -41,9 +42,9 @@ impl<M: Member> Follower<M> {
     /// after etcd's writes are stopped.
     pub(super) async fn copy_rest(&self) -> Endless {
         let mut due = Instant::now();
-        // The last copied revision, and since when it has been the last one.
+        // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
         let mut progress = (0, Instant::now());
-        // Revisions that are not copied yet, each with a time at which etcd had no later one.
+        // Revisions, each with a time at which it was etcd's newest. Once one is copied, the copy is current as of its time.
         let mut awaited: VecDeque<(i64, SystemTime)> = VecDeque::new();
         loop {
             let (phase, copied) = self.phase()?;
@@ -57,7 +58,7 @@ impl<M: Member> Follower<M> {
                 continue;
             }
             let asked = SystemTime::now();
-            // A linearizable read: the member that responds has all leases that were granted before.
+            // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
             let newest = self.range(0).await?.header.map_or(0, |header| header.revision);
             let (_, copied) = self.phase()?;
             self.copy_compactions(copied).await?;
@@ -73,7 +74,7 @@ impl<M: Member> Follower<M> {
             let leases = ttls(&self.member.view()).len();
             let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
             due = Instant::now() + INTERVAL + Duration::from_secs(more);
-            // The phase may have left `Switching` and entered it again during the comparison, which is then out of date.
+            // The comparison with etcd counts as final only if the same attempt to switch is still in progress.
             let is_same = is_last && self.unsettled_switch() == switch;
             if is_same && has_all_leases && copied >= newest {
                 self.propose_all([Step::Settled(Settled {})]).await?;
@@ -81,7 +82,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// The number of the current switch, until a comparison has found no difference.
+    /// The number of the latest attempt to switch from etcd. `None` once its final comparison has found no difference.
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
@@ -89,13 +90,13 @@ impl<M: Member> Follower<M> {
 
     async fn copy_compactions(&self, copied: i64) -> Result<(), Interruption> {
         let known = self.member.view().compacted().0;
-        // Invariant: `gone` is compacted, `readable` and all later revisions are not.
+        // Binary search for etcd's compacted revision: `gone` is compacted, `readable` and all later revisions are not.
         let (mut gone, mut readable) = (known.max(1), copied);
         if gone >= readable || self.is_readable(gone).await? {
             return Ok(());
         }
         if !self.is_readable(readable).await? {
-            // The watch will report the missing changes, or find that they are compacted.
+            // etcd has compacted past the last copied revision. Leave that to the watch, which catches up or restarts the copy.
             return Ok(());
         }
         while readable - gone > 1 {
@@ -116,7 +117,7 @@ impl<M: Member> Follower<M> {
         let listed: BTreeSet<i64> = listed.leases.iter().map(|lease| lease.id).collect();
         let is_known = |id: &&i64| known.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
         let new = listed.iter().filter(|id| !is_known(id));
-        // The list comes from one member, which may lag.
+        // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
         let missing = known.keys().filter(|id| !listed.contains(id));
         let mut checked: BTreeSet<i64> = new.chain(missing).copied().collect();
         let after = (Bound::Excluded(self.checked_lease.get()), Bound::Unbounded);
@@ -128,7 +129,7 @@ impl<M: Member> Follower<M> {
         let found = self.client.lease_times(checked.iter().copied().collect()).await?;
         let (mut set, mut gone) = (Vec::new(), Vec::new());
         for (id, times) in checked.into_iter().zip(found) {
-            // An expired lease exists until etcd revokes it, which is impossible while its writes are stopped.
+            // Test the granted TTL, not the remaining one: etcd cannot revoke an expired lease while its writes are stopped.
             match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
                 Some(ttl) if known.get(&id) != Some(&ttl) => {
                     set.push(Lease { id, ttl, remaining: 0 });
@@ -207,7 +208,7 @@ impl<M: Member> Follower<M> {
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             let found: pb::AuthRoleGetResponse =
                 self.client.unary("/etcdserverpb.Auth/RoleGet", request).await?;
-            // etcd 3.4 lists no permissions for the role root, which has all.
+            // Do not compare the permissions of the role root: it has all, and etcd 3.4 lists none for it.
             let is_root = role == ROOT;
             if auth.role(&role).is_none_or(|own| !is_root && own.permissions() != found.perm) {
                 return Ok(false);

@@ -19,7 +19,7 @@ use urd_store::mirror::{Change, Changes, Phase, Step};
 use super::entries::Entries;
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member, Proposals};
 
-/// The smallest key, and also the end of a range without an end.
+/// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
 /// Bytes of changes that are gathered before they are proposed.
 const GATHERED_BYTES: usize = 1 << 20;
@@ -32,7 +32,7 @@ impl<M: Member> Follower<M> {
 
     async fn copy_changes(&self) -> Endless {
         let last = self.phase()?.1;
-        // etcd may have been restored from an old backup. Then it lacks revisions that were copied.
+        // Check that etcd still has the last copied revision: it may have been restored from an old backup.
         self.check_readable(last).await?;
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
@@ -42,7 +42,7 @@ impl<M: Member> Follower<M> {
             ..WatchCreateRequest::default()
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // etcd ends the watch when the requests end.
+        // Keep `_requests` alive: etcd ends the watch when the stream of requests ends.
         let (_requests, mut responses) =
             self.client.streaming("/etcdserverpb.Watch/Watch", request).await?;
         let mut gathering = Gathering::new(last);
@@ -80,7 +80,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// Waits while authentication is enabled at etcd and not yet here. Otherwise guests would read changes that etcd protects.
+    /// Waits while authentication is enabled at etcd but not yet in this cluster, where anybody could read the copied changes.
     async fn wait_for_users(&self) -> Result<(), Interruption> {
         while !self.member.view().auth().is_enabled() && self.client.is_auth_enabled().await? {
             self.phase()?;
@@ -89,7 +89,7 @@ impl<M: Member> Follower<M> {
         Ok(())
     }
 
-    /// The phase and the last copied revision. An error if this member does not lead, or if the phase is over.
+    /// The migration's phase and the last copied revision. Fails unless this member leads, and is following etcd or switching.
     pub(super) fn phase(&self) -> Result<(Phase, i64), Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
@@ -102,7 +102,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// Checks that etcd can read `revision`. Then it has all changes of later revisions.
+    /// Checks that etcd can read `revision`, which proves that no later change is compacted.
     async fn check_readable(&self, revision: i64) -> Result<(), Interruption> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
@@ -125,7 +125,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// Reads one key at a revision. The key rarely exists.
+    /// A cheap linearizable read of the key `\0` at etcd. Callers use only the header or the error.
     pub(super) async fn range(&self, revision: i64) -> Result<RangeResponse, tonic::Status> {
         let request = RangeRequest {
             key: ALL_KEYS.into(),
@@ -145,9 +145,9 @@ struct Gathering {
     is_fragment: bool,
     /// etcd's newest revision as of the last response.
     source: i64,
-    /// Revisions in the last response, all of whose fragments count as one response.
+    /// Number of revisions in the last watch response, counted over all of its fragments.
     revisions: usize,
-    /// Some changes come from etcd's database. A watch that does not lag gets one response for each revision.
+    /// Whether the watch has lagged. etcd serves a lagging watch from its database, where a compaction may have removed changes.
     may_lack_changes: bool,
     bytes: usize,
     entries: Entries,
@@ -221,7 +221,7 @@ impl Gathering {
     fn entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.end();
         (self.proposed, self.bytes) = (self.last.0, 0);
-        // A watch that does not lag has all of etcd's revisions.
+        // If etcd has newer revisions the watch lags, so its next changes must be checked against compactions.
         self.may_lack_changes = self.source > self.last.0;
         std::iter::from_fn(|| self.entries.next())
     }
