@@ -110,14 +110,6 @@ impl Connections {
         self.wake_drained();
     }
 
-    /// Closes all connections at once, if [`Connections::drain`] took too long.
-    pub fn abort(&self) {
-        self.draining.set(true);
-        for (_, control) in self.controls.borrow().iter() {
-            control.close();
-        }
-    }
-
     pub async fn drained(&self) {
         poll_fn(|context| {
             if self.controls.borrow().is_empty() {

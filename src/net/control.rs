@@ -81,11 +81,6 @@ impl Control {
         }
     }
 
-    pub(super) fn close(&self) {
-        self.close.set(true);
-        self.wake();
-    }
-
     pub(super) fn enter(&self, phase: Phase, tick: u64) {
         self.phase.set(phase);
         self.phase_since.set(tick);
@@ -157,7 +152,8 @@ impl Control {
         if !timed_out || self.close.get() {
             return false;
         }
-        self.close();
+        self.close.set(true);
+        self.wake();
         true
     }
 }

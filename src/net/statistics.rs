@@ -15,8 +15,6 @@ pub struct Statistics {
     pub calls_open: Cell<usize>,
     /// Bytes received from sockets.
     pub received_bytes: Cell<u64>,
-    /// Bytes sent to sockets.
-    pub sent_bytes: Cell<u64>,
     /// Bytes of request messages, as in `etcd_network_client_grpc_received_bytes_total`.
     pub message_received_bytes: Cell<u64>,
     /// Bytes of response messages, as in `etcd_network_client_grpc_sent_bytes_total`.
@@ -27,8 +25,6 @@ pub struct Statistics {
     pub floods: Cell<u64>,
     /// Connections closed by a timeout.
     pub timeouts: Cell<u64>,
-    /// gRPC requests that were refused before they reached the service: malformed, too large, or unknown.
-    pub refused: Cell<u64>,
     /// Counters of each gRPC method.
     pub methods: Arc<Calls>,
 }

@@ -269,7 +269,6 @@ impl Transport {
                 Poll::Ready(Ok(written)) => {
                     self.control.on_sent();
                     self.control.on_progress(self.connections.tick());
-                    add(&self.connections.statistics().sent_bytes, written as u64);
                     *sent += written;
                 }
             }

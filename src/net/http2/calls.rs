@@ -24,7 +24,6 @@ use crate::fair::Held;
 use crate::net::connections::{Connections, Expire};
 use crate::net::control::Control;
 use crate::net::options::Allowance;
-use crate::net::statistics::add;
 use crate::rpc::gateway::Backlog;
 use crate::rpc::slow::SlowCall;
 use crate::rpc::{
@@ -172,7 +171,6 @@ impl Calls {
 
     /// Ends a call that has not reached the service.
     pub(super) fn refuse(&self, key: usize, http: StatusCode, status: &Status) {
-        add(&self.connections.statistics().refused, 1);
         self.session().respond_status(key, http, status);
         self.release(key, status.code);
     }

@@ -399,22 +399,6 @@ fn a_graceful_shutdown_finishes_open_calls() {
 }
 
 #[test]
-fn an_abort_closes_connections_with_open_calls() {
-    with_server(Options::default(), async |server| {
-        let client = server.client().await;
-        let call =
-            runtime::spawn_local(
-                async move { client.exchange(request(RANGE), &[frame(b"")]).await },
-            );
-        until(|| !server.toy.held.borrow().is_empty()).await;
-        server.connections.drain();
-        server.connections.abort();
-        server.connections.drained().await;
-        assert!(call.await.is_err());
-    });
-}
-
-#[test]
 fn a_request_stream_is_split_into_messages() {
     with_server(Options::default(), async |server| {
         let client = server.client().await;
