@@ -24,6 +24,7 @@ use crate::rpc::counters::{ClientVersion, Moment};
 use crate::rpc::gateway::{self, Backlog, Connection, Settings};
 use crate::rpc::layer::{Layer, Step};
 use crate::rpc::slow::SlowCall;
+use crate::rpc::status::DEADLINE_EXCEEDED;
 use crate::rpc::{Body, Call, Client, Code, Method, Pieces, Scope, Service, Status};
 
 /// The gateway's settings, if this request is for the gateway.
@@ -78,7 +79,7 @@ async fn serve_in_time<S: Service>(
     let mut timer = Timer::new(timeout);
     let timed_out = async {
         (&mut timer).await;
-        gateway::refuse(&deadline_exceeded())
+        gateway::refuse(&DEADLINE_EXCEEDED)
     };
     let response = or(response, timed_out).await;
     response.map(|body| match body {
@@ -92,10 +93,6 @@ async fn serve_in_time<S: Service>(
 /// The response to a request over HTTP whose body is refused because of memory pressure.
 pub(super) fn too_many_requests() -> Response<Bytes> {
     gateway::refusal(&Unavailable::TooManyRequests.into())
-}
-
-fn deadline_exceeded() -> Status {
-    Status::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
 /// The client's timeout. As in etcd's gateway, zero means none.
@@ -122,7 +119,7 @@ impl Pieces for Timed {
         let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
         if Pin::new(&mut self.timer).poll(context).is_ready() {
             self.pieces = None;
-            let line = gateway::last_line(&deadline_exceeded());
+            let line = gateway::last_line(&DEADLINE_EXCEEDED);
             return Poll::Ready((!self.is_cut_off).then_some(line));
         }
         let piece = std::task::ready!(pieces.poll_piece(context));

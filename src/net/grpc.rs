@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::gzip;
+use crate::rpc::status::too_large;
 use crate::rpc::{Code, Encoded, Status};
 
 /// Each message has a frame head: a compression flag and the length, big-endian.
@@ -97,7 +98,7 @@ impl Assembler {
     fn check(&self, begin: &[u8], bytes: usize) -> Result<(), Status> {
         let Some(encoding) = self.framed else {
             return if bytes > self.bytes_max {
-                Err(larger_than(bytes, self.bytes_max))
+                Err(too_large(bytes, self.bytes_max))
             } else {
                 Ok(())
             };
@@ -240,13 +241,8 @@ fn check_head(
     let length = u32::from_be_bytes([a, b, c, d]);
     match usize::try_from(length) {
         Ok(length) if length <= bytes_max => Ok(Some((flag == 1, length))),
-        _ => Err(larger_than(length, bytes_max)),
+        _ => Err(too_large(length, bytes_max)),
     }
-}
-
-fn larger_than(bytes: impl std::fmt::Display, bytes_max: usize) -> Status {
-    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
-    Status::new(Code::ResourceExhausted, text)
 }
 
 fn more_than_one_message() -> Status {

@@ -41,7 +41,6 @@ mod listener;
 mod options;
 mod sniff;
 mod statistics;
-mod text;
 mod transport;
 
 pub use accept::{accept, accept_all};

@@ -25,6 +25,16 @@ pub struct Client {
     pub connection: u64,
 }
 
+impl Client {
+    /// The client without the name in its certificate, which proves no user for a call through a gateway.
+    pub(crate) fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
+        match self.common_name {
+            Some(_) => Rc::new(Self { common_name: None, ..**self }),
+            None => Rc::clone(self),
+        }
+    }
+}
+
 /// The credentials of a call, which may prove its user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {

@@ -30,9 +30,13 @@ pub fn json(status: StatusCode, body: String) -> Response<Bytes> {
     with_type(status, JSON, body)
 }
 
+pub fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
+    with_type(status, TEXT, body)
+}
+
 /// A plain-text response with `nosniff`, so that browsers do not guess another content type.
 pub fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
-    let mut response = with_type(status, TEXT, body);
+    let mut response = plain(status, body);
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

@@ -47,6 +47,10 @@ impl Status {
 
 /// The client has gone, or its deadline has passed.
 pub const CANCELLED: Status = fixed(Code::Cancelled, "context canceled");
+/// The error of a call whose deadline has passed.
+pub const DEADLINE_EXCEEDED: Status = fixed(Code::DeadlineExceeded, "context deadline exceeded");
+/// The error of a call that the service has dropped without a response.
+pub const DROPPED: Status = fixed(Code::Internal, "the server dropped the call");
 /// A request over `--max-request-bytes`.
 pub const REQUEST_TOO_LARGE: Status =
     fixed(Code::InvalidArgument, "etcdserver: request is too large");
@@ -54,22 +58,6 @@ pub const REQUEST_TOO_LARGE: Status =
 /// A request for a token while authentication is disabled.
 pub const AUTH_NOT_ENABLED: Status =
     fixed(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-/// Authentication needs a user `root` first.
-pub const AUTH_ROOT_NOT_FOUND: Status =
-    fixed(Code::FailedPrecondition, "etcdserver: root user does not exist");
-/// A user that does not exist.
-pub const AUTH_USER_NOT_FOUND: Status =
-    fixed(Code::FailedPrecondition, "etcdserver: user name not found");
-/// A role that does not exist.
-pub const AUTH_ROLE_NOT_FOUND: Status =
-    fixed(Code::FailedPrecondition, "etcdserver: role name not found");
-/// A grant without a permission.
-pub const AUTH_PERMISSION_NOT_GIVEN: Status =
-    fixed(Code::InvalidArgument, "etcdserver: permission not given");
-/// A permission for an empty or reversed range.
-pub const AUTH_INVALID_MANAGEMENT: Status =
-    fixed(Code::InvalidArgument, "etcdserver: invalid auth management");
-
 /// A downgrade to something that is not a version.
 pub const DOWNGRADE_VERSION_FORMAT: Status =
     fixed(Code::InvalidArgument, "etcdserver: wrong downgrade target version format");
@@ -77,8 +65,14 @@ pub const DOWNGRADE_VERSION_FORMAT: Status =
 pub const DOWNGRADE_TARGET: Status =
     fixed(Code::InvalidArgument, "etcdserver: invalid downgrade target version");
 
+/// The error for a received message that exceeds `bytes_max`, with the text of Go's gRPC.
+pub fn too_large(bytes: impl std::fmt::Display, bytes_max: usize) -> Status {
+    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+    Status::new(Code::ResourceExhausted, text)
+}
+
 const fn fixed(code: Code, message: &'static str) -> Status {
-    Status { code, message: std::borrow::Cow::Borrowed(message) }
+    Status { code, message: Cow::Borrowed(message) }
 }
 
 /// The status of a call to an etcd, or of the connection to it.
@@ -137,24 +131,24 @@ impl From<Rejected> for Status {
             Rejected::Compacted => fixed(OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
             Rejected::FutureRevision => fixed(OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
             Rejected::DowngradeInProgress => fixed(FailedPrecondition, "etcdserver: cluster has a downgrade job in progress"),
-            Rejected::RootUserNotFound => AUTH_ROOT_NOT_FOUND,
+            Rejected::RootUserNotFound => fixed(FailedPrecondition, "etcdserver: root user does not exist"),
             Rejected::RootRoleNotFound => fixed(FailedPrecondition, "etcdserver: root user does not have root role"),
             Rejected::UserExists => fixed(FailedPrecondition, "etcdserver: user name already exists"),
             Rejected::UserNameEmpty => fixed(InvalidArgument, "etcdserver: user name is empty"),
-            Rejected::UserNotFound => AUTH_USER_NOT_FOUND,
+            Rejected::UserNotFound => fixed(FailedPrecondition, "etcdserver: user name not found"),
             Rejected::RoleExists => fixed(FailedPrecondition, "etcdserver: role name already exists"),
-            Rejected::RoleNotFound => AUTH_ROLE_NOT_FOUND,
+            Rejected::RoleNotFound => fixed(FailedPrecondition, "etcdserver: role name not found"),
             Rejected::RoleNameEmpty => fixed(InvalidArgument, "etcdserver: role name is empty"),
             Rejected::AuthFailed => fixed(InvalidArgument, "etcdserver: authentication failed, invalid user ID or password"),
             // etcd has no code for this error.
             Rejected::NoPasswordUser => fixed(Unknown, "auth: authentication failed, password was given for no password user"),
-            Rejected::PermissionNotGiven => AUTH_PERMISSION_NOT_GIVEN,
+            Rejected::PermissionNotGiven => fixed(InvalidArgument, "etcdserver: permission not given"),
             Rejected::PermissionDenied => fixed(PermissionDenied, "etcdserver: permission denied"),
             Rejected::RoleNotGranted => fixed(FailedPrecondition, "etcdserver: role is not granted to the user"),
             Rejected::PermissionNotGranted => fixed(FailedPrecondition, "etcdserver: permission is not granted to the role"),
             Rejected::AuthNotEnabled => AUTH_NOT_ENABLED,
             Rejected::InvalidAuthToken => fixed(Unauthenticated, "etcdserver: invalid auth token"),
-            Rejected::InvalidAuthManagement => AUTH_INVALID_MANAGEMENT,
+            Rejected::InvalidAuthManagement => fixed(InvalidArgument, "etcdserver: invalid auth management"),
             Rejected::AuthOldRevision => fixed(InvalidArgument, "etcdserver: revision of auth store is old"),
             Rejected::Migrating => fixed(Code::Unavailable, "urd: the cluster is being migrated and takes no writes of its own"),
             Rejected::NotMigrating => fixed(FailedPrecondition, "urd: no migration is under way"),

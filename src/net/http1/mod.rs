@@ -34,10 +34,10 @@ use super::control::{Control, Phase};
 use super::gateway;
 use super::options::Allowance;
 use super::statistics::add;
-use super::text::plain;
 use super::transport::{Http1Io, Transport};
 use crate::fair::{Held, Memory, counted};
 use crate::rpc::gateway::OneAtATime;
+use crate::rpc::responses::plain;
 use crate::rpc::{self, Body, Client, Pieces, Scope, Service, hosts};
 
 /// Largest head of a request, as in Go's servers.

@@ -26,6 +26,7 @@ use crate::net::control::Control;
 use crate::net::options::Allowance;
 use crate::rpc::gateway::Backlog;
 use crate::rpc::slow::SlowCall;
+use crate::rpc::status::DEADLINE_EXCEEDED;
 use crate::rpc::{
     Call, Cancelled, Client, Code, Credentials, Encoded, Event, Frames, Method, Pieces, Proven,
     Reply, ReplyStream, Respond, Status,
@@ -159,11 +160,10 @@ impl Calls {
         let slot = Slot { calls: Rc::clone(self), key, code: None };
         let reply = Box::new(GrpcReply { slot });
         let Metadata { needs_leader, token, is_from_gateway, parent } = metadata;
-        let client = match self.client.common_name {
-            Some(_) if is_from_gateway => {
-                Rc::new(Client { common_name: None, ..(*self.client).clone() })
-            }
-            _ => Rc::clone(&self.client),
+        let client = if is_from_gateway {
+            self.client.without_common_name()
+        } else {
+            Rc::clone(&self.client)
         };
         let credentials = Credentials { token, client };
         Call { method, needs_leader, credentials, parent, message, reply }
@@ -279,8 +279,7 @@ impl Calls {
         stream.call.expired = true;
         stream.wake();
         let handed = stream.call.handed;
-        let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
-        session.expire(key, &status);
+        session.expire(key, &DEADLINE_EXCEEDED);
         drop(session);
         if !handed {
             self.release(key, Code::DeadlineExceeded);

@@ -54,8 +54,8 @@ use super::options::{
     Allowance, IDLE_FRAMES_PER_SECOND, POLL_REQUEST_BYTES, POLL_REQUESTS, RESETS_PER_SECOND,
 };
 use super::statistics::add;
-use super::text::plain;
 use super::transport::Transport;
+use crate::rpc::responses::plain;
 use crate::rpc::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
 
 pub(super) async fn serve<S: Service>(

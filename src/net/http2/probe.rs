@@ -15,6 +15,7 @@ use super::head::Target;
 use super::session::{Event, Session};
 use crate::net::grpc::{Assembler, Deframer, Encoding};
 use crate::net::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
+use crate::rpc::status::DEADLINE_EXCEEDED;
 use crate::rpc::{Code, Encoded, Method, Status};
 
 /// The message of a unary call whose body, maybe compressed, has arrived in `pieces`.
@@ -250,8 +251,7 @@ impl Probe {
     pub fn expire(&mut self, key: usize) {
         let Some(stream) = self.session.streams.get(key) else { return };
         let handed = stream.call.handed;
-        let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
-        self.session.expire(key, &status);
+        self.session.expire(key, &DEADLINE_EXCEEDED);
         if !handed {
             self.session.release(key);
         }

@@ -18,6 +18,7 @@ use super::session::Session;
 use super::stream::{End, Stream};
 use crate::net::grpc::Encoding;
 use crate::net::gzip;
+use crate::rpc::status::DROPPED;
 use crate::rpc::{Cancelled, Code, Encoded, Status};
 
 impl Session {
@@ -203,11 +204,10 @@ impl Session {
             }
             return;
         }
-        let status = Status::new(Code::Internal, "the server dropped the call");
         if stream.response.begun {
-            self.end(key, End::Status(status));
+            self.end(key, End::Status(DROPPED));
         } else {
-            self.respond_status(key, StatusCode::OK, &status);
+            self.respond_status(key, StatusCode::OK, &DROPPED);
         }
     }
 

@@ -21,7 +21,7 @@ use urd_runtime::within;
 use super::proxy::Proxy;
 use crate::metrics::proxy::{self as metrics, Saved};
 use crate::rpc::Method;
-use crate::rpc::responses::{TEXT, with_type};
+use crate::rpc::responses::{plain, with_type};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,8 +34,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             return match proxy.client.get("/metrics").await {
                 Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4", text),
                 Err(error) => {
-                    let text = format!("{}\n", error.message());
-                    with_type(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text)
+                    plain(StatusCode::INTERNAL_SERVER_ERROR, format!("{}\n", error.message()))
                 }
             };
         }
@@ -44,8 +43,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             return with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {
-            let text = "Method Not Allowed\n";
-            let mut refused = with_type(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
+            let mut refused = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
             refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
             return refused;
         }
@@ -54,15 +52,15 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             Ok(()) => watch(proxy).await,
             failed => failed,
         },
-        _ => return with_type(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
+        _ => return plain(StatusCode::NOT_FOUND, "404 page not found\n"),
     };
     let reason = checked.err().unwrap_or_default();
     // Formatted by hand, to keep the order of etcd's fields.
     let body =
         |health| format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason));
     match reason.is_empty() {
-        true => with_type(StatusCode::OK, TEXT, body("true")),
-        false => with_type(StatusCode::SERVICE_UNAVAILABLE, TEXT, body("false") + "\n"),
+        true => plain(StatusCode::OK, body("true")),
+        false => plain(StatusCode::SERVICE_UNAVAILABLE, body("false") + "\n"),
     }
 }
 

@@ -17,6 +17,7 @@ use super::users::Users;
 use super::watch::hub::Hub;
 use crate::proxy::grpc::standalone::Front;
 use crate::rpc::cors::Origins;
+use crate::rpc::status::too_large;
 use crate::rpc::{Code, Encoded, Method, ReplyStream, Status};
 
 pub struct Proxy {
@@ -124,11 +125,7 @@ impl Proxy {
     /// Refuses a response that is larger than `--max-recv-bytes`.
     pub(super) fn check_response(&self, message: &Bytes) -> Result<(), Status> {
         let (bytes, bytes_max) = (message.len(), self.settings.received_bytes_max);
-        if bytes <= bytes_max {
-            return Ok(());
-        }
-        let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
-        Err(Status::new(Code::ResourceExhausted, text))
+        if bytes <= bytes_max { Ok(()) } else { Err(too_large(bytes, bytes_max)) }
     }
 }
 

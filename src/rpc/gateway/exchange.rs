@@ -27,7 +27,7 @@ use crate::rpc::body::{Body, Pieces};
 use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Streaming;
 use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
-use crate::rpc::status::{Code, Status};
+use crate::rpc::status::{Code, DROPPED, Status};
 
 /// Bytes that may be queued for a client before the service has to wait. Also the most that one piece converts.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
@@ -188,7 +188,7 @@ impl Sender {
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        self.end(Status::new(Code::Internal, "the server dropped the call"));
+        self.end(DROPPED);
     }
 }
 

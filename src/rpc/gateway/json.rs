@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb::StatusResponse;
 use super::messages::{describe, read, read_again};
 use crate::rpc::Method;
 use crate::rpc::body::check_json_values;
-use crate::rpc::status::{Code, Status};
+use crate::rpc::status::{Code, Status, too_large};
 
 /// Converts the JSON of one kind of message.
 type Read = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;
@@ -69,12 +69,6 @@ impl Codec {
         }
         Ok(message.into())
     }
-}
-
-/// The error for a request that is too large for the service, as gRPC words it.
-pub(super) fn too_large(bytes: usize, bytes_max: usize) -> Status {
-    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
-    Status::new(Code::ResourceExhausted, text)
 }
 
 fn write<M: Message + Default + Serialize + Any>(

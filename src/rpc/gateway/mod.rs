@@ -35,7 +35,7 @@ use self::routes::Route;
 use super::body::Body;
 use super::call::{Call, Client, Credentials};
 use super::cors::Origins;
-use super::reply::Reply;
+use super::responses::plain;
 use super::status::{Code, Status};
 use super::trace_parent::TraceParent;
 use crate::auth::Secret;
@@ -131,7 +131,7 @@ fn begin(
         parent: metadata(&parts.headers, "traceparent")
             .and_then(|value| TraceParent::parse(value.as_bytes())),
         message,
-        reply: Box::new(reply) as Box<dyn Reply>,
+        reply: Box::new(reply),
     };
     Ok((call, response))
 }
@@ -149,25 +149,14 @@ fn credentials(headers: &HeaderMap, client: &Rc<Client>) -> Credentials {
     let token = metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))
         .or_else(|| metadata(headers, "authorization"));
-    let client = match client.common_name {
-        Some(_) => Rc::new(Client { common_name: None, ..(**client).clone() }),
-        None => Rc::clone(client),
-    };
-    Credentials {
-        token: token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes()))),
-        client,
-    }
+    let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
+    Credentials { token, client: client.without_common_name() }
 }
 
 /// Rejects a client whose certificate names a user, since the gateway ignores that user.
 fn names_are_ignored() -> Response<Body> {
     let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
-    let mut response = Response::new(Body::Whole(Bytes::from_static(text.as_bytes())));
-    *response.status_mut() = StatusCode::BAD_REQUEST;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response
+    plain(StatusCode::BAD_REQUEST, text).map(Body::Whole)
 }
 
 #[cfg(test)]

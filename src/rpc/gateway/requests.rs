@@ -9,11 +9,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use urd_base::error::Unavailable;
 
 use super::connection::{Connection, body_bytes_max};
-use super::json::too_large;
 use super::routes::Route;
 use crate::fair::{Held, Level, Memory};
 use crate::rpc::body::Body;
-use crate::rpc::status::Status;
+use crate::rpc::status::{Status, too_large};
 
 /// Bytes of an incomplete request that a stream may hold while memory is scarce.
 const SCARCE_BYTES_MAX: usize = 256 * 1024;
