@@ -22,6 +22,7 @@ use super::held_acks::HeldAcks;
 use super::options::{Options, SEND_BUFFER_BYTES, SEND_BUFFERS_KEPT};
 use super::statistics::{Statistics, add};
 use crate::rpc::slow::{SlowCall, SlowCalls};
+use crate::rpc::waker::WakerSlot;
 
 /// A timer of this length expires after all tasks that are ready have run, and the executor has looked for new packets.
 const LOOK_PAUSE: Duration = Duration::from_micros(1);
@@ -283,15 +284,13 @@ async fn keep_time(connections: Weak<Connections>, alarm: Rc<Alarm>) {
 struct Alarm {
     rung: Cell<bool>,
     planned: Cell<Option<Instant>>,
-    waker: RefCell<Option<Waker>>,
+    waker: RefCell<WakerSlot>,
 }
 
 impl Alarm {
     fn ring(&self) {
         self.rung.set(true);
-        if let Some(waker) = self.waker.borrow_mut().take() {
-            waker.wake();
-        }
+        self.waker.borrow_mut().wake();
     }
 
     async fn sleep(&self, wait: Option<Duration>) {
@@ -305,7 +304,7 @@ impl Alarm {
             {
                 return Poll::Ready(());
             }
-            *self.waker.borrow_mut() = Some(context.waker().clone());
+            self.waker.borrow_mut().register(context.waker());
             Poll::Pending
         })
         .await;

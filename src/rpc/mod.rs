@@ -23,6 +23,7 @@ pub(crate) mod service;
 pub mod slow;
 pub mod status;
 pub(crate) mod trace_parent;
+pub(crate) mod waker;
 
 pub use body::{Body, Pieces};
 pub use call::{Call, Client, Credentials};

@@ -7,12 +7,13 @@ use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use hyper::rt::ReadBufCursor;
 use hyper::service::service_fn;
 
 use super::{Sending, builder, whole};
+use crate::rpc::waker::WakerSlot;
 use crate::rpc::{Body, Scope, Service};
 
 /// The client's end of a connection. [`serve`] has the server's end.
@@ -24,7 +25,7 @@ struct Wire {
     received: Vec<u8>,
     is_closed: bool,
     /// The server's task, while it waits for bytes.
-    reader: Option<Waker>,
+    reader: WakerSlot,
     sent: Vec<u8>,
 }
 
@@ -32,27 +33,19 @@ impl Client {
     pub fn send(&self, bytes: &[u8]) {
         let mut wire = self.0.borrow_mut();
         wire.received.extend_from_slice(bytes);
-        wire.wake();
+        wire.reader.wake();
     }
 
     pub fn close(&self) {
         let mut wire = self.0.borrow_mut();
         wire.is_closed = true;
-        wire.wake();
+        wire.reader.wake();
     }
 
     /// The bytes that the server has sent since the last call.
     #[must_use]
     pub fn take(&self) -> Vec<u8> {
         std::mem::take(&mut self.0.borrow_mut().sent)
-    }
-}
-
-impl Wire {
-    fn wake(&mut self) {
-        if let Some(reader) = self.reader.take() {
-            reader.wake();
-        }
     }
 }
 
@@ -89,7 +82,7 @@ impl hyper::rt::Read for Server {
     ) -> Poll<io::Result<()>> {
         let mut wire = self.0.borrow_mut();
         if wire.received.is_empty() && !wire.is_closed {
-            wire.reader = Some(context.waker().clone());
+            wire.reader.register(context.waker());
             return Poll::Pending;
         }
         let taken = wire.received.len().min(buffer.remaining());

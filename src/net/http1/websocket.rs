@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -32,6 +32,7 @@ use crate::net::gateway;
 use crate::net::options::Allowance;
 use crate::net::transport::{Http1Io, Transport};
 use crate::rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
+use crate::rpc::waker::WakerSlot;
 use crate::rpc::{Body, Pieces, Service};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
@@ -170,7 +171,7 @@ struct Requests {
 #[derive(Default)]
 struct Waiting {
     messages: VecDeque<Bytes>,
-    service: Option<Waker>,
+    service: WakerSlot,
 }
 
 impl Requests {
@@ -187,9 +188,7 @@ impl Requests {
     fn push(&self, message: Bytes) {
         let mut waiting = self.shared.borrow_mut();
         waiting.messages.push_back(message);
-        if let Some(service) = waiting.service.take() {
-            service.wake();
-        }
+        waiting.service.wake();
     }
 }
 
@@ -203,7 +202,7 @@ impl Pieces for Requests {
             }
             return Poll::Ready(Some(message));
         }
-        waiting.service = Some(context.waker().clone());
+        waiting.service.register(context.waker());
         Poll::Pending
     }
 }

@@ -1,7 +1,7 @@
 //! One stream: a request and its response.
 
 use std::collections::VecDeque;
-use std::task::{Context, Waker};
+use std::task::Context;
 
 use bytes::Bytes;
 use urd_proto::http2::frame::WINDOW_MAX;
@@ -10,6 +10,7 @@ use super::head::Target;
 use crate::net::deadline;
 use crate::net::grpc::{Assembler, Deframer, Encoding};
 use crate::rpc::counters::{ClientVersion, Moment};
+use crate::rpc::waker::WakerSlot;
 use crate::rpc::{Method, Status};
 
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
@@ -124,9 +125,9 @@ pub(super) struct CallState {
     /// The service has dropped the call.
     pub(super) released: bool,
     /// The task that waits for a change of the stream.
-    pub(super) waker: Option<Waker>,
+    pub(super) waker: WakerSlot,
     /// The task that reads the body of a plain request. Another task sends the response.
-    pub(super) reader: Option<Waker>,
+    pub(super) reader: WakerSlot,
 }
 
 impl Stream {
@@ -153,28 +154,18 @@ impl Stream {
 
     /// Registers the task to be woken when the stream changes.
     pub(super) fn wait(&mut self, context: &Context<'_>) {
-        remember(&mut self.call.waker, context);
+        self.call.waker.register(context.waker());
     }
 
     /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
         let is_plain = self.request.messages.as_ref().is_some_and(Deframer::is_plain);
         let waker = if is_plain { &mut self.call.reader } else { &mut self.call.waker };
-        remember(waker, context);
+        waker.register(context.waker());
     }
 
     pub(super) fn wake(&mut self) {
-        if let Some(waker) = self.call.waker.take() {
-            waker.wake();
-        }
-        if let Some(reader) = self.call.reader.take() {
-            reader.wake();
-        }
-    }
-}
-
-fn remember(waker: &mut Option<Waker>, context: &Context<'_>) {
-    if !waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-        *waker = Some(context.waker().clone());
+        self.call.waker.wake();
+        self.call.reader.wake();
     }
 }

@@ -156,7 +156,7 @@ fn poll_cluster(
     responses: &mut Responses<Raw>,
     context: &mut Context<'_>,
 ) -> Poll<Next> {
-    renewals.waker.replace(Some(context.waker().clone()));
+    renewals.waker.borrow_mut().register(context.waker());
     if renewals.streams.get() == 0 {
         return Poll::Ready(Next::Unused);
     }

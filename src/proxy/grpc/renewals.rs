@@ -2,12 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::task::Waker;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::rpc::Status;
+use crate::rpc::waker::WakerSlot;
 
 /// A response of the cluster, or the error of the stream.
 pub(super) type Renewed = Result<Bytes, Status>;
@@ -21,7 +21,7 @@ pub(super) struct Renewals {
     pub(super) unsent: RefCell<VecDeque<i64>>,
     pub(super) streams: Cell<usize>,
     /// The task with the stream to the cluster.
-    pub(super) waker: RefCell<Option<Waker>>,
+    pub(super) waker: RefCell<WakerSlot>,
 }
 
 impl Renewals {
@@ -38,9 +38,7 @@ impl Renewals {
     }
 
     pub(super) fn wake(&self) {
-        if let Some(waker) = self.waker.borrow_mut().take() {
-            waker.wake();
-        }
+        self.waker.borrow_mut().wake();
     }
 
     pub(super) fn finish(&self, id: i64, renewed: &Renewed) {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
@@ -28,6 +28,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Streaming;
 use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
 use crate::rpc::status::{Code, DROPPED, Status};
+use crate::rpc::waker::WakerSlot;
 
 /// Bytes that may be queued for a client before the service has to wait. Also the most that one piece converts.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
@@ -64,9 +65,9 @@ struct State {
     end: Option<Status>,
     has_left: bool,
     /// Wakes the task of the HTTP response.
-    client: Option<Waker>,
+    client: WakerSlot,
     /// Wakes the service.
-    service: Option<Waker>,
+    service: WakerSlot,
 }
 
 impl Exchange {
@@ -136,7 +137,7 @@ impl Exchange {
         if state.has_left {
             return Poll::Ready(());
         }
-        state.wake_service_later(context);
+        state.service.register(context.waker());
         Poll::Pending
     }
 
@@ -173,7 +174,7 @@ impl Sender {
                 state.waiting_bytes += bytes.len();
             }
             state.waiting.push_back(waiting);
-            state.wake_client();
+            state.client.wake();
         }
     }
 
@@ -181,7 +182,7 @@ impl Sender {
         let mut state = self.exchange.state.borrow_mut();
         if state.end.is_none() {
             state.end = Some(status);
-            state.wake_client();
+            state.client.wake();
         }
     }
 }
@@ -189,20 +190,6 @@ impl Sender {
 impl Drop for Sender {
     fn drop(&mut self) {
         self.end(DROPPED);
-    }
-}
-
-impl State {
-    fn wake_client(&mut self) {
-        if let Some(waker) = self.client.take() {
-            waker.wake();
-        }
-    }
-
-    fn wake_service_later(&mut self, context: &Context<'_>) {
-        if !self.service.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            self.service = Some(context.waker().clone());
-        }
     }
 }
 
@@ -286,7 +273,7 @@ impl ReplyStream for GatewayStream {
         if state.waiting_bytes < WAITING_BYTES_MAX {
             return Poll::Ready(Ok(()));
         }
-        state.wake_service_later(context);
+        state.service.register(context.waker());
         Poll::Pending
     }
 
@@ -365,10 +352,8 @@ impl ClientEnd {
                 }
             };
             state.waiting_bytes -= bytes;
-            if state.waiting_bytes < WAITING_BYTES_MAX
-                && let Some(waker) = state.service.take()
-            {
-                waker.wake();
+            if state.waiting_bytes < WAITING_BYTES_MAX {
+                state.service.wake();
             }
             if !piece.is_empty() {
                 return Poll::Ready(Ok(piece));
@@ -377,9 +362,7 @@ impl ClientEnd {
         if let Some(end) = &state.end {
             return Poll::Ready(Err(end.clone()));
         }
-        if !state.client.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            state.client = Some(context.waker().clone());
-        }
+        state.client.register(context.waker());
         Poll::Pending
     }
 
@@ -412,12 +395,10 @@ impl Drop for ClientEnd {
     fn drop(&mut self) {
         let mut state = self.exchange.state.borrow_mut();
         state.has_left = true;
-        let service = state.service.take();
+        let mut service = std::mem::take(&mut state.service);
         // The service may use the call when it is woken.
         drop(state);
-        if let Some(service) = service {
-            service.wake();
-        }
+        service.wake();
     }
 }
 

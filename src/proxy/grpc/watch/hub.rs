@@ -26,6 +26,7 @@ use super::feed::{Arriving, Feed, Lagging, State, Topic};
 use crate::api::v3::watch::{Outgoing, watched_keys};
 use crate::proxy::grpc::namespace::Namespace;
 use crate::proxy::grpc::users::Identity;
+use crate::rpc::waker::WakerSlot;
 use crate::rpc::{Encoded, Status};
 
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
@@ -66,15 +67,7 @@ pub(super) struct Stream {
     pub(super) needs_leader: bool,
     /// The status with which the stream must end.
     pub(super) end: Option<Status>,
-    pub(super) waker: Option<Waker>,
-}
-
-impl Stream {
-    pub(super) fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
+    pub(super) waker: WakerSlot,
 }
 
 /// A watch stream to the cluster, which the client streams of one identity share.
@@ -86,15 +79,13 @@ pub(super) struct Upstream {
     /// Feeds that the cluster has not confirmed yet. It confirms them in order. `None`: the feed has ended.
     pub(super) creating: VecDeque<Option<usize>>,
     pub(super) open: BTreeMap<i64, usize>,
-    pub(super) waker: Option<Waker>,
+    pub(super) waker: WakerSlot,
 }
 
 impl Upstream {
     pub(super) fn request(&mut self, request: RequestUnion) {
         self.requests.push_back(WatchRequest { request_union: Some(request) });
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
+        self.waker.wake();
     }
 }
 
@@ -165,14 +156,12 @@ impl Hub {
         }
         let upstream = &mut self.upstreams[self.streams.remove(stream).upstream];
         upstream.streams -= 1;
-        if let Some(waker) = upstream.waker.take() {
-            waker.wake();
-        }
+        upstream.waker.wake();
     }
 
     /// Sets the task that is woken when the stream has something to send.
     pub fn register(&mut self, stream: usize, waker: &Waker) {
-        self.streams[stream].waker = Some(waker.clone());
+        self.streams[stream].waker.register(waker);
     }
 
     /// Whether the stream has something to send.
@@ -263,7 +252,7 @@ impl Hub {
     pub(super) fn respond(&mut self, stream: usize, response: &WatchResponse) {
         let stream = &mut self.streams[stream];
         stream.responses.push_back(Encoded::new(response).into());
-        stream.wake();
+        stream.waker.wake();
     }
 
     pub(super) fn response(&self) -> WatchResponse {
@@ -459,6 +448,6 @@ pub(super) fn make_ready(watchers: &mut Slab<Watcher>, streams: &mut Slab<Stream
     if !std::mem::replace(&mut watcher.is_ready, true) {
         let stream = &mut streams[watcher.stream];
         stream.ready.push_back(key);
-        stream.wake();
+        stream.waker.wake();
     }
 }

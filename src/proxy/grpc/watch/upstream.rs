@@ -19,7 +19,7 @@ impl Hub {
     /// removed then.
     pub fn poll_needed(&mut self, key: usize, context: &Context<'_>) -> Poll<bool> {
         let upstream = &mut self.upstreams[key];
-        upstream.waker = Some(context.waker().clone());
+        upstream.waker.register(context.waker());
         if upstream.streams == 0 {
             self.by_identity.remove(&self.upstreams.remove(key).identity);
             return Poll::Ready(false);
@@ -52,7 +52,7 @@ impl Hub {
         for (_, stream) in &mut self.streams {
             if stream.upstream == upstream && (stream.needs_leader || !needs_leader) {
                 stream.end = Some(status.clone());
-                stream.wake();
+                stream.waker.wake();
             }
         }
     }
