@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use urd_client::lookup;
 use urd_client::tls::{HANDSHAKE_RECORD, Identity};
@@ -167,11 +167,8 @@ async fn recognize(transport: &Transport, control: &Control) -> io::Result<Proto
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         loop {
-            match transport.poll_peek(context, sniff::sniff) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Ready(Ok(Some(protocol))) => return Poll::Ready(Ok(protocol)),
-                Poll::Ready(Ok(None)) => {}
+            if let Some(protocol) = ready!(transport.poll_peek(context, sniff::sniff))? {
+                return Poll::Ready(Ok(protocol));
             }
         }
     })
@@ -192,13 +189,10 @@ async fn linger(transport: &Transport, connections: &Connections, control: &Cont
         if control.close.get() {
             return Poll::Ready(());
         }
-        if !sent {
-            match transport.poll_shutdown(context) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(_)) => return Poll::Ready(()),
-                Poll::Ready(Ok(())) => sent = true,
-            }
+        if !sent && ready!(transport.poll_shutdown(context)).is_err() {
+            return Poll::Ready(());
         }
+        sent = true;
         if transport.poll_discard(context).is_ready() {
             return Poll::Ready(());
         }

@@ -9,9 +9,10 @@ use super::options::{Options, UNREAD_BYTES_MIN, UNREAD_TIMEOUT};
 use crate::fair::Level;
 
 /// The state of a connection that waits. Each phase has its own timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The TLS handshake and the first bytes, which show the protocol.
+    #[default]
     Handshake,
     /// HTTP/1.1, until the next request is complete.
     Http1Idle,
@@ -27,6 +28,7 @@ pub(super) enum Phase {
 const LINGER: Duration = Duration::from_secs(1);
 
 /// State that a connection's task and the shard's clock task share.
+#[derive(Default)]
 pub(super) struct Control {
     waker: RefCell<Option<Waker>>,
     phase: Cell<Phase>,
@@ -51,20 +53,7 @@ pub(super) struct Control {
 
 impl Control {
     pub(super) fn new(tick: u64) -> Self {
-        Self {
-            waker: RefCell::new(None),
-            phase: Cell::new(Phase::Handshake),
-            phase_since: Cell::new(tick),
-            received: Cell::new(tick),
-            blocked_since: Cell::new(None),
-            unread_since: Cell::new(None),
-            pinged: Cell::new(None),
-            is_busy: Cell::new(false),
-            acks: Acks::default(),
-            close: Cell::new(false),
-            drain: Cell::new(false),
-            ping: Cell::new(false),
-        }
+        Self { phase_since: Cell::new(tick), received: Cell::new(tick), ..Self::default() }
     }
 
     /// Sets the task that [`Control::wake`] wakes. Every poll of a connection calls this first.

@@ -226,16 +226,12 @@ fn check_head(
         0 => {}
         1 if encoding == Encoding::Gzip => {}
         1 => {
-            return Err(Status::new(
-                Code::Internal,
-                "grpc: compressed flag set with identity or empty encoding",
-            ));
+            let text = "grpc: compressed flag set with identity or empty encoding";
+            return Err(Status::new(Code::Internal, text));
         }
         other => {
-            return Err(Status::new(
-                Code::Internal,
-                format!("grpc: received unexpected payload format {other}"),
-            ));
+            let text = format!("grpc: received unexpected payload format {other}");
+            return Err(Status::new(Code::Internal, text));
         }
     }
     let length = u32::from_be_bytes([a, b, c, d]);
@@ -274,16 +270,10 @@ pub(super) fn parse_encoding(encoding: &[u8]) -> Result<Encoding, Status> {
 pub(super) fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
     let parse = || -> Option<Duration> {
         let (&unit, digits) = value.split_last()?;
-        if digits.is_empty() || digits.len() > 8 {
+        if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
             return None;
         }
-        let mut amount = 0u64;
-        for &digit in digits {
-            if !digit.is_ascii_digit() {
-                return None;
-            }
-            amount = amount * 10 + u64::from(digit - b'0');
-        }
+        let amount = digits.iter().fold(0, |amount, digit| amount * 10 + u64::from(digit - b'0'));
         Some(match unit {
             b'n' => Duration::from_nanos(amount),
             b'u' => Duration::from_micros(amount),

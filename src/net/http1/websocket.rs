@@ -106,7 +106,7 @@ pub(super) async fn serve<S: Service>(
     shared: &Shared<S>,
     request: Request<()>,
 ) {
-    let requests = Requests::new(&shared.control);
+    let requests = Requests { shared: Rc::default(), control: Rc::clone(&shared.control) };
     let message_bytes_max = body_bytes_max(shared.connections.options().message_bytes_max);
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
@@ -175,10 +175,6 @@ struct Waiting {
 }
 
 impl Requests {
-    fn new(control: &Rc<Control>) -> Self {
-        Self { shared: Rc::default(), control: Rc::clone(control) }
-    }
-
     fn has_space(&self) -> bool {
         let messages = &self.shared.borrow().messages;
         messages.len() < WAITING_REQUESTS_MAX

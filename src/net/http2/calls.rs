@@ -157,8 +157,7 @@ impl Calls {
         }
         self.handed.set(self.handed.get() + 1);
         self.held.set(self.held.get() + message.len());
-        let slot = Slot { calls: Rc::clone(self), key, code: None };
-        let reply = Box::new(GrpcReply { slot });
+        let reply = Box::new(Slot { calls: Rc::clone(self), key, code: None });
         let Metadata { needs_leader, token, is_from_gateway, parent } = metadata;
         let client = if is_from_gateway {
             self.client.without_common_name()
@@ -217,6 +216,14 @@ impl Calls {
         self.wake();
     }
 
+    fn poll_ready(&self, key: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
+        let ready = self.session().poll_ready(key, context);
+        if ready.is_pending() {
+            self.waiting.set(true);
+        }
+        ready
+    }
+
     /// The next piece, when the stream can send it. `None` at the end, or if the client has reset the stream.
     fn poll_piece(
         &self,
@@ -224,11 +231,7 @@ impl Calls {
         pieces: &mut dyn Pieces,
         context: &mut Context<'_>,
     ) -> Poll<Option<Bytes>> {
-        let ready = self.session().poll_ready(key, context);
-        if ready.is_pending() {
-            self.waiting.set(true);
-        }
-        if ready!(ready).is_err() {
+        if ready!(self.poll_ready(key, context)).is_err() {
             return Poll::Ready(None);
         }
         let piece = pieces.poll_piece(context);
@@ -269,22 +272,6 @@ impl Calls {
         let client = self.client.address;
         let call = SlowCall { method, took, client, request_bytes, response_bytes };
         self.connections.record_slow_call(call);
-    }
-
-    /// Ends a call whose deadline has passed.
-    pub(super) fn expire(&self, key: usize) {
-        let mut session = self.session();
-        let Some(stream) = session.streams.get_mut(key) else { return };
-        stream.call.deadline = None;
-        stream.call.expired = true;
-        stream.wake();
-        let handed = stream.call.handed;
-        session.expire(key, &DEADLINE_EXCEEDED);
-        drop(session);
-        if !handed {
-            self.release(key, Code::DeadlineExceeded);
-        }
-        self.wake();
     }
 
     /// Whether stream `id` is still in slot `key`, and waits for a response.
@@ -340,7 +327,18 @@ impl Backlog for Calls {
 
 impl Expire for Calls {
     fn expire(&self, key: usize) {
-        Calls::expire(self, key);
+        let mut session = self.session();
+        let Some(stream) = session.streams.get_mut(key) else { return };
+        stream.call.deadline = None;
+        stream.call.expired = true;
+        stream.wake();
+        let handed = stream.call.handed;
+        session.expire(key, &DEADLINE_EXCEEDED);
+        drop(session);
+        if !handed {
+            self.release(key, Code::DeadlineExceeded);
+        }
+        self.wake();
     }
 }
 
@@ -367,24 +365,18 @@ impl Drop for Slot {
     }
 }
 
-struct GrpcReply {
-    slot: Slot,
-}
-
-impl Respond for GrpcReply {
-    fn unary(self: Box<Self>, message: Encoded) {
-        let Self { mut slot } = *self;
-        slot.code = Some(slot.calls.unary(slot.key, message));
+impl Respond for Slot {
+    fn unary(mut self: Box<Self>, message: Encoded) {
+        self.code = Some(self.calls.unary(self.key, message));
     }
 
-    fn fail(self: Box<Self>, status: Status) {
-        let Self { mut slot } = *self;
-        slot.code = Some(slot.delivered(status.code));
-        slot.calls.session().respond_status(slot.key, StatusCode::OK, &status);
+    fn fail(mut self: Box<Self>, status: Status) {
+        self.code = Some(self.delivered(status.code));
+        self.calls.session().respond_status(self.key, StatusCode::OK, &status);
     }
 
     fn under_way(&self) -> usize {
-        self.slot.calls.under_way()
+        self.calls.under_way()
     }
 
     fn proven(&self) -> Option<&Proven> {
@@ -394,102 +386,85 @@ impl Respond for GrpcReply {
     fn record(&mut self, _: Event<'_>) {}
 }
 
-impl Reply for GrpcReply {
+impl Reply for Slot {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
-        let Self { slot } = *self;
-        slot.calls.session().begin_stream(slot.key);
-        slot.calls.wake();
-        Box::new(GrpcStream { slot })
+        self.calls.session().begin_stream(self.key);
+        self.calls.wake();
+        self
     }
 
     fn cancelled(&self) -> bool {
-        !self.slot.calls.session().awaits_response(self.slot.key)
+        !self.calls.session().awaits_response(self.key)
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.slot.calls.session().poll_cancelled(self.slot.key, context)
+        self.calls.session().poll_cancelled(self.key, context)
     }
 
     fn congested(&self) -> bool {
-        self.slot.calls.congested()
+        self.calls.congested()
     }
 
     fn connection(&self) -> u64 {
-        self.slot.calls.client.connection
+        self.calls.client.connection
     }
 }
 
-struct GrpcStream {
-    slot: Slot,
-}
-
-impl ReplyStream for GrpcStream {
+impl ReplyStream for Slot {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        let Slot { calls, key, .. } = &self.slot;
-        let ready = calls.session().poll_ready(*key, context);
-        if ready.is_pending() {
-            calls.waiting.set(true);
-        }
-        ready
+        self.calls.poll_ready(self.key, context)
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.slot.calls.session().poll_cancelled(self.slot.key, context)
+        self.calls.session().poll_cancelled(self.key, context)
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let Slot { calls, key, .. } = &self.slot;
-        let request = calls.session().poll_request(*key, context);
+        let request = self.calls.session().poll_request(self.key, context);
         if let Poll::Ready(Some(Ok(message))) = &request {
-            calls.count_received(*key, message.len());
+            self.calls.count_received(self.key, message.len());
         }
         request
     }
 
     fn send(&mut self, message: Encoded) {
-        let Slot { calls, key, .. } = &self.slot;
-        let sent = calls.session().send(*key, message);
+        let sent = self.calls.session().send(self.key, message);
         if let Some(bytes) = sent {
-            calls.count_sent(*key, bytes);
+            self.calls.count_sent(self.key, bytes);
         }
-        calls.wake();
+        self.calls.wake();
     }
 
     fn send_all(&mut self, messages: Frames) {
-        let Slot { calls, key, .. } = &self.slot;
-        if calls.session().is_compressed(*key) {
+        if self.calls.session().is_compressed(self.key) {
             return messages.into_messages().for_each(|message| self.send(message));
         }
-        if let Some(method) = calls.method(*key) {
+        if let Some(method) = self.calls.method(self.key) {
             let payload = messages.bytes() - messages.len() * Encoded::HEAD_BYTES;
-            calls.connections.statistics().messages_sent(method, messages.len(), payload);
+            self.calls.connections.statistics().messages_sent(method, messages.len(), payload);
         }
-        calls.session().send_part(*key, messages.into_bytes());
-        calls.wake();
+        self.calls.session().send_part(self.key, messages.into_bytes());
+        self.calls.wake();
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        let Slot { calls, key, .. } = &self.slot;
-        calls.session().begin_message(*key, bytes);
-        calls.response_bytes.set(bytes as usize);
-        calls.count_sent(*key, bytes as usize);
-        calls.wake();
+        self.calls.session().begin_message(self.key, bytes);
+        self.calls.response_bytes.set(bytes as usize);
+        self.calls.count_sent(self.key, bytes as usize);
+        self.calls.wake();
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        let Slot { calls, key, .. } = &self.slot;
-        calls.session().poll_capacity(*key, context)
+        self.calls.session().poll_capacity(self.key, context)
     }
 
     fn send_part(&mut self, part: Bytes) {
-        let Slot { calls, key, .. } = &self.slot;
-        calls.session().send_part(*key, part);
-        calls.wake();
+        self.calls.session().send_part(self.key, part);
+        self.calls.wake();
     }
 
-    fn finish(self: Box<Self>, status: Status) {
-        let Self { mut slot } = *self;
-        slot.code = Some(slot.delivered(status.code));
-        slot.calls.session().end_stream(slot.key, status);
+    fn finish(mut self: Box<Self>, status: Status) {
+        self.code = Some(self.delivered(status.code));
+        self.calls.session().end_stream(self.key, status);
     }
 }

@@ -83,10 +83,7 @@ pub(super) fn read(fields: &Fields) -> Result<Head, Malformed> {
     if known.scheme.is_none() || path.is_empty() {
         return Err(Malformed);
     }
-    let content_length = match known.content_length {
-        Some(text) => Some(parse_length(text).ok_or(Malformed)?),
-        None => None,
-    };
+    let content_length = known.content_length.map(parse_length).transpose()?;
     let (target, timeout, encoding) = if known.content_type.is_some_and(grpc::is_grpc) {
         match route(method, path, &known) {
             Ok((method, timeout, encoding)) => {
@@ -169,11 +166,9 @@ fn is_field_name(name: &[u8]) -> bool {
         })
 }
 
-fn parse_length(text: &[u8]) -> Option<u64> {
-    if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
+fn parse_length(text: &[u8]) -> Result<u64, Malformed> {
+    let digits = std::str::from_utf8(text).ok().filter(|_| text.iter().all(u8::is_ascii_digit));
+    digits.and_then(|digits| digits.parse().ok()).ok_or(Malformed)
 }
 
 /// Reads the method, the timeout and the message encoding of a gRPC call. The error is the response to an invalid call.

@@ -46,7 +46,7 @@ use self::guard::{Guard, Limits};
 use self::head::{Metadata, Target};
 use self::session::{Event, Session, Shutdown};
 use super::busy_poll::{BUSY_POLL, BusyPoll};
-use super::connections::Connections;
+use super::connections::{Connections, Expire};
 use super::control::{Control, Phase};
 use super::gateway;
 use super::gateway::too_many_requests;
@@ -217,7 +217,7 @@ impl<S: Service> Connection<S> {
         let allowance = Allowance::at(self.connections.options().memory.level());
         session.bounds.allowance = allowance;
         session.sender.bytes_max = allowance.send_buffer;
-        session.guard().set_second(self.connections.second());
+        session.guard.set_second(self.connections.second());
         if is_draining {
             session.shut_down();
         }

@@ -227,7 +227,7 @@ impl Probe {
     /// Responds to each request of the stream with `bytes` bytes. Ends the stream and returns true if the client has ended
     /// it, or after an invalid request.
     pub fn continue_stream(&mut self, key: usize, bytes: usize) -> bool {
-        let mut context = Context::from_waker(Waker::noop());
+        let context = Context::from_waker(Waker::noop());
         loop {
             let status = match self.session.poll_request(key, &context) {
                 Poll::Pending => return false,
@@ -235,7 +235,6 @@ impl Probe {
                     if self.session.poll_ready(key, &context).is_ready() {
                         self.session.send(key, encoded(bytes));
                     }
-                    context = Context::from_waker(Waker::noop());
                     continue;
                 }
                 Poll::Ready(Some(Err(status))) => status,

@@ -187,11 +187,9 @@ impl Session {
 
     /// Resets a stream whose response cannot be completed.
     pub(super) fn abort(&mut self, key: usize, code: ErrorCode) {
-        let Some(stream) = self.responding(key) else { return };
-        stream.reset = true;
-        let id = stream.id;
-        self.sender.reset(id, code);
-        self.close_if_done(key);
+        if self.awaits_response(key) {
+            self.reset(key, code);
+        }
     }
 
     /// Records that the service has dropped the call. The slot is freed once the stream is closed as well.
@@ -351,10 +349,7 @@ impl Session {
     pub(super) fn close(&mut self) {
         let keys: Vec<usize> = self.open.values().copied().collect();
         for key in keys {
-            if let Some(stream) = self.streams.get_mut(key) {
-                stream.reset = true;
-            }
-            self.close_if_done(key);
+            self.give_up(key);
         }
     }
 

@@ -62,7 +62,7 @@ struct LastData {
 }
 
 /// The client's dynamic table.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Table {
     bytes_max: usize,
     /// The next header block must begin with a dynamic table size update.
@@ -78,12 +78,7 @@ impl Sender {
             sent: 0,
             bytes_max: SEND_BUFFER_BYTES,
             window: WINDOW_DEFAULT,
-            table: Table {
-                bytes_max: TABLE_BYTES_DEFAULT,
-                resized: false,
-                has_content_type: false,
-                has_status: false,
-            },
+            table: Table { bytes_max: TABLE_BYTES_DEFAULT, ..Table::default() },
             last_data: None,
             measurable: false,
         }
@@ -136,8 +131,7 @@ impl Sender {
     pub(super) fn set_table_bytes(&mut self, bytes: u32) {
         let bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX).min(TABLE_BYTES_DEFAULT);
         if bytes_max != self.table.bytes_max {
-            self.table =
-                Table { bytes_max, resized: true, has_content_type: false, has_status: false };
+            self.table = Table { bytes_max, resized: true, ..Table::default() };
         }
     }
 
@@ -170,7 +164,7 @@ impl Sender {
         while written < data.len() && self.is_open() && *window > 0 {
             let open = usize::try_from(self.window.min(*window)).unwrap_or_default();
             let rest = data.get(written..).unwrap_or_default();
-            let joined = self.join_last_data(stream, rest.get(..open.min(rest.len())));
+            let joined = self.join_last_data(stream, rest.get(..open).unwrap_or(rest));
             let piece = if joined > 0 {
                 joined
             } else {
@@ -187,13 +181,12 @@ impl Sender {
 
     /// Adds data to the last frame of the buffer, if it is a DATA frame of this stream and not sent yet. Returns the number of
     /// bytes. Otherwise many small messages would be as many frames, and some clients take that for an attack.
-    fn join_last_data(&mut self, stream: u32, data: Option<&[u8]>) -> usize {
+    fn join_last_data(&mut self, stream: u32, data: &[u8]) -> usize {
         let Some(LastData { stream: last, at }) = self.last_data else { return 0 };
         if last != stream || at < self.sent {
             return 0;
         }
         let Some(length) = self.out.len().checked_sub(at + HEAD_BYTES) else { return 0 };
-        let data = data.unwrap_or_default();
         let piece = data.len().min(PAYLOAD_BYTES_MAX.saturating_sub(length));
         self.out.extend_from_slice(data.get(..piece).unwrap_or_default());
         let [_, bytes @ ..] = u32::try_from(length + piece).unwrap_or_default().to_be_bytes();

@@ -81,7 +81,7 @@ pub(super) struct Session {
     /// The newest stream that the client has opened.
     stream_last: u32,
     window: Window,
-    guard: Guard,
+    pub(super) guard: Guard,
     pub(super) shutdown: Shutdown,
     /// The client has sent GOAWAY.
     pub(super) client_shuts_down: bool,
@@ -137,10 +137,6 @@ impl Session {
             queued: 0,
             window_initial: WINDOW_DEFAULT,
         }
-    }
-
-    pub(super) fn guard(&mut self) -> &mut Guard {
-        &mut self.guard
     }
 
     /// Reads `input` up to the first frame that causes an event. `None`: all of it is read.
@@ -261,11 +257,10 @@ impl Session {
         if request.messages.is_some() {
             stream.wake();
         }
-        let Some(Stream { request, .. }) = self.streams.get_mut(key) else { return Ok(None) };
         if ends {
             return Ok(self.end_request(key));
         }
-        if let Some(bytes) = request.window.refill() {
+        if let Some(bytes) = stream.request.window.refill() {
             self.sender.window_update(head.stream, bytes);
         }
         Ok(None)
@@ -382,16 +377,7 @@ impl Session {
                 messages,
                 ended: ends,
             },
-            response: Response {
-                window: self.window_initial,
-                begun: false,
-                encoding,
-                pending: VecDeque::new(),
-                missing: 0,
-                end: None,
-                listed: false,
-                ended: false,
-            },
+            response: Response { window: self.window_initial, encoding, ..Response::default() },
             call: CallState { client, ..CallState::default() },
             reset: false,
         });
@@ -412,14 +398,14 @@ impl Session {
         Ok(found.and_then(|key| self.give_up(key)))
     }
 
-    /// Resets a stream because of a client's error.
-    fn reset(&mut self, key: usize, code: ErrorCode) -> Option<Event> {
+    /// Sends RST_STREAM, and closes the stream.
+    pub(super) fn reset(&mut self, key: usize, code: ErrorCode) -> Option<Event> {
         let id = self.streams.get(key)?.id;
         self.sender.reset(id, code);
         self.give_up(key)
     }
 
-    fn give_up(&mut self, key: usize) -> Option<Event> {
+    pub(super) fn give_up(&mut self, key: usize) -> Option<Event> {
         self.streams.get_mut(key)?.reset = true;
         self.close_if_done(key);
         Some(Event::Reset(key))

@@ -27,13 +27,9 @@ impl Window {
 
     /// Counts received bytes. Returns false if they exceed the window.
     pub(super) fn take(&mut self, bytes: u32) -> bool {
-        match self.left.checked_sub(bytes) {
-            Some(left) => {
-                self.left = left;
-                true
-            }
-            None => false,
-        }
+        let Some(left) = self.left.checked_sub(bytes) else { return false };
+        self.left = left;
+        true
     }
 
     /// Opens the window again if half of it is used. Returns the bytes for the window update.
@@ -78,7 +74,7 @@ impl IncomingRequest {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Response {
     /// The stream's flow-control window.
     pub(super) window: i64,
