@@ -84,16 +84,14 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Ok(guard) => guard,
         Err(error) => return failed(&error),
     };
-    if let Command::GrpcProxy(GrpcProxy::Start(options)) = &command {
-        for warning in options.idle.warnings() {
-            tracing::warn!("{warning}");
-        }
-    }
     let ended = match command {
         Command::Gateway(Gateway::Start(options)) => {
             options.check().and_then(|gateway| gateway.run().map_err(|error| error.to_string()))
         }
         Command::GrpcProxy(GrpcProxy::Start(options)) => {
+            for warning in options.idle.warnings() {
+                tracing::warn!("{warning}");
+            }
             options.check().and_then(|proxy| proxy.run().map_err(|error| error.to_string()))
         }
     };

@@ -282,12 +282,6 @@ impl GrpcOptions {
             let address = listen_address("--metrics-addr", &address)?;
             listeners.push((Scope::Metrics, address, url.is_encrypted()));
         }
-        let ConnectionOptions {
-            grpc_keepalive_min_time: keepalive_min_time,
-            grpc_keepalive_interval: keepalive_interval,
-            grpc_keepalive_timeout: keepalive_timeout,
-            max_concurrent_streams: streams_max,
-        } = self.connections;
         let own = self.tls.auto_tls && !tls.has_certificate();
         let own = own.then(|| OwnCertificate {
             directory: self.tls.data_dir.join("fixtures").join("proxy"),
@@ -310,10 +304,10 @@ impl GrpcOptions {
             connections: net::Options {
                 // The proxy refuses a large request with the text of etcd's client.
                 message_bytes_max: self.cluster.max_send_bytes.max(4 << 20),
-                keepalive_min_time,
-                keepalive_interval,
-                keepalive_timeout,
-                streams_max,
+                keepalive_min_time: self.connections.grpc_keepalive_min_time,
+                keepalive_interval: self.connections.grpc_keepalive_interval,
+                keepalive_timeout: self.connections.grpc_keepalive_timeout,
+                streams_max: self.connections.max_concurrent_streams,
                 ..net::Options::default()
             },
         })

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -89,16 +89,13 @@ impl Client<'_> {
             let Some(first) = self.under_way.front_mut() else {
                 return if self.has_ended { Poll::Ready(Some(Status::OK)) } else { Poll::Pending };
             };
-            match stream.poll_ready(context) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(_)) => return Poll::Ready(None),
-                Poll::Pending => return Poll::Pending,
+            if ready!(stream.poll_ready(context)).is_err() {
+                return Poll::Ready(None);
             }
-            match Pin::new(first).poll(context) {
-                Poll::Ready(Ok(Ok(response))) => stream.send(copied(&response)),
-                Poll::Ready(Ok(Err(status))) => return Poll::Ready(Some(status)),
-                Poll::Ready(Err(_)) => return Poll::Ready(Some(Unavailable::Stopped.into())),
-                Poll::Pending => return Poll::Pending,
+            match ready!(Pin::new(first).poll(context)) {
+                Ok(Ok(response)) => stream.send(copied(&response)),
+                Ok(Err(status)) => return Poll::Ready(Some(status)),
+                Err(_) => return Poll::Ready(Some(Unavailable::Stopped.into())),
             }
             self.under_way.pop_front();
         }

@@ -27,13 +27,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use urd_client::tls::{self, Identity};
-use urd_client::{self as client, Client, Source};
+use urd_client::{Client, Source};
 use urd_runtime as runtime;
 
 use self::proxy::Proxy;
-use crate::net::{self, BindError};
+use crate::net;
 use crate::rpc::Scope;
-use crate::system::SystemError;
 use crate::system::certificate::own_certificate;
 
 pub use self::settings::{Resolver, Settings};
@@ -60,23 +59,9 @@ pub struct OwnCertificate {
     pub years: u32,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum GrpcProxyError {
-    /// A certificate or key for clients cannot be used.
-    #[error(transparent)]
-    Tls(#[from] tls::Error),
-    #[error(transparent)]
-    Listen(#[from] BindError),
-    /// The client for the cluster cannot be started.
-    #[error(transparent)]
-    Client(#[from] client::StartError),
-    #[error(transparent)]
-    System(#[from] SystemError),
-}
-
 impl GrpcProxy {
     /// Serves until SIGTERM or SIGINT.
-    pub fn run(self) -> Result<(), GrpcProxyError> {
+    pub fn run(self) -> Result<(), Box<dyn std::error::Error>> {
         let identity = match &self.own {
             Some(OwnCertificate { directory, years }) => {
                 let hosts: Vec<String> =

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw, Requests, Responses};
 
-use super::proxy::{Proxy, copied, has_capacity};
+use super::proxy::{Proxy, copied};
 use crate::rpc::{Method, ReplyStream, Status};
 
 /// Passes on a streaming call. `message` is the request, if the call does not stream its requests.
@@ -27,15 +27,11 @@ pub(super) async fn stream(
         };
     let (requests, responses) = proxy.client.pass_stream(method.path(), metadata);
     let mut passing = Passing { responses, requests: Some(requests) };
-    if !method.streams_requests() {
-        passing.send(message);
-        passing.requests = None;
+    if let Some(requests) = passing.requests.take_if(|_| !method.streams_requests()) {
+        requests.send(Raw(message));
     }
     let mut drained = pin!(proxy.drained());
-    loop {
-        if !has_capacity(&mut *stream).await {
-            return;
-        }
+    while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
         let next = poll_fn(|context| match drained.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(Next::End(Unavailable::Stopped.into())),
             Poll::Pending => passing.poll(&mut *stream, context),
@@ -67,17 +63,11 @@ struct Passing {
 }
 
 impl Passing {
-    fn send(&self, message: Bytes) {
-        if let Some(requests) = &self.requests {
-            requests.send(Raw(message));
-        }
-    }
-
     /// Passes on requests. Ready with the next response, or at the end.
     fn poll(&mut self, stream: &mut dyn ReplyStream, context: &mut Context<'_>) -> Poll<Next> {
-        while self.requests.is_some() {
+        while let Some(requests) = &self.requests {
             match stream.poll_request(context) {
-                Poll::Ready(Some(Ok(message))) => self.send(message),
+                Poll::Ready(Some(Ok(message))) => requests.send(Raw(message)),
                 Poll::Ready(Some(Err(status))) => return Poll::Ready(Next::End(status)),
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => break,

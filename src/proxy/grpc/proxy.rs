@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use super::watch::hub::Hub;
 use crate::proxy::grpc::standalone::Front;
 use crate::rpc::cors::Origins;
 use crate::rpc::status::too_large;
-use crate::rpc::{Code, Encoded, Method, ReplyStream, Status};
+use crate::rpc::{Code, Encoded, Method, Status};
 
 pub struct Proxy {
     pub(super) client: Client,
@@ -144,7 +144,7 @@ impl Drop for Written<'_> {
 
 /// The revision in the header of a response. If there is a header, it is the first field.
 fn revision(response: &Bytes) -> Option<i64> {
-    let (0x0a, rest) = response.split_first().map(|(tag, rest)| (*tag, rest))? else { return None };
+    let rest = response.strip_prefix(&[0x0a])?;
     let header = ResponseHeader::decode_length_delimited(rest).ok()?;
     Some(header.revision)
 }
@@ -166,9 +166,4 @@ pub(super) fn copied(message: &Bytes) -> Encoded {
 pub(super) fn is_transient(status: &Status) -> bool {
     let codes = [Code::Ok, Code::Unavailable, Code::Unknown, Code::Internal, Code::Cancelled];
     codes.contains(&status.code)
-}
-
-/// Waits until the stream can send another message. Returns false if its caller has cancelled it.
-pub(super) async fn has_capacity(stream: &mut dyn ReplyStream) -> bool {
-    poll_fn(|context| stream.poll_ready(context)).await.is_ok()
 }

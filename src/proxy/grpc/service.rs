@@ -50,11 +50,9 @@ impl Proxy {
             })
         };
         let cancelled = after(poll_fn(|context| reply.poll_cancelled(context)), None);
-        match or(response, cancelled).await {
-            Some(Ok(response)) => reply.unary(response),
-            Some(Err(status)) => reply.fail(status),
-            // Dropping the request has cancelled it at the cluster, too.
-            None => {}
+        // If the client cancels, dropping `response` cancels the request at the cluster.
+        if let Some(response) = or(response, cancelled).await {
+            reply.respond(response);
         }
     }
 }

@@ -9,7 +9,7 @@ mod upstream;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -90,7 +90,7 @@ impl<'a> Requests<'a> {
             Some(RequestUnion::CreateRequest(create)) => {
                 let client = self.client;
                 self.checking = Some(Box::pin(async move {
-                    let checked = check(proxy, &client.identity, &client.token, &create).await;
+                    let checked = check(proxy, client, &create).await;
                     (create, checked)
                 }));
             }
@@ -149,10 +149,8 @@ fn poll<'a>(
         if !hub.has_output(key) {
             break;
         }
-        match stream.poll_ready(context) {
-            Poll::Ready(Ok(())) => {}
-            Poll::Ready(Err(_)) => return Poll::Ready(None),
-            Poll::Pending => return Poll::Pending,
+        if ready!(stream.poll_ready(context)).is_err() {
+            return Poll::Ready(None);
         }
         let message = hub.pop(key);
         drop(hub);
@@ -170,20 +168,15 @@ fn poll<'a>(
 
 /// Has the cluster check that a client may read the keys that it wants to watch. The shared watch may have begun when the token
 /// was still valid, the user had more permissions, or authentication was not enabled.
-async fn check(
-    proxy: &Proxy,
-    identity: &Identity,
-    token: &Option<Bytes>,
-    create: &WatchCreateRequest,
-) -> Result<(), Status> {
+async fn check(proxy: &Proxy, client: &Client, create: &WatchCreateRequest) -> Result<(), Status> {
     let (key, range_end) = watched_keys(create);
     let (serializable, count_only, limit) = (true, true, 1);
     let range =
         RangeRequest { key, range_end, serializable, count_only, limit, ..RangeRequest::default() };
-    let metadata = Metadata { token: token.clone(), needs_leader: false };
+    let metadata = Metadata { token: client.token.clone(), needs_leader: false };
     // Many clients may begin the same watch at once, so this read goes through the cache.
     proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
-    proxy.users.borrow_mut().accept(identity, token);
+    proxy.users.borrow_mut().accept(&client.identity, &client.token);
     Ok(())
 }
 
