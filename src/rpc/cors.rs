@@ -29,16 +29,12 @@ impl Origins {
     ) -> impl Iterator<Item = (http::HeaderName, HeaderValue)> + use<> {
         let origin = self.allowed(request);
         origin.into_iter().flat_map(|origin| {
+            let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
+            let headers = HeaderValue::from_static("accept, content-type, authorization");
             [
-                (
-                    header::ACCESS_CONTROL_ALLOW_METHODS,
-                    HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
-                ),
+                (header::ACCESS_CONTROL_ALLOW_METHODS, methods),
                 (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin),
-                (
-                    header::ACCESS_CONTROL_ALLOW_HEADERS,
-                    HeaderValue::from_static("accept, content-type, authorization"),
-                ),
+                (header::ACCESS_CONTROL_ALLOW_HEADERS, headers),
             ]
         })
     }

@@ -205,18 +205,12 @@ pub struct SlowCalls {
     log: Arc<SlowLog>,
     /// A service is sending a response, and will add details.
     has_details: Cell<bool>,
-    is_pending: Cell<bool>,
     pending: RefCell<Option<SlowCall>>,
 }
 
 impl SlowCalls {
     pub fn new(log: Arc<SlowLog>) -> Self {
-        Self {
-            log,
-            has_details: Cell::new(false),
-            is_pending: Cell::new(false),
-            pending: RefCell::default(),
-        }
+        Self { log, has_details: Cell::new(false), pending: RefCell::default() }
     }
 
     /// Logs a slow call whose response was just sent, or keeps it until the service adds details. Ignores streams.
@@ -229,7 +223,6 @@ impl SlowCalls {
         let took = Duration::from_micros((call.took.as_nanos() as u64 + 500) / 1000);
         let call = SlowCall { took, ..call };
         if self.has_details.get() {
-            self.is_pending.set(true);
             self.pending.replace(Some(call));
         } else {
             self.warn(&call, Details::default);
@@ -254,14 +247,13 @@ impl SlowCalls {
         self.has_details.set(true);
         answer();
         self.has_details.set(false);
-        if self.is_pending.get() {
+        if self.pending.borrow().is_some() {
             self.warn_of_pending(took, details);
         }
     }
 
     #[cold]
     fn warn_of_pending(&self, took: Option<Duration>, details: impl Fn() -> Details) {
-        self.is_pending.set(false);
         if let Some(call) = self.pending.take() {
             self.warn(&SlowCall { took: took.unwrap_or(call.took), ..call }, details);
         }

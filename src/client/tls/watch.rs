@@ -103,8 +103,8 @@ impl Watched {
         // Read the stamps before the files' content, so that the next check detects a change in between.
         let stamps = stamps(&identity);
         let is_due = self.retry_at.take_if(|time| Time::now() >= *time).is_some();
+        let failed = self.failed.take();
         if stamps == self.settled && !is_due {
-            self.failed = None;
             return true;
         }
         let purpose = self.purpose;
@@ -112,10 +112,9 @@ impl Watched {
             Ok(()) => {
                 tracing::info!(purpose, "using the changed certificates for new connections");
                 self.settled = stamps;
-                self.failed = None;
             }
             // Certificate and key are often written one after the other, so the first failure may be temporary.
-            Err(_) if self.failed.as_ref() != Some(&stamps) => self.failed = Some(stamps),
+            Err(_) if failed.as_ref() != Some(&stamps) => self.failed = Some(stamps),
             Err(error) => {
                 tracing::warn!(purpose, %error, "cannot use the changed certificates; the old ones stay in use");
                 if let Error::File { cause: Cause::Flawed(flaw), .. } = error
@@ -124,7 +123,6 @@ impl Watched {
                     self.retry_at = Some(time);
                 }
                 self.settled = stamps;
-                self.failed = None;
             }
         }
         true
