@@ -10,7 +10,7 @@ use super::connections::Connections;
 use super::listener::{Bound, Listener, ListenerOptions};
 use crate::rpc::Service;
 
-/// Pause after an error, for example when no file descriptor is free.
+/// Pause after `accept` has failed.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Hands each connection to `take`. To stop, drop the task: that closes the listener as well.

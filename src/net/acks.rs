@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// How long the acknowledgement of a ping is held back. It may take up to twice as long.
+/// How long a PING acknowledgement waits for a response to be sent with. The timer may make the wait twice as long.
 pub(super) const HOLD: Duration = Duration::from_millis(1);
 
 /// The acknowledgements of pings that a connection holds back.
@@ -11,7 +11,7 @@ pub(super) const HOLD: Duration = Duration::from_millis(1);
 pub(super) struct Acks {
     /// The time since which the oldest acknowledgement is held back.
     pub(super) since: Cell<Option<Instant>>,
-    /// The connection is in [`HeldAcks`](super::held_acks::HeldAcks).
+    /// The connection is in [`HeldAcks`](super::held_acks::HeldAcks), whose timer wakes it to send delayed PING acknowledgements.
     pub(super) is_listed: Cell<bool>,
 }
 

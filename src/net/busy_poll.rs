@@ -15,7 +15,7 @@ pub(super) const BUSY_POLL: Duration = Duration::from_micros(100);
 const POLLS_ALONE: u32 = 16;
 /// After this many busy-polled requests in a row, the executor gets to look for other packets and expired timers.
 const REQUESTS_IN_A_ROW: u32 = 4;
-/// The most responses in a row after which busy polling is skipped, because the client was slow.
+/// Upper bound of the backoff after a slow client: the number of responses that are sent without busy polling.
 const PAUSE_MAX: u32 = 1023;
 
 /// The connection that a shard has polled last, and how often in a row.
@@ -23,7 +23,7 @@ const PAUSE_MAX: u32 = 1023;
 pub(super) struct LastPolled(Cell<(u64, u32)>);
 
 impl LastPolled {
-    /// Records a poll of the connection with this number. Returns whether it is alone.
+    /// Records a poll of a connection. Returns whether the shard has recently polled no other connection.
     pub(super) fn record(&self, connection: u64) -> bool {
         let (last, polls) = self.0.get();
         let polls = if last == connection { polls.saturating_add(1) } else { 0 };
@@ -35,11 +35,11 @@ impl LastPolled {
 /// Decides for one connection whether busy polling is worthwhile.
 #[derive(Default)]
 pub(super) struct BusyPoll {
-    /// Requests that came in time, one after the other.
+    /// Consecutive requests that arrived during a busy poll.
     in_a_row: u32,
-    /// Number of further responses after which busy polling is skipped.
+    /// The remaining backoff: responses to send before busy polling is tried again.
     pause: u32,
-    /// The initial value of the last `pause`. It roughly doubles each time the client is slow.
+    /// The length of the last backoff, in responses. It roughly doubles each time a busy poll finds no request.
     paused: u32,
 }
 
@@ -57,7 +57,7 @@ impl BusyPoll {
         is_due
     }
 
-    /// Records whether the client's next request came in time.
+    /// Records whether the client's next request came during the busy poll, and backs off if not.
     pub(super) fn record(&mut self, came: bool) {
         if came {
             (self.in_a_row, self.paused) = (self.in_a_row + 1, 0);

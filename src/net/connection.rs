@@ -30,7 +30,7 @@ pub async fn serve<S: Service>(
     if connections.is_draining() {
         return;
     }
-    // Frames are already gathered here, so the kernel need not delay them. If the socket is closed, the next read fails.
+    // The server batches frames itself, so disable Nagle's algorithm. An error means a closed socket, which a read reports.
     stream.set_nodelay(true).ok();
     let address = stream.peer_addr().ok();
     let open = connections.open();

@@ -34,7 +34,7 @@ pub struct Connections {
     controls: RefCell<Slab<Rc<Control>>>,
     deadlines: Deadlines<Expiry>,
     send_buffers: RefCell<Vec<Vec<u8>>>,
-    /// Connections that have reached the limits of a poll.
+    /// Connections that have used up the bytes or requests of one poll, and are woken after the executor has checked for I/O.
     busy: RefCell<Vec<Rc<Control>>>,
     held_acks: Rc<HeldAcks>,
     pub(super) last_polled: LastPolled,
@@ -49,7 +49,7 @@ pub struct Connections {
 
 /// The calls of one connection, which the clock task notifies when a deadline has passed.
 pub(super) trait Expire {
-    /// The deadline of the call in slot `key` has passed.
+    /// Ends the call in slot `key`, whose deadline has passed.
     fn expire(&self, key: usize);
 }
 
@@ -59,7 +59,7 @@ struct Expiry {
 }
 
 impl Connections {
-    /// Spawns the clock task on the current executor.
+    /// Creates a shard's empty set of connections, and spawns the task that checks their timeouts on the current executor.
     pub fn new(mut options: Options) -> Rc<Self> {
         options.streams_max = options.streams_max.clamp(1, limits::STREAMS_PER_CONNECTION_MAX);
         let alarm = Rc::new(Alarm::default());
@@ -142,7 +142,7 @@ impl Connections {
     pub(super) fn open(self: &Rc<Self>) -> Open {
         let is_first = self.controls.borrow().is_empty();
         if is_first {
-            // The clock does not run without connections.
+            // Bring the tick up to date, and wake the timeout task: it sleeps while there are no connections.
             self.tick.set(self.tick_at(Instant::now()));
             self.alarm.ring();
         }
@@ -158,12 +158,12 @@ impl Connections {
         self.statistics.accepted.get()
     }
 
-    /// The current tick, as of the clock task's last run.
+    /// The time since the start in units of [`Options::tick`], as of the last check of timeouts.
     pub(super) fn tick(&self) -> u64 {
         self.tick.get()
     }
 
-    /// The current second, rounded to a tick.
+    /// Seconds since the start, as of the last check of timeouts.
     pub(super) fn second(&self) -> u64 {
         let nanos = u128::from(self.tick.get()) * self.options.tick.as_nanos();
         u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX)
@@ -204,8 +204,8 @@ impl Connections {
         }
     }
 
-    /// Continues with a connection that has reached the limits of a poll, after the executor has looked for packets of others.
-    /// If the task woke itself, the executor would not look for up to 100 ms.
+    /// Wakes a connection that has used up the limits of one poll, after the executor has checked the other sockets. If the
+    /// connection's task woke itself, the executor would not check them for up to 100 ms.
     pub(super) fn continue_later(self: &Rc<Self>, control: &Rc<Control>) {
         if control.is_busy.replace(true) {
             return;
@@ -267,7 +267,7 @@ impl Drop for Connections {
     }
 }
 
-/// The shard's clock task. It ends when `connections` is dropped.
+/// The shard's clock task: checks timeouts and deadlines until `connections` is dropped.
 async fn keep_time(connections: Weak<Connections>, alarm: Rc<Alarm>) {
     loop {
         let now = Instant::now();
@@ -279,7 +279,7 @@ async fn keep_time(connections: Weak<Connections>, alarm: Rc<Alarm>) {
     }
 }
 
-/// Wakes the clock task early.
+/// Wakes the task that checks timeouts and deadlines before its timer expires.
 #[derive(Default)]
 struct Alarm {
     rung: Cell<bool>,

@@ -8,7 +8,7 @@ use super::acks::Acks;
 use super::options::{Options, UNREAD_BYTES_MIN, UNREAD_TIMEOUT};
 use crate::fair::Level;
 
-/// The state of a connection that waits. Each phase has its own timeout.
+/// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The TLS handshake and the first bytes, which show the protocol.
@@ -27,7 +27,7 @@ pub(super) enum Phase {
 /// How long the server reads on after it has ended a connection, so that the client receives the reason before a reset.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// State that a connection's task and the shard's clock task share.
+/// State that a connection's task shares with the task that checks the shard's timeouts.
 #[derive(Default)]
 pub(super) struct Control {
     waker: RefCell<Option<Waker>>,
@@ -36,16 +36,16 @@ pub(super) struct Control {
     received: Cell<u64>,
     /// The tick in which the socket's send buffer became full.
     blocked_since: Cell<Option<u64>>,
-    /// The last tick in which the client took bytes, while responses wait for it.
+    /// The last tick in which the client read response bytes. `None` while few or no bytes wait for the client.
     unread_since: Cell<Option<u64>>,
     /// The tick of a keepalive ping after which nothing was received.
     pinged: Cell<Option<u64>>,
 
-    /// The connection is in the list of busy connections.
+    /// The connection has used up the limits of one poll, and is queued to be woken again.
     pub(super) is_busy: Cell<bool>,
     pub(super) acks: Acks,
 
-    /// `close`, `drain` and `ping` are requests to the connection's task.
+    /// Asks the connection's task to close at once. `drain` asks for a graceful shutdown, and `ping` for a keepalive ping.
     pub(super) close: Cell<bool>,
     pub(super) drain: Cell<bool>,
     pub(super) ping: Cell<bool>,
@@ -99,7 +99,7 @@ impl Control {
         }
     }
 
-    /// The socket took bytes of a response. An HTTP/1.1 client that still receives a response is not idle.
+    /// Restarts the timeouts for unread responses and for idle HTTP/1.1, because the socket has taken bytes.
     pub(super) fn on_progress(&self, tick: u64) {
         if self.unread_since.get().is_some() {
             self.unread_since.set(Some(tick));
@@ -111,7 +111,7 @@ impl Control {
 
     /// Checks the timeout of the current phase. Closes the connection and returns true if it has passed.
     pub(super) fn times_out(&self, options: &Options, tick: u64) -> bool {
-        // One tick longer than the limit, because the first tick was not a whole one.
+        // A timeout passes one tick after its limit, because it began somewhere within a tick.
         let passed =
             |since: u64, limit: Duration| tick.saturating_sub(since) > options.ticks(limit);
         let since = self.phase_since.get();

@@ -16,7 +16,7 @@ pub(super) const GRANULARITY: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct Deadlines<T> {
     entries: RefCell<Slab<(Instant, T)>>,
-    /// Lower bound of all entries. `None` if there were none at the last check, and none were inserted since.
+    /// A lower bound of all deadlines. `None` if there were none at the last check, and none were inserted since.
     earliest: Cell<Option<Instant>>,
 }
 
@@ -44,7 +44,7 @@ impl<T> Deadlines<T> {
         self.entries.borrow_mut().try_remove(key.0).is_some()
     }
 
-    /// The time of the next check.
+    /// A lower bound of all deadlines: the time at which [`Deadlines::expire`] should run next.
     pub(super) fn earliest(&self) -> Option<Instant> {
         self.earliest.get()
     }

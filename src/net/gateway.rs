@@ -38,7 +38,7 @@ pub(super) fn find<'a, S: Service>(
     if is_ours { service.gateway() } else { None }
 }
 
-/// Serves a request for which [`find`] has returned settings.
+/// Serves a request to the JSON gateway, and adds the CORS headers to the response.
 pub(super) async fn serve<S: Service>(
     service: &Rc<S>,
     settings: Settings<'_>,
@@ -110,7 +110,7 @@ struct Timed {
     /// The rest of the response. `None` after its end.
     pieces: Option<Box<dyn Pieces>>,
     timer: Timer,
-    /// The last piece was not the end of a line, so that an error cannot follow.
+    /// The response so far ends within a line of JSON, so an error line cannot be appended.
     is_cut_off: bool,
 }
 
@@ -155,9 +155,9 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
     call
 }
 
-/// Counts a call as ended when it is dropped.
+/// Counts a gateway call's messages in the statistics, and the call's end when this value is dropped.
 struct Tally {
-    /// The memory of the request, and of its copy in a batch.
+    /// Counts the request, and its copy in a batch of writes, in the memory budget until the call ends.
     _held: Held,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,

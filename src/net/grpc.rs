@@ -94,7 +94,7 @@ impl Assembler {
         Ok(())
     }
 
-    /// Checks a body that begins with `begin`, and has `bytes` bytes so far, before it is stored.
+    /// Checks the size limit and the gRPC frame head of a partial body, which begins with `begin` and has `bytes` bytes so far.
     fn check(&self, begin: &[u8], bytes: usize) -> Result<(), Status> {
         let Some(encoding) = self.framed else {
             return if bytes > self.bytes_max {
@@ -124,7 +124,7 @@ impl Assembler {
         self.state = Assembled::Nothing;
     }
 
-    /// Returns the message at the end of the body.
+    /// Returns the message, once the whole body has arrived.
     pub(super) fn finish(self) -> Result<Bytes, Status> {
         let body = match self.state {
             Assembled::Nothing if self.framed.is_some() => {
@@ -253,7 +253,6 @@ pub(super) fn is_grpc(content_type: &[u8]) -> bool {
     })
 }
 
-/// Reads `grpc-encoding`.
 pub(super) fn parse_encoding(encoding: &[u8]) -> Result<Encoding, Status> {
     match encoding {
         b"" | b"identity" => Ok(Encoding::Identity),

@@ -16,18 +16,18 @@ use urd_runtime as runtime;
 
 /// A poll of a handshake that takes longer than this is assumed to have computed keys.
 const SHORT: Duration = Duration::from_micros(50);
-/// The least time between two key computations: any timer makes the executor poll its sockets.
+/// Pause after a TLS handshake has computed keys. Even the shortest timer makes the executor poll its other sockets.
 const PAUSE: Duration = Duration::from_micros(10);
-/// Handshakes that are woken after a pause. Only one of them computes keys; others may still wait for their client.
+/// Waiting TLS handshakes that are woken together. Only one gets to compute keys, but some may still wait for their client.
 const WOKEN: usize = 8;
-/// Rejected clients that are logged in one second.
+/// Most failed TLS handshakes that are logged in one second.
 const LOGGED_PER_SECOND: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct Handshakes {
     /// A handshake has computed keys, and the executor has not polled its sockets since.
     is_paused: Cell<bool>,
-    /// The task that ends pauses is running.
+    /// The task that resumes paused handshakes is running.
     has_pacer: Cell<bool>,
     waiting: RefCell<VecDeque<Waker>>,
     /// The second of the last logged rejection, and the number of rejections in it.
@@ -35,7 +35,7 @@ pub(super) struct Handshakes {
 }
 
 impl Handshakes {
-    /// Polls a handshake, or makes it wait for the end of the pause.
+    /// Polls a TLS handshake, or queues its task while handshakes are paused so that the shard can serve other connections.
     pub(super) fn poll<T>(
         self: &Rc<Self>,
         context: &mut Context<'_>,
@@ -56,7 +56,7 @@ impl Handshakes {
         result
     }
 
-    /// Ends pauses until no handshake waits.
+    /// Wakes a few waiting handshakes after each [`PAUSE`], until none is left.
     async fn pace(self: Rc<Self>) {
         loop {
             runtime::sleep(PAUSE).await;
@@ -74,7 +74,7 @@ impl Handshakes {
     /// Logs why a client was rejected, at most [`LOGGED_PER_SECOND`] times in each `second`.
     pub(super) fn log(&self, address: Option<SocketAddr>, error: &io::Error, second: u64) {
         let remote = address.map(tracing::field::display);
-        // Health checks and port scanners connect without a handshake. A shutdown interrupts handshakes.
+        // Log only at debug level if the client just closed, as health checks and port scanners do, or during a shutdown.
         if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::Interrupted) {
             tracing::debug!(remote, %error, "rejected connection on client endpoint");
             return;

@@ -13,13 +13,12 @@ use urd_runtime::{self as runtime, Timer};
 use super::acks::HOLD;
 use super::control::Control;
 
-/// The connections of a shard that hold acknowledgements back.
+/// The connections of a shard that delay PING acknowledgements, to send them with the next response.
 #[derive(Default)]
 pub(super) struct HeldAcks(RefCell<Vec<Rc<Control>>>);
 
 impl HeldAcks {
-    /// Holds the acknowledgements of a connection back, and wakes its task when they have waited long enough. Returns false
-    /// if they have to leave now.
+    /// Delays a connection's PING acknowledgements, and wakes its task when they are due. Returns false if they are due now.
     pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>, now: Instant) -> bool {
         let acks = &control.acks;
         if acks.are_overdue(now) {

@@ -47,28 +47,23 @@ pub enum BindError {
          (`ip address` shows them), or on 0.0.0.0 for all"
     )]
     NotAvailable { address: SocketAddr },
-    /// Not permitted, such as a port below 1024 without the capability.
     #[error(
         "cannot listen on {address}: permission denied; ports below 1024 need CAP_NET_BIND_SERVICE"
     )]
     NotPermitted { address: SocketAddr },
-    /// Any other error.
     #[error("cannot listen on {address}: {source}")]
     Other { address: SocketAddr, source: io::Error },
-    /// Another process listens on the unix socket.
     #[error(
         "cannot listen on the unix socket {}: another server listens there (`ss -lxp` shows which), stop it or choose \
          another path",
         path.display()
     )]
     SocketInUse { path: PathBuf },
-    /// The path of the unix socket is another kind of file.
     #[error(
         "cannot listen on the unix socket {}: the path is a file that is not a socket; choose another path",
         path.display()
     )]
     NotASocket { path: PathBuf },
-    /// Any other error of a unix socket.
     #[error("cannot listen on the unix socket {}: {source}", path.display())]
     Socket { path: PathBuf, source: io::Error },
 }
@@ -101,7 +96,7 @@ impl BindError {
 /// A listening socket without an executor: the server binds its addresses before it starts executors.
 #[derive(Debug)]
 pub struct Bound {
-    /// The file of a unix socket. It is dropped before the listener.
+    /// The file of a unix socket. As the first field, it is removed before the socket is closed.
     file: Option<SocketFile>,
     listener: OwnedFd,
     /// The bound TCP address. `None` for a unix socket.
@@ -132,7 +127,7 @@ impl Bound {
     pub fn bind_unix(path: &Path) -> Result<Self, BindError> {
         let error = |source| BindError::of_socket(path, source);
         let (listener, file) = socket::bind_unix(path).map_err(error)?;
-        // A second `listen` lengthens the backlog.
+        // The socket listens already. Calling `listen` again raises its backlog to that of TCP listeners.
         rustix::net::listen(&listener, tcp::BACKLOG).map_err(|errno| error(errno.into()))?;
         Ok(Self { listener, address: None, file: Some(file) })
     }
@@ -151,7 +146,7 @@ impl Bound {
 /// A listening socket on an executor.
 #[derive(Debug)]
 pub struct Listener {
-    /// The file of a unix socket. It is dropped before the listener.
+    /// The file of a unix socket. As the first field, it is removed before the socket is closed.
     _file: Option<SocketFile>,
     listener: TcpListener,
 }

@@ -15,9 +15,9 @@ pub struct Options {
     pub message_bytes_max: usize,
     /// `--max-concurrent-streams`, at most [`limits::STREAMS_PER_CONNECTION_MAX`].
     pub streams_max: u32,
-    /// Time for the TLS handshake and the first bytes.
+    /// How long a new connection may take for its TLS handshake and its first bytes.
     pub handshake_timeout: Duration,
-    /// Time over HTTP/1.1 until the next request is complete.
+    /// How long an HTTP/1.1 client may take to send its next complete request.
     pub http1_idle_timeout: Duration,
     /// `--grpc-keepalive-interval`: the server pings a connection that was silent for this long. Zero: never.
     pub keepalive_interval: Duration,
@@ -29,7 +29,7 @@ pub struct Options {
     pub send_timeout: Duration,
     /// How long the body of a request may take, if the client has set no deadline.
     pub body_timeout: Duration,
-    /// Calls that take longer are [recorded](super::Connections::set_slow_calls).
+    /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow requests.
     pub slow_after: Duration,
     /// How often timeouts are checked.
     pub tick: Duration,
@@ -70,33 +70,33 @@ pub(super) const POLL_RECEIVE_BYTES: usize = 64 * 1024;
 pub(super) const POLL_REQUESTS: usize = 256;
 /// For `POLL_REQUESTS`, a large request counts as one more for each multiple of this size.
 pub(super) const POLL_REQUEST_BYTES: usize = 64 * 1024;
-/// Bytes of frames that are gathered for one send. With less, clients of large responses find their windows large enough, and
-/// keep them so small that most of the time goes into window updates.
+/// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their flow-control windows, and large
+/// responses spend most of their time waiting for window updates.
 pub(super) const SEND_BUFFER_BYTES: usize = 512 * 1024;
 /// Bytes that are gathered for one send under memory pressure, and for HTTP/1.1.
 pub(super) const SEND_BUFFER_BYTES_SHORT: usize = 128 * 1024;
 /// Empty send buffers that a shard keeps for reuse.
 pub(super) const SEND_BUFFERS_KEPT: usize = 4;
 
-/// Bytes of responses queued on a connection. Above it, the connection takes no new requests.
+/// A connection takes no new requests while more bytes of responses than this are queued.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 * limits::MIB;
-/// Bytes of requests that the service is working on. Above it, the connection takes no new requests.
+/// A connection takes no new requests while the service works on more bytes of its requests than this.
 pub(super) const HELD_BYTES_MAX: usize = 64 * limits::MIB;
-/// Bytes of incomplete requests. Above it, the request that grows next is refused.
+/// Most bytes of incomplete requests on a connection. The request that exceeds the limit is refused.
 pub(super) const BODIES_BYTES_MAX: usize = 64 * limits::MIB;
 
-/// Bytes that a connection may hold of each kind.
+/// The memory limits of one connection, which shrink under memory pressure.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
-    /// Queued responses.
+    /// Most bytes of queued responses.
     pub(super) queued: usize,
-    /// Requests that the service is working on.
+    /// Most bytes of requests that the service is working on.
     pub(super) held: usize,
-    /// Incomplete requests.
+    /// Most bytes of incomplete requests.
     pub(super) bodies: usize,
-    /// Frames that are gathered for one send.
+    /// Most bytes of frames that are gathered for one send.
     pub(super) send_buffer: usize,
-    /// Whether these limits are lower than usual because of memory pressure.
+    /// Whether the connection's limits are lower than usual because of memory pressure.
     pub(super) is_reduced: bool,
 }
 
@@ -143,7 +143,7 @@ pub(super) const HEADER_LIST_BYTES: u32 = 16 << 20;
 
 /// Frames without useful content that a client may send in one second.
 pub(super) const IDLE_FRAMES_PER_SECOND: u32 = 1000;
-/// Resets per second in the long run. The guard allows larger bursts.
+/// The sustained rate of RST_STREAM frames that a client may send. Bursts may be larger.
 pub(super) const RESETS_PER_SECOND: u32 = 8192;
 
 const _: () = assert!(STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);

@@ -21,7 +21,7 @@ pub struct Statistics {
     pub message_sent_bytes: Cell<u64>,
     /// Requests without gRPC, over HTTP/1.1 and HTTP/2.
     pub http_requests: Cell<u64>,
-    /// Connections closed by the guard against floods.
+    /// Connections closed because the client sent too many pings, control frames or resets.
     pub floods: Cell<u64>,
     /// Connections closed by a timeout.
     pub timeouts: Cell<u64>,
@@ -30,7 +30,6 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Counters of one gRPC method.
     pub fn method(&self, method: Method) -> &MethodCounters {
         self.methods.method(method)
     }

@@ -89,7 +89,7 @@ impl Transport {
         inner.is_empty = false;
     }
 
-    /// Whether this poll has stopped at its limit. No event will wake the task then, so it must wake itself.
+    /// Whether the task must wake itself, since no socket event will: the poll has hit its receive limit, or `hyper` can write.
     pub(super) fn needs_poll(&self) -> bool {
         let inner = self.inner.borrow();
         inner.receive_left == 0
@@ -153,9 +153,9 @@ impl Transport {
                         take(buffer.get(..received).unwrap_or_default());
                         return true;
                     }
-                    // The client may need this CPU.
+                    // Yield between attempts to receive: a local client may need this CPU to send its request.
                     Err(Errno::AGAIN) if begun.elapsed() < time => std::thread::yield_now(),
-                    // The next poll finds the end or the error again.
+                    // Give up after the timeout, at EOF or on an error. The next regular read finds the EOF or the error again.
                     _ => return false,
                 }
             }
@@ -195,7 +195,7 @@ impl Transport {
             take(rest.get(..taken).unwrap_or_default());
             inner.unread_taken += taken;
             if inner.unread_taken == inner.unread.len() {
-                // Free the memory: it is rarely needed.
+                // Free the drained buffer: a connection rarely has unread bytes.
                 inner.unread = Vec::new();
                 inner.unread_taken = 0;
             }
@@ -274,7 +274,7 @@ impl Transport {
             }
         }
         if stream.is_encrypted() {
-            // Encrypted bytes may still wait for the socket.
+            // Flush the TLS records that the socket has not taken yet.
             if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
                 self.control.on_blocked(self.connections.tick());
                 return Poll::Pending;
@@ -295,7 +295,7 @@ impl Transport {
         inner.unsent_sent = sent;
     }
 
-    /// Sends all, and closes the sending side.
+    /// Sends all buffered bytes, and shuts down the socket's sending side.
     pub(super) fn poll_shutdown(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(context))?;
         Pin::new(&mut self.inner.borrow_mut().stream).poll_close(context)
@@ -316,7 +316,7 @@ impl Transport {
     }
 }
 
-/// A transport for `hyper`.
+/// Implements the I/O traits of `hyper` for a [`Transport`].
 pub(super) struct Http1Io(pub(super) Rc<Transport>);
 
 impl hyper::rt::Read for Http1Io {

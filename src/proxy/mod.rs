@@ -70,7 +70,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Ok(Line { command }) => command,
         Err(error) => {
             let is_wrong = error.use_stderr();
-            // Fails only if the output is closed.
+            // Ignore a failure to print: the output is closed.
             error.print().ok();
             return if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS };
         }

@@ -68,7 +68,7 @@ struct DiscoveryOptions {
 }
 
 impl DiscoveryOptions {
-    /// The members' addresses from DNS, or `endpoints` without a domain.
+    /// The members' addresses: from DNS with `--discovery-srv`, or else from `endpoints`.
     fn endpoints(&self, endpoints: &[String]) -> Result<Vec<String>, String> {
         let domain = &self.discovery_srv;
         if domain.is_empty() {
@@ -302,7 +302,7 @@ impl GrpcOptions {
                 is_ordered: self.experimental_serializable_ordering,
             },
             connections: net::Options {
-                // The proxy refuses a large request with the text of etcd's client.
+                // Receive at least 4 MiB, so that a request over `--max-send-bytes` gets the error text of etcd's client.
                 message_bytes_max: self.cluster.max_send_bytes.max(4 << 20),
                 keepalive_min_time: self.connections.grpc_keepalive_min_time,
                 keepalive_interval: self.connections.grpc_keepalive_interval,

@@ -77,7 +77,7 @@ impl Gateway {
     /// Serves until a signal ends the process.
     pub fn run(self) -> Result<(), GatewayError> {
         self.check_endpoints()?;
-        // Each client needs two descriptors.
+        // Raise the limit of open files: each client needs two descriptors.
         raise_limits();
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         LocalSet::new().block_on(&runtime, async {
@@ -173,12 +173,12 @@ impl Members {
                 Ok(mut server) => {
                     member.is_skipped.set(false);
                     for socket in [&client, &server] {
-                        // Both sides send small messages and wait for the response. An error means that the socket is closed,
-                        // which the next read reports, too.
+                        // Disable Nagle's algorithm, since both sides wait for responses to small messages. An error means a
+                        // closed socket, which the next read reports.
                         socket.set_nodelay(true).ok();
                         enable_keepalive(socket).ok();
                     }
-                    // Errors concern only the client and the member.
+                    // Ignore an error: it only ends the connection between this client and the member.
                     tokio::io::copy_bidirectional(&mut client, &mut server).await.ok();
                     return;
                 }
@@ -208,7 +208,7 @@ impl Members {
     }
 }
 
-/// Closes a connection if the other machine fails. Otherwise a client that only waits for events would not notice it.
+/// Enables TCP keepalive, so that a client that only waits for events notices a failed machine.
 fn enable_keepalive(socket: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(socket, TEST_INTERVAL)?;
     sockopt::set_tcp_keepintvl(socket, TEST_INTERVAL)?;

@@ -22,17 +22,13 @@ impl From<Bytes> for Body {
 pub trait Pieces {
     /// The next piece; `None` ends the body.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>>;
-    /// After the end of a response: whether it has ended within a message. The response must then be aborted, so that the
-    /// client does not take it for complete.
+    /// Whether a finished body has ended within a message. The response must then be aborted, so that it does not look complete.
     fn is_cut_off(&self) -> bool {
         false
     }
 }
 
-/// Checks that a JSON text has few enough values to be parsed. A value of two bytes takes tens of bytes once parsed.
-///
-/// # Errors
-/// It has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values.
+/// Fails if a JSON text has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values: two bytes take tens of bytes once parsed.
 pub fn check_json_values(json: &[u8]) -> Result<(), String> {
     let (mut values, mut is_in_string, mut is_escaped) = (0, false, false);
     for byte in json {

@@ -14,7 +14,6 @@ use super::reply::Reply;
 use super::trace_parent::TraceParent;
 use crate::auth::Secret;
 
-/// The client of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
     /// The client's address. `None` for a unix socket, or if the connection has ended.
@@ -26,7 +25,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// The client without the name in its certificate, which proves no user for a call through a gateway.
+    /// The client without its certificate's common name, which authenticates no user for a call through a gateway.
     pub(crate) fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
             Some(_) => Rc::new(Self { common_name: None, ..**self }),
@@ -35,7 +34,7 @@ impl Client {
     }
 }
 
-/// The credentials of a call, which may prove its user.
+/// The token and the client certificate, either of which may authenticate a call's user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// The token in the call's metadata, not verified.
@@ -52,7 +51,7 @@ pub struct Call {
     pub credentials: Credentials,
     /// The client's span, if the client traces the call.
     pub parent: Option<TraceParent>,
-    /// The encoded request, within the codec's size limit.
+    /// The request in protobuf, already checked against the connection's limit of message sizes.
     pub message: Bytes,
     pub reply: Box<dyn Reply>,
 }

@@ -13,7 +13,7 @@ impl Origins {
         Self(if list.iter().any(|origin| origin == "*") { Vec::new() } else { list })
     }
 
-    /// The allowed origin in the response. As in etcd, it is `*` if all are allowed.
+    /// The value of `Access-Control-Allow-Origin` for a request. As in etcd, it is `*` if all origins are allowed.
     fn allowed(&self, request: &HeaderMap) -> Option<HeaderValue> {
         if self.0.is_empty() {
             return Some(HeaderValue::from_static("*"));

@@ -31,10 +31,10 @@ pub const BOUNDS: [Duration; 11] = [
     Duration::from_secs(10),
 ];
 
-/// The bounds of `etcd_server_request_duration_seconds`: etcd's.
+/// Upper bounds of the buckets of `etcd_server_request_duration_seconds`, as in etcd.
 pub const REQUEST_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 
-/// Client versions with separate counters. Clients choose these texts, so their number is limited.
+/// Most client API versions that get their own counters. Clients choose the versions' texts, so there must be a limit.
 pub const CLIENTS_MAX: usize = 16;
 
 /// A counter that only one thread writes.
@@ -51,7 +51,7 @@ impl Count {
     }
 }
 
-/// A time of the monotonic clock. The coarse clock would not do: its steps are longer than the first buckets.
+/// A time of `CLOCK_MONOTONIC`. The steps of the coarse clock would be longer than the smallest histogram buckets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moment(pub Duration);
 
@@ -106,7 +106,7 @@ pub struct MethodCounters {
     pub requests: [Histogram<{ REQUEST_BOUNDS.len() }>; 2],
 }
 
-/// The counters of one shard.
+/// The counters of all gRPC calls of one shard.
 #[derive(Debug)]
 pub struct Calls {
     methods: [MethodCounters; Method::ALL.len()],

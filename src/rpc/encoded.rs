@@ -56,17 +56,17 @@ impl Encoded {
         &mut self.0
     }
 
-    /// Bytes of the message, without the head.
+    /// Bytes of the message, without gRPC's frame head.
     pub fn payload_len(&self) -> usize {
         self.0.len() - Self::HEAD_BYTES
     }
 
-    /// The message without the head.
+    /// The message without gRPC's frame head.
     pub fn payload(&self) -> &[u8] {
         self.0.get(Self::HEAD_BYTES..).unwrap_or_default()
     }
 
-    /// The message without the head.
+    /// The message without gRPC's frame head.
     pub fn into_payload(self) -> Bytes {
         self.0.freeze().slice(Self::HEAD_BYTES..)
     }
@@ -86,7 +86,7 @@ impl Encoded {
         Some(&self.0)
     }
 
-    /// The frame, after [`Encoded::frame`].
+    /// The whole gRPC frame. [`Encoded::frame`] must have filled in its length.
     pub fn into_bytes(self) -> Bytes {
         self.0.freeze()
     }
@@ -104,7 +104,7 @@ impl Frames {
         self.bytes.reserve(bytes);
     }
 
-    /// Appends a message, which `write` appends to the buffer.
+    /// Adds a gRPC frame, whose message `write` appends to the buffer.
     pub fn push(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let begin = self.bytes.len();
         self.bytes.put_bytes(0, Encoded::HEAD_BYTES);
@@ -124,7 +124,7 @@ impl Frames {
         self.messages == 0
     }
 
-    /// The size of each message, without its head.
+    /// The size of each message, without gRPC's frame head.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
@@ -135,7 +135,7 @@ impl Frames {
         })
     }
 
-    /// Bytes of all messages, with their heads.
+    /// Bytes of all messages, with their gRPC frame heads.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }

@@ -10,7 +10,7 @@ use super::responses::text;
 use super::scope::Scope;
 use super::service::Service;
 
-/// Rejects a client's request without TLS, unless its host is allowed.
+/// The error response for a request without TLS whose host is not in `--host-whitelist`. `None` if it is allowed.
 pub fn refuse<S: Service>(
     service: &S,
     scope: Scope,

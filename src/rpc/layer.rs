@@ -11,7 +11,7 @@ use super::status::Status;
 /// A step of a call. A layer sees it before the wrapped reply does.
 #[derive(Clone, Copy)]
 pub enum Step<'a> {
-    /// The service has called [`Respond::record`].
+    /// The service has reported an event for the audit log and traces, with [`Respond::record`].
     Event(Event<'a>),
     /// A request of a stream has arrived.
     Requested(&'a Bytes),
@@ -42,7 +42,7 @@ pub trait Layer: Sized + 'static {
     }
 }
 
-/// A reply or a stream with a layer.
+/// A reply or a stream that shows each step of its call to a [`Layer`].
 struct Wrapped<L, R: ?Sized> {
     layer: L,
     inner: Box<R>,

@@ -7,7 +7,7 @@ use super::status::Status;
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// The call has ended with one message. Of a large response to a write, this is the beginning.
+    /// The call has ended with this response message. For a large response to a write, the bytes are only its beginning.
     Message(&'a [u8]),
     /// The call has ended with an error, or a stream with any status.
     Status(&'a Status),
@@ -17,10 +17,10 @@ pub enum End<'a> {
 
 /// Is notified of the steps and the end of one call.
 pub trait Observer: Sized + 'static {
-    /// Called for each step before the end.
+    /// Called for each step of the call but the one that ends it.
     fn observe(&mut self, _: Step<'_>) {}
 
-    /// Called once, before the client gets the response.
+    /// Called once with the call's outcome, before the client gets the response.
     fn ended(self, end: End<'_>);
 
     fn attach(self, reply: Box<dyn Reply>) -> Box<dyn Reply> {

@@ -19,33 +19,31 @@ use super::slow::Stages;
 use super::status::{CANCELLED, Status};
 use crate::fair::Share;
 
-/// A user that the credentials of a call have proven.
+/// The authenticated user of a call.
 pub struct Proven {
     pub caller: Caller,
-    /// Whether the proof holds only at the caller's auth revision. A token without a revision proves its user at any revision.
+    /// Whether the credentials are valid only at the caller's auth revision. A token without a revision is valid at any.
     pub is_at_revision: bool,
 }
 
 /// A step of a call before its response.
 #[derive(Clone, Copy)]
 pub enum Event<'a> {
-    /// The call's credentials have proven its user.
+    /// The call's user has been authenticated.
     Identified(&'a Caller),
-    /// The call's write has passed these stages, and was published at this time.
+    /// The call's write is done: how long its stages took, and when it became visible to reads.
     Written(&'a Stages, Instant),
     /// The call's write was applied. Its response begins with these bytes, and may still fail or break off.
     Applied(&'a [u8]),
 }
 
-/// Takes the response to one request. Provided methods only combine required ones, so an implementor cannot forget one.
+/// Takes the response to one request. Default methods only combine required ones, so a wrapper cannot forget to forward one.
 pub trait Respond {
     /// Requests of the client's connection that have no response yet.
     fn under_way(&self) -> usize;
     /// Sends a message with status OK.
     fn unary(self: Box<Self>, message: Encoded);
-    /// Sends an error.
     fn fail(self: Box<Self>, status: Status);
-    /// Sends a message or an error.
     fn respond(self: Box<Self>, response: Result<Encoded, Status>) {
         match response {
             Ok(message) => self.unary(message),
@@ -54,7 +52,7 @@ pub trait Respond {
     }
     /// The user that makes the request. `None` while authentication is disabled, and for requests of the member itself.
     fn proven(&self) -> Option<&Proven>;
-    /// The user of [`Respond::proven`].
+    /// The authenticated user of the request, if there is one.
     fn caller(&self) -> Option<&Caller> {
         self.proven().map(|proven| &proven.caller)
     }
@@ -75,11 +73,11 @@ pub trait Reply: Respond {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream>;
     /// Whether the client has gone, or its deadline has passed.
     fn cancelled(&self) -> bool;
-    /// Ready once [`Reply::cancelled`].
+    /// Ready once the client has gone, or its deadline has passed.
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
-    /// The caller, for a read at auth revision `revision`.
+    /// The authenticated user for a read. Credentials without an auth revision of their own get `revision`.
     fn reader(&self, revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.proven()?;
         let revision = if *is_at_revision { caller.revision } else { revision };
@@ -107,9 +105,9 @@ pub trait ReplyStream {
     }
     /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as a whole.
     fn begin_message(&mut self, bytes: u32);
-    /// Ready once a part can be sent, with its best size: at least one byte.
+    /// Ready once the next part of a message can be sent, with the bytes that fit now: at least one.
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
-    /// Queues the next part of the message.
+    /// Queues the next part of the message that [`ReplyStream::begin_message`] has begun.
     fn send_part(&mut self, part: Bytes);
     /// Ends the stream. Within a message the stream is aborted instead, and the client does not get the status.
     fn finish(self: Box<Self>, status: Status);
@@ -120,7 +118,7 @@ struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
     fn under_way(&self) -> usize {
-        // No client's connection waits for the response.
+        // A request of the member itself has no client connection, so no other requests are in flight on one.
         0
     }
 
@@ -144,7 +142,7 @@ pub fn callback(then: impl FnOnce(Result<Encoded, Status>) + 'static) -> Box<dyn
     Box::new(Callback(then))
 }
 
-/// Takes the response to a request that is made for a client.
+/// Passes the response to an internal request, made on behalf of a client's call, to a closure.
 struct CallbackFor<F> {
     reply: Box<dyn Reply>,
     then: F,
@@ -168,11 +166,11 @@ impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor
     }
 
     fn record(&mut self, _: Event<'_>) {
-        // The events belong to the inner request, and not to the client's call.
+        // Drop the event: it belongs to an internal request, and not to the client's call that is audited and traced.
     }
 }
 
-/// Calls a function with `reply` and the response to a request that has the user and the connection of `reply`.
+/// Makes the responder for an internal request with the user and connection of `reply`. `then` gets `reply` and the response.
 pub fn callback_for(
     reply: Box<dyn Reply>,
     then: impl FnOnce(Box<dyn Reply>, Result<Encoded, Status>) + 'static,
@@ -180,7 +178,7 @@ pub fn callback_for(
     Box::new(CallbackFor { reply, then })
 }
 
-/// Runs `work` until the client has gone.
+/// Runs `work`, or fails with `CANCELLED` as soon as the client has gone.
 pub async fn unless_cancelled<T>(
     reply: &dyn Reply,
     work: impl Future<Output = Result<T, Status>>,
@@ -195,7 +193,7 @@ pub async fn unless_cancelled<T>(
 /// Makes a request of the member itself, and waits for the response.
 pub async fn response_to(request: impl FnOnce(Box<dyn Respond>)) -> Result<Encoded, Status> {
     let (sender, receiver) = oneshot::channel();
-    // An error means that nobody waits any more.
+    // Ignore a failed send: nobody waits for the response any more.
     request(callback(move |response| drop(sender.send(response))));
     receiver.await.unwrap_or_else(|_| Err(Unavailable::Stopped.into()))
 }

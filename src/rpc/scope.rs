@@ -17,7 +17,6 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Whether gRPC is served.
     pub fn has_grpc(self) -> bool {
         matches!(self, Self::Clients | Self::Grpc)
     }
@@ -27,7 +26,7 @@ impl Scope {
         matches!(self, Self::Clients | Self::Http)
     }
 
-    /// The flag that names such addresses.
+    /// The command-line flag that sets the listening addresses of this scope.
     pub fn flag(self) -> &'static str {
         match self {
             Self::Clients | Self::Grpc => "--listen-client-urls",

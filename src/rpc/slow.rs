@@ -21,15 +21,15 @@ use urd_store::command::Command;
 
 use super::method::{Method, Streaming};
 
-/// The most log lines of each kind in a second. Further ones are only counted, and the next line has their number.
+/// Most warnings of each kind in a second. Further ones are only counted, and the next warning reports that count.
 const LINES_PER_SECOND: u64 = 10;
 
 /// The thresholds and rate limits of the warnings about slow requests.
 #[derive(Debug)]
 pub struct SlowLog {
-    /// `--warning-apply-duration`.
+    /// `--warning-apply-duration`: a slower apply is logged.
     pub apply: Duration,
-    /// `--warning-unary-request-duration`.
+    /// `--warning-unary-request-duration`: a slower call is logged.
     pub request: Duration,
     applies: Budget,
     requests: Budget,
@@ -40,7 +40,7 @@ impl SlowLog {
         Self { apply, request, applies: Budget::new(), requests: Budget::new() }
     }
 
-    /// Warns that a command or a read took long to apply. `prefix` is etcd's: empty for commands.
+    /// Warns that a command or a read took long to apply. `prefix` is the log field of that name in etcd: empty for commands.
     pub fn warn_of_apply(&self, took: Duration, prefix: &str, details: impl FnOnce() -> Details) {
         let Some(left_out) = self.applies.take() else { return };
         let Details { content, requests, response_bytes, response_count, .. } = details();
@@ -93,7 +93,7 @@ impl SlowLog {
     }
 }
 
-/// Limits the number of lines. Shards that write at the same time may exceed it by a few.
+/// A rate limit for log lines. Shards that log at the same time may exceed it by a few.
 #[derive(Debug)]
 struct Budget {
     begun: Instant,
@@ -126,7 +126,7 @@ impl Budget {
     }
 }
 
-/// A call that took longer than a threshold, as measured by its codec.
+/// A call that took longer than a threshold, as measured by its connection.
 #[derive(Debug)]
 pub struct SlowCall {
     pub method: Method,
@@ -134,9 +134,7 @@ pub struct SlowCall {
     pub took: Duration,
     /// The client's address. `None` for a unix socket.
     pub client: Option<SocketAddr>,
-    /// Bytes of the request message.
     pub request_bytes: usize,
-    /// Bytes of the response message.
     pub response_bytes: usize,
 }
 
@@ -160,7 +158,7 @@ pub struct Details {
     content: String,
     /// Keys written, as etcd counts them.
     request_count: Option<i64>,
-    /// Keys in the range.
+    /// Number of keys in the range that was read.
     response_count: Option<i64>,
     response_bytes: Option<usize>,
     stages: Option<Stages>,
@@ -193,7 +191,7 @@ impl Details {
         Self { content: content::of_command(command), request_count, stages, ..Self::default() }
     }
 
-    /// Sets the number of requests that were applied together. These details are of the first one.
+    /// Sets the number of requests that were applied together. The other details describe the first of them.
     pub fn among(self, requests: usize) -> Self {
         Self { requests: Some(requests), ..self }
     }
@@ -203,7 +201,7 @@ impl Details {
 #[derive(Debug)]
 pub struct SlowCalls {
     log: Arc<SlowLog>,
-    /// A service is sending a response, and will add details.
+    /// A service is sending a response, so a slow call is kept until the service has added the request's details.
     has_details: Cell<bool>,
     pending: RefCell<Option<SlowCall>>,
 }
@@ -235,8 +233,8 @@ impl SlowCalls {
         self.answer_measured(None, answer, details);
     }
 
-    /// Runs `answer`, which sends the response of a call. If the call was slow, `took` replaces the duration that the codec has
-    /// measured, which includes the time in which the client read the response.
+    /// Runs `answer`, which sends the response of a call. If the call was slow, `took` replaces the duration that the connection
+    /// has measured, which includes the time in which the client read the response.
     #[inline]
     pub fn answer_measured(
         &self,
@@ -260,7 +258,7 @@ impl SlowCalls {
     }
 
     fn warn(&self, call: &SlowCall, details: impl Fn() -> Details) {
-        // Only ranges get the warning about a slow apply here: the log shard measures writes.
+        // Warn of a slow apply only for ranges: the shard that applies writes measures and logs those itself.
         if call.method == Method::Range && call.took > self.log.apply {
             let response_bytes = Some(call.response_bytes);
             let details = || Details { response_bytes, ..details() };

@@ -58,10 +58,10 @@ pub const REQUEST_TOO_LARGE: Status =
 /// A request for a token while authentication is disabled.
 pub const AUTH_NOT_ENABLED: Status =
     fixed(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-/// A downgrade to something that is not a version.
+/// The target of a downgrade cannot be parsed as a version.
 pub const DOWNGRADE_VERSION_FORMAT: Status =
     fixed(Code::InvalidArgument, "etcdserver: wrong downgrade target version format");
-/// A downgrade to another version than the minor one before the cluster's.
+/// The target of a downgrade is not the minor version before the cluster's.
 pub const DOWNGRADE_TARGET: Status =
     fixed(Code::InvalidArgument, "etcdserver: invalid downgrade target version");
 
@@ -75,7 +75,7 @@ const fn fixed(code: Code, message: &'static str) -> Status {
     Status { code, message: Cow::Borrowed(message) }
 }
 
-/// The status of a call to an etcd, or of the connection to it.
+/// Converts the error of a call that this process has made as a gRPC client.
 impl From<&tonic::Status> for Status {
     fn from(status: &tonic::Status) -> Self {
         let code = match status.code() {
@@ -140,7 +140,7 @@ impl From<Rejected> for Status {
             Rejected::RoleNotFound => fixed(FailedPrecondition, "etcdserver: role name not found"),
             Rejected::RoleNameEmpty => fixed(InvalidArgument, "etcdserver: role name is empty"),
             Rejected::AuthFailed => fixed(InvalidArgument, "etcdserver: authentication failed, invalid user ID or password"),
-            // etcd has no code for this error.
+            // etcd maps this error to no gRPC code, so its clients see `Unknown`.
             Rejected::NoPasswordUser => fixed(Unknown, "auth: authentication failed, password was given for no password user"),
             Rejected::PermissionNotGiven => fixed(InvalidArgument, "etcdserver: permission not given"),
             Rejected::PermissionDenied => fixed(PermissionDenied, "etcdserver: permission denied"),
@@ -180,7 +180,7 @@ impl From<Unavailable> for Status {
             Unavailable::NoSpace => {
                 fixed(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
             }
-            // etcd exits when its disk is full, so it has no text for this error.
+            // The text is Urd's own: etcd exits when its disk is full.
             Unavailable::DiskFull => fixed(
                 Code::ResourceExhausted,
                 "etcdserver: no space left on the member's disk: free some space there",

@@ -18,7 +18,7 @@ impl TraceParent {
         let (trace, rest) = field::<16>(rest.strip_prefix(b"-")?)?;
         let (span, rest) = field::<8>(rest.strip_prefix(b"-")?)?;
         let ([flags], rest) = field::<1>(rest.strip_prefix(b"-")?)?;
-        // Later versions may have more fields.
+        // Only version 0 must end after the flags: later versions may have more fields. Version 0xff is invalid.
         let is_valid = match version {
             [0] => rest.is_empty(),
             [0xff] => false,

@@ -85,10 +85,7 @@ pub struct Issued {
 }
 
 impl Authority {
-    /// A root authority.
-    ///
-    /// # Errors
-    /// The system has no randomness for a key.
+    /// Creates a self-signed root CA. Fails if the system has no randomness for a key.
     pub fn new(common_name: &str) -> Result<Self, AuthorityError> {
         let serial = random_serial()?;
         let params = Self::params(common_name, &serial)?;
@@ -143,10 +140,7 @@ impl Authority {
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })
     }
 
-    /// A revocation list, PEM, of certificates with these serial numbers.
-    ///
-    /// # Errors
-    /// The list cannot be signed.
+    /// Signs a revocation list, PEM, of the certificates with these serial numbers.
     pub fn revoke(&self, serials: &[Vec<u8>]) -> Result<String, AuthorityError> {
         let now = SystemTime::now();
         let revocation_time = date(now)?.to_datetime();
@@ -186,7 +180,7 @@ fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     let mut serial = [0; 16];
     rustix::rand::getrandom(&mut serial, rustix::rand::GetRandomFlags::empty())
         .map_err(|errno| AuthorityError(errno.to_string()))?;
-    // The first byte is neither zero nor above 127, so every encoding of the number has these bytes.
+    // Keep the first byte within 1..=127, so that DER neither strips nor adds a leading zero.
     if let Some(first) = serial.first_mut() {
         *first = *first & 0x7f | 1;
     }

@@ -11,7 +11,7 @@ use super::extensions::Extensions;
 use super::period::Period;
 use super::signature::{PublicKey, SUPPORTED_KEYS, Scheme};
 
-/// Characters of a name or reason in an error. Unknown clients choose them, and errors are logged.
+/// Most characters of a certificate's name, or of a reason, in an error. Untrusted clients choose them, and errors are logged.
 const QUOTED_CHARS_MAX: usize = 300;
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(super) struct Certificate {
 pub(super) struct Violation(String);
 
 impl Violation {
-    /// `reason` continues the sentence "the certificate NAME".
+    /// Builds the error text "the certificate TITLE REASON", with both parts truncated.
     fn new(title: &str, reason: &str) -> Self {
         let cut = |text: &str| text.chars().take(QUOTED_CHARS_MAX).collect::<String>();
         Self(format!("the certificate {:?} {}", cut(title), cut(reason)))
@@ -67,7 +67,7 @@ struct Fields<'a> {
     /// The X.509 version as it is encoded: 0 means version 1.
     version: u8,
     serial: &'a [u8],
-    /// The signature's algorithm within the signed part, and after it.
+    /// The signature algorithm, which X.509 states twice: within the signed part, and after it.
     algorithms: [&'a [u8]; 2],
     issuer: &'a [u8],
     validity: &'a [u8],
@@ -103,7 +103,7 @@ impl<'a> Fields<'a> {
                 extensions.push(X509Extension::from_der(encoded).ok()?.1);
             }
         }
-        // The first byte is the number of unused bits.
+        // A BIT STRING begins with its number of unused bits, which must be 0 in a signature.
         let signature = signature.data.strip_prefix(&[0])?;
         let (serial, algorithms) = (serial.data, [inner, outer]);
         Some(Self {
@@ -176,7 +176,7 @@ impl Certificate {
         Violation::new(&self.title, reason.as_ref())
     }
 
-    /// Fails if the key cannot check signatures, and names its kind and size.
+    /// Fails if the certificate's public key is of an unsupported kind or size.
     pub(super) fn check_key(&self) -> Result<(), Violation> {
         if self.key.is_supported() {
             return Ok(());
@@ -198,7 +198,7 @@ pub(super) fn serial(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
 }
 
-/// The identifiers and texts of a subject or issuer.
+/// Parses a subject or issuer into its attributes: the dotted OID and the text of each.
 fn attributes(name: &[u8]) -> Result<Vec<(String, String)>, String> {
     let (_, name) = X509Name::from_der(name).or(Err("has an invalid subject or issuer"))?;
     let attributes = name.iter_attributes().map(|attribute| {

@@ -13,15 +13,13 @@ use super::extensions::Purpose;
 use super::period::{OutOfDate, Time};
 use super::policies;
 
-/// Issuers that one search tries, each with a signature to check. It is Go's limit.
+/// Most issuers that the search for a chain tries, as in Go. Each costs a signature check.
 const ISSUERS_MAX: usize = 100;
-/// Comparisons of names with name constraints in one search.
+/// Most comparisons of names with name constraints in the search for a chain.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// Checks that `leaf` is one of `trusted`, or has a valid chain to one through `sent`. Host names are not compared.
-///
-/// # Errors
-/// `rustls` chooses the alert for the other side by the kind of the error.
+/// Checks that `leaf` is one of `trusted`, or has a valid chain to one through `sent`. Host names are not compared. The kind of
+/// the error decides which alert `rustls` sends.
 pub(super) fn verify(
     leaf: &Certificate,
     sent: &[Certificate],
@@ -62,7 +60,7 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Whether `chain`, which begins with the leaf, can be completed.
+    /// Whether issuers can be added to `chain`, which begins with the leaf, up to a trusted certificate.
     fn extend(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(&last) = chain.last() else { return false };
         let trusted = self.trusted.iter().map(|issuer| (issuer, true));
@@ -93,7 +91,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Whether `chain`, which ends with `child` and `issuer`, is complete or can be completed.
+    /// Checks that `issuer` has issued `child`, the last two of `chain`, and whether `chain` leads on to a trusted certificate.
     fn complete_through(
         &mut self,
         child: &Certificate,
@@ -155,7 +153,7 @@ fn check_issuer(
     intermediates: usize,
 ) -> Result<(), String> {
     let extensions = &issuer.extensions;
-    // A certificate before version 3 cannot say that it is a CA. It is one if it is trusted.
+    // Certificates before X.509 version 3 have no CA flag, so they count as CAs only if they are trusted.
     if !extensions.is_ca.unwrap_or(is_trusted && !issuer.is_version_3) {
         return Err("may not issue certificates: it lacks the basic constraint CA:TRUE".to_owned());
     }

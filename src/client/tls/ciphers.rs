@@ -6,8 +6,7 @@ use urd_base::tls::{CipherSuite, Version};
 
 use super::server_name::CIPHER_SUITES;
 
-/// The cryptography with the `allowed` suites, or with all if there are none. As in Go, the suites of TLS 1.3 are always
-/// allowed.
+/// A provider with the `allowed` cipher suites, or with all if the list is empty. As in Go, TLS 1.3 keeps all its suites.
 pub(super) fn provider(allowed: &[CipherSuite]) -> CryptoProvider {
     let cipher_suites = CIPHER_SUITES.clone();
     let mut provider = CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() };
@@ -20,7 +19,6 @@ pub(super) fn provider(allowed: &[CipherSuite]) -> CryptoProvider {
     provider
 }
 
-/// The versions from `min` to `max`.
 pub(super) fn versions(min: Version, max: Version) -> Vec<&'static SupportedProtocolVersion> {
     let all =
         [(Version::Tls13, &rustls::version::TLS13), (Version::Tls12, &rustls::version::TLS12)];

@@ -22,7 +22,7 @@ pub(super) enum Name {
 }
 
 impl Name {
-    /// The names of the kinds that Go knows. `None` if one of them is invalid.
+    /// Converts the DNS, e-mail, URI and IP names in `all`, and skips other kinds as Go does. `None` if a name is invalid.
     pub(super) fn alternatives(all: &[GeneralName<'_>]) -> Option<Vec<Self>> {
         let is_valid = |name: &Self| match name {
             Self::Dns(text) | Self::Email(text) => text.is_ascii(),
@@ -42,7 +42,7 @@ impl Name {
             GeneralName::RFC822Name(name) => Self::Email(name.to_owned()),
             GeneralName::URI(name) => Self::Uri(name.to_owned()),
             GeneralName::IPAddress(bytes) => Self::Address(bytes.to_vec()),
-            // Not UTF-8. The callers refuse these names, since the replacement character is not ASCII.
+            // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII refuse it.
             GeneralName::Invalid(Tag(1), bytes) => Self::Email(text(bytes)),
             GeneralName::Invalid(Tag(2), bytes) => Self::Dns(text(bytes)),
             GeneralName::Invalid(Tag(6), bytes) => Self::Uri(text(bytes)),
@@ -66,7 +66,7 @@ impl Name {
         }
     }
 
-    /// The part that is compared with the domains of constraints: empty for an address, `None` if there is no valid one.
+    /// The name's domain, to compare with name constraints: empty for an IP address, `None` if it is missing or invalid.
     fn domain(&self) -> Option<&str> {
         let domain = match self {
             Self::Dns(name) => name.as_str(),
@@ -100,7 +100,7 @@ pub(super) struct NameConstraints {
 }
 
 impl NameConstraints {
-    /// Reads the extension's value. `None` if it is invalid.
+    /// Parses the value of the extension `nameConstraints`. `None` if it is invalid.
     pub(super) fn parse(value: &[u8]) -> Option<Self> {
         let mut constraints = Self::default();
         let mut lists = der::sequence(value)?.into_iter().peekable();
@@ -131,12 +131,12 @@ impl NameConstraints {
         Some(bases)
     }
 
-    /// The comparisons that [`Self::check`] makes at most.
+    /// The number of constraints, which bounds the comparisons of one [`Self::check`].
     pub(super) fn count(&self) -> usize {
         self.permitted.len() + self.excluded.len()
     }
 
-    /// Checks a name of a certificate below the CA. The error continues the sentence "the certificate NAME".
+    /// Checks a name against the constraints of a CA in its chain. The error continues the sentence "the certificate NAME".
     pub(super) fn check(&self, name: &Name) -> Result<(), String> {
         let Some(domain) = name.domain() else {
             return Err(format!("has name constraints, and {name} cannot be compared with them"));

@@ -64,7 +64,7 @@ pub(super) fn text(value: &Any<'_>) -> Option<String> {
         }
         Tag::Ia5String => ascii(u8::is_ascii),
         Tag::NumericString => ascii(|byte| byte.is_ascii_digit() || *byte == b' '),
-        // Read as Latin-1.
+        // A T61String is read as Latin-1.
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
             let (pairs, []) = bytes.as_chunks::<2>() else { return None };

@@ -12,13 +12,13 @@ use super::signature::SUPPORTED_KEYS;
 /// The purpose of a TLS file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// `--cert-file` and the like.
+    /// A certificate chain, such as `--cert-file`.
     Certificate,
-    /// `--key-file` and the like.
+    /// A private key, such as `--key-file`.
     Key,
-    /// `--trusted-ca-file`.
+    /// Trusted CAs, such as `--trusted-ca-file`.
     Authorities,
-    /// `--client-crl-file`.
+    /// Certificate revocation lists, such as `--client-crl-file`.
     Revocations,
 }
 
@@ -47,15 +47,15 @@ pub enum Error {
 pub enum Cause {
     #[error("{error}{}", ownership::explain(path, error))]
     Unreadable {
-        /// The file, to explain a denied permission.
+        /// The unreadable file. The error text examines it to explain a denied permission.
         path: PathBuf,
         error: io::Error,
     },
-    /// The file has no block of the kind that is needed.
+    /// The file has no PEM block with the expected label.
     #[error("it has no PEM block \"{expected}\"{found}")]
     NoBlock {
         expected: &'static str,
-        /// The labels that the file has instead, as the end of a sentence.
+        /// The end of the error text, which describes the file's actual content.
         found: String,
     },
     #[error("it is damaged: {0}")]
@@ -74,26 +74,26 @@ pub enum Cause {
     UnreadableKey,
     #[error("the key does not match the certificate in {}", certificate.display())]
     OtherKey { certificate: PathBuf },
-    /// A reload found a flaw that the file in use does not have.
+    /// A changed file is refused because it has a [`Flaw`] that the loaded version does not have.
     #[error(transparent)]
     Flawed(Flaw),
 }
 
-/// A fault that fails only the handshakes which depend on it. As in etcd, it does not prevent a start.
+/// A defect of a certificate file that fails only the handshakes which depend on it. As in etcd, it does not prevent a start.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Flaw {
-    /// No certificate of a CA file is valid now.
+    /// A chain's first certificate, or every certificate of a CA file, is expired or not yet valid.
     #[error("the certificate {0}")]
     OutOfDate(OutOfDate),
     /// A CA file has no certificate, so nobody is trusted.
     #[error("{0}")]
     Empty(String),
-    /// A part of the file is skipped, or the other side will refuse it.
+    /// The file has a damaged PEM block, which is skipped, or an unreadable certificate, which the peer will refuse.
     #[error("it is damaged: {0}")]
     Damaged(String),
 }
 
-/// A file with a flaw.
+/// A TLS file that is used although some handshakes will fail because of it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the {} {}: {flaw}", role.text(), path.display())]
 pub struct Warning {

@@ -30,9 +30,9 @@ pub(super) struct Extensions {
     pub(super) path_length: Option<u32>,
     /// Whether there is a key usage that lacks `keyCertSign`.
     pub(super) forbids_issuing: bool,
-    /// The extended key usage. Empty: any.
+    /// The encoded OIDs of the extended key usage. An empty list allows any usage.
     usages: Vec<Vec<u8>>,
-    /// The subject alternative names of the kinds that Go knows.
+    /// The subject alternative names: DNS names, e-mail addresses, URIs and IP addresses.
     pub(super) names: Vec<Name>,
     pub(super) constraints: Option<NameConstraints>,
     pub(super) policies: Policies,
@@ -53,7 +53,7 @@ impl Extensions {
             if !seen.insert(extension.oid.as_bytes()) {
                 return Err(format!("has the extension {id} twice"));
             }
-            // The key identifiers and the authority information access (RFC 5280, 4.2).
+            // The key identifiers and the authority information access must not be critical (RFC 5280, 4.2).
             if extension.critical && matches!(&*id, "2.5.29.14" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1")
             {
                 return Err(format!(
@@ -68,7 +68,7 @@ impl Extensions {
         Ok(extensions)
     }
 
-    /// Returns whether the extension is understood, or `None` if it is invalid.
+    /// Stores one extension. Returns whether it is understood, or `None` if it is invalid.
     fn add(&mut self, id: &str, extension: &X509Extension<'_>) -> Option<bool> {
         match (id, extension.parsed_extension()) {
             (_, ParsedExtension::BasicConstraints(basic)) => {
@@ -110,11 +110,12 @@ impl Extensions {
                 let key = found.key_identifier.as_ref();
                 self.issuer_key_id = key.map(|key| key.0.to_vec()).unwrap_or_default();
             }
-            // Go reads only a part of these extensions, and no rule depends on them. 2.5.29.31 is `cRLDistributionPoints`.
+            // CRL distribution points, authority key identifier and information access: no rule needs them, and Go reads only a
+            // part, so any DER sequence is accepted.
             ("2.5.29.31" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1", _) => {
                 der::sequence(extension.value)?;
             }
-            // Known extensions that cannot be parsed: earlier arms match the valid ones.
+            // Refuse an extension with a known OID that `x509-parser` could not parse.
             ("2.5.29.14" | "2.5.29.15" | "2.5.29.17" | "2.5.29.19", _)
             | ("2.5.29.33" | "2.5.29.36" | "2.5.29.54", _) => return None,
             _ => return Some(false),

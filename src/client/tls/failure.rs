@@ -14,7 +14,7 @@ pub const ALERT_RECEIVED: &str = "the other side has ended the TLS connection: "
 pub struct Failure(pub Error);
 
 impl Failure {
-    /// The failure that `error` is, or that it contains as an [`io::Error`].
+    /// Finds the TLS failure in `error`, also if an [`io::Error`] wraps it.
     pub fn of<'a>(error: &'a (dyn error::Error + 'static)) -> Option<&'a Self> {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         error.downcast_ref().or_else(|| inner?.downcast_ref())
@@ -100,7 +100,7 @@ fn alert(description: AlertDescription) -> String {
 
 fn incompatible(cause: &PeerIncompatible) -> String {
     match cause {
-        // Clients before TLS 1.2 do not send their signature algorithms.
+        // Clients before TLS 1.2 send no signature algorithms, so this error is reported as a version mismatch.
         PeerIncompatible::SignatureAlgorithmsExtensionRequired
         | PeerIncompatible::ServerDoesNotSupportTls12Or13
         | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig

@@ -22,8 +22,8 @@ use super::period::{Period, Time};
 use super::rules::Rules;
 use super::verifier::{ClientVerifier, ServerVerifier, Servers, Trusted};
 
-/// The certificate of this side, and the rules for the other side's. All shards share it. When its files change,
-/// [`watch`](super::watch()) loads them again, and new connections use them.
+/// The local TLS certificate, and the rules for peers' certificates, shared by all shards. When the files change,
+/// [`watch`](super::watch()) loads them again for new connections.
 pub struct Identity {
     settings: Settings,
     loaded: ArcSwap<Loaded>,
@@ -67,12 +67,11 @@ impl Identity {
         Arc::clone(&self.loaded.load().client)
     }
 
-    /// The settings with the files' names.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The flaws that the files have now.
+    /// The current defects of the loaded files that fail some handshakes, such as an expired certificate.
     pub fn warnings(&self) -> Vec<Warning> {
         self.loaded.load().warnings()
     }
@@ -84,7 +83,7 @@ impl Identity {
         loaded.files.iter().filter_map(|file| Some((file.path.clone(), expiry(file)?))).collect()
     }
 
-    /// Reads all files again. After an error, the old ones stay in use. A flaw is an error unless the old file has it, too.
+    /// Reads all TLS files again. Fails, and keeps the old ones, if a file is unusable or would cause a new warning.
     pub fn reload(&self) -> Result<(), Error> {
         let (old, new) = (self.warnings(), Loaded::read(&self.settings)?);
         let is_known = |new: &Warning| {
@@ -151,8 +150,7 @@ fn server(
     };
     let mut config = builder.with_cert_resolver(Arc::new(OwnCertificate(own)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Sessions are stored in the client's tickets. A new configuration has a new ticket key, so that a session which it
-    // forbids cannot be resumed.
+    // Each reload gets a new key for session tickets, so that clients cannot resume sessions that the new files forbid.
     config.ticketer = aws_lc_rs::Ticketer::new().map_err(setup)?;
     Ok(config)
 }

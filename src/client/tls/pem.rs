@@ -21,10 +21,10 @@ use super::error::{Cause, Error, Flaw, Role};
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 const CRL: &str = "X509 CRL";
 
-/// The first byte of every certificate and list in DER.
+/// The tag with which a certificate or a revocation list in DER begins.
 const DER_SEQUENCE: u8 = 0x30;
 
-/// The certificate chain of this side.
+/// The local certificate chain, which is sent in handshakes.
 pub(super) struct Chain {
     pub(super) leaf: Certificate,
     /// All certificates of the file, DER.
@@ -32,7 +32,7 @@ pub(super) struct Chain {
     pub(super) flaw: Option<Flaw>,
 }
 
-/// Reads a chain. Only its first certificate must be valid: the others are for the other side to judge.
+/// Reads a certificate chain. Only the first certificate must parse: the peer judges the rest.
 pub(super) fn chain(path: &Path) -> Result<Chain, Error> {
     let failed = |cause| Error::file(Role::Certificate, path, cause);
     let bytes = read(Role::Certificate, path)?;
@@ -47,7 +47,7 @@ pub(super) fn chain(path: &Path) -> Result<Chain, Error> {
     Ok(Chain { leaf, all, flaw: damage.map(Flaw::Damaged) })
 }
 
-/// Reads trusted certificates, whatever their labels are. A file without any block has none.
+/// Reads the certificates of a CA file, whatever their PEM labels are. A file without PEM blocks gives an empty list.
 pub(super) fn authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>), Error> {
     let failed = |cause| Error::file(Role::Authorities, path, cause);
     let bytes = read(Role::Authorities, path)?;
@@ -86,7 +86,7 @@ pub(super) fn key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
         PrivateKeyDer::Sec1(der.into()),
     ];
     formats.iter().find_map(|key| any_supported_type(key).ok()).ok_or_else(|| {
-        // PKCS #8 has another label for encrypted keys. Older keys have a header.
+        // Look for "ENCRYPTED": PKCS #8 has it in the PEM label, older formats in a header.
         let mut marks = block.headers.iter().chain([&block.label]);
         let is_encrypted = marks.any(|mark| mark.contains("ENCRYPTED"));
         failed(if is_encrypted { Cause::Encrypted } else { Cause::UnreadableKey })
@@ -98,7 +98,7 @@ pub(super) fn revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
     let failed = |cause| Error::file(Role::Revocations, path, cause);
     let bytes = read(Role::Revocations, path)?;
     let file = File::parse(&bytes);
-    // A skipped block may be a list, whose certificates would be accepted.
+    // Refuse a damaged file: skipping a damaged revocation list would accept the certificates on it.
     if let Some(damage) = file.damage {
         return Err(failed(Cause::Damaged(damage)));
     }

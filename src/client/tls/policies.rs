@@ -10,7 +10,7 @@ use super::der;
 /// The encoded identifier of `anyPolicy`.
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
 
-/// The extensions about policies in one certificate. The numbers say after how many more certificates a rule begins.
+/// The policy extensions of one certificate. Each number counts the certificates that may follow before its constraint applies.
 #[derive(Debug, Default)]
 pub(super) struct Policies {
     asserted: BTreeSet<Vec<u8>>,
@@ -31,7 +31,7 @@ impl Policies {
         Some(())
     }
 
-    /// The policies that are valid at this certificate, if those above it lead to `expected`.
+    /// The policies of this certificate that are valid, given the `expected` ones that its issuers allow.
     fn narrow<'a>(&'a self, expected: &BTreeSet<&'a [u8]>, allows_any: bool) -> BTreeSet<&'a [u8]> {
         let is_expected =
             |id: &&[u8]| *id != ANY && (expected.contains(id) || expected.contains(ANY));
@@ -43,7 +43,7 @@ impl Policies {
         valid
     }
 
-    /// The policies that the next certificate may have, if `valid` are valid at this one.
+    /// Applies this certificate's policy mappings to `valid`. Returns the policies that the next certificate may have.
     fn map<'a>(&'a self, valid: &BTreeSet<&'a [u8]>, allows_mapping: bool) -> BTreeSet<&'a [u8]> {
         let mut expected = valid.clone();
         for (from, _) in &self.mappings {
@@ -64,7 +64,7 @@ pub(super) fn are_valid<'a>(
     intermediates: impl Iterator<Item = (&'a Policies, bool)>,
     leaf: &'a Policies,
 ) -> bool {
-    // Certificates that may still follow until a policy is required, mappings are ignored, and `anyPolicy` is ignored.
+    // The counters `explicit_policy`, `policy_mapping` and `inhibit_anyPolicy` of RFC 5280, 6.1.2.
     let (mut explicit, mut mapping, mut any) = (u32::MAX, u32::MAX, u32::MAX);
     let mut expected = BTreeSet::from([ANY]);
     let mut all_have_policies = true;

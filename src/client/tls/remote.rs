@@ -14,11 +14,8 @@ pub struct Resolver<Forward, Reverse> {
     pub reverse: Reverse,
 }
 
-/// Checks a certificate that has passed all other checks. Uses the resolver only if the addresses in the certificate are not
-/// enough.
-///
-/// # Errors
-/// The certificate is for other hosts.
+/// Checks that a verified certificate with `names` is for the address `remote`, and fails if it is for other hosts. DNS is used
+/// only if no IP address in the certificate matches.
 pub fn check_remote<Forward, Reverse>(
     names: &Names,
     remote: IpAddr,
@@ -35,7 +32,7 @@ where
     }
     let mut failures = String::new();
     if !names.dns.is_empty() {
-        // A wildcard has no address. It is compared with the names of the remote address.
+        // A wildcard name cannot be resolved, so compare the certificate with a reverse lookup of the remote address.
         match (resolver.reverse)(remote) {
             Ok(found) if found.iter().any(|name| includes(names, name)) => return Ok(()),
             Ok(_) => {}
@@ -57,7 +54,7 @@ where
     ))
 }
 
-/// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number of labels here.
+/// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number of labels.
 fn includes(names: &Names, host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     names.dns.iter().any(|name| {

@@ -18,7 +18,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    /// Checks the other side's certificate, and those that it has sent with it.
+    /// Checks that none of the peer's certificates is revoked, and that `leaf` has an allowed name.
     pub(super) fn check(
         &self,
         leaf: &Certificate,

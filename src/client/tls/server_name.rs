@@ -15,7 +15,7 @@ use rustls::crypto::{CipherSuiteCommon, aws_lc_rs};
 use rustls::pki_types::ServerName;
 use rustls::{SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 
-/// The first byte of a TLS client.
+/// The content type of a TLS handshake record, and so the first byte that a TLS client sends.
 pub const HANDSHAKE_RECORD: u8 = 22;
 const CHANGE_CIPHER_SPEC_RECORD: u8 = 20;
 const RECORD_HEAD_BYTES: usize = 5;
@@ -25,19 +25,20 @@ const CLIENT_HELLO: u8 = 1;
 const SERVER_NAME: [u8; 2] = [0, 0];
 const HIDDEN: [u8; 2] = [0xff, 0x75];
 
-/// Bytes that are held back until a `ClientHello` is complete. Usual ones have less than 2 KiB.
+/// Most bytes that are buffered while a `ClientHello` is incomplete. Usual ones have less than 2 KiB.
 const HELD_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hello {
-    /// More bytes are needed.
+    /// The `ClientHello` has not arrived completely.
     Incomplete,
-    /// The name is valid or missing, or the bytes are left for `rustls` to refuse.
+    /// The server name is valid or missing, or the `ClientHello` is malformed and left for `rustls` to refuse.
     Unchanged,
     Hidden,
 }
 
-/// Hides an invalid server name in the records of a `ClientHello`, which may be split over several of them.
+/// Changes the extension type of an invalid server name in a `ClientHello`, so that `rustls` ignores the name. The message may
+/// span several records.
 pub(super) fn hide(records: &mut [u8]) -> Hello {
     let incomplete =
         if records.len() < HELD_BYTES_MAX { Hello::Incomplete } else { Hello::Unchanged };
@@ -61,7 +62,7 @@ pub(super) fn hide(records: &mut [u8]) -> Hello {
             fragments.push(fragment);
         }
     }
-    // The name follows the length of the list, its type, and its own length.
+    // In the SNI extension, the name begins after 5 bytes: the list's length, the name's type and the name's length.
     let is_invalid =
         |value: &[u8]| value.get(5..).is_some_and(|it| ServerName::try_from(it).is_err());
     let Some((position, _)) = find(&message, SERVER_NAME).filter(|(_, value)| is_invalid(value))
@@ -87,8 +88,8 @@ fn is_complete(message: &[u8]) -> bool {
     }
 }
 
-/// The position and value of an extension, if `messages` begin with a `ClientHello`. Its end may be missing, as it is
-/// in the hash for a resumed session.
+/// The position and value of extension `wanted`, if `messages` begin with a `ClientHello`. The `ClientHello` may be truncated, as
+/// it is in the hash for a resumed session.
 fn find(messages: &[u8], wanted: [u8; 2]) -> Option<(usize, &[u8])> {
     let length = |at: usize, bytes: usize| {
         let number = messages.get(at..at + bytes)?;
@@ -98,7 +99,7 @@ fn find(messages: &[u8], wanted: [u8; 2]) -> Option<(usize, &[u8])> {
         return None;
     }
     let end = 4 + length(1, 3)?;
-    // After the head, the version and the random bytes come the session's id, the cipher suites and the compressions.
+    // Skip to the extensions: past header, version and random, then past session id, cipher suites and compression methods.
     let mut at = 4 + 2 + 32;
     for bytes in [1, 2, 1] {
         at += bytes + length(at, bytes)?;
@@ -114,7 +115,7 @@ fn find(messages: &[u8], wanted: [u8; 2]) -> Option<(usize, &[u8])> {
     None
 }
 
-/// Handshake messages as the client has sent them.
+/// Undoes [`hide`]: gives the server name its extension type back, so that `messages` are as the client has sent them.
 pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     let mut restored = Cow::Borrowed(messages);
     if let Some((at, _)) = find(messages, HIDDEN) {
@@ -123,7 +124,7 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The cipher suites of `rustls`, with hashes that see [`restored`] messages.
+/// The cipher suites of `rustls`, changed to hash each `ClientHello` as it was before [`hide`] edited it.
 pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(Restoring(common.hash_provider))),
@@ -142,7 +143,7 @@ pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock:
     suites.collect()
 });
 
-/// A hash function, or a running hash. `rustls` passes each `ClientHello` in one call.
+/// Wraps a hash so that it sees a `ClientHello` as the client has sent it. `rustls` passes each `ClientHello` in one call.
 struct Restoring<T>(T);
 
 impl Hash for Restoring<&'static dyn Hash> {

@@ -148,7 +148,7 @@ impl PublicKey {
         matches!(self.kind, Kind::Rsa(2048..=8192) | Kind::Ecdsa(256 | 384 | 521) | Kind::Ed25519)
     }
 
-    /// Whether TLS 1.3 allows the scheme for this key. It has no PKCS #1 signatures, and one hash for each curve.
+    /// Whether TLS 1.3 allows the scheme for this key: PKCS #1 never, and ECDSA with only one hash for each curve.
     pub(super) fn suits_tls13(&self, scheme: Scheme) -> bool {
         match scheme {
             Scheme::Pkcs1(_) => false,

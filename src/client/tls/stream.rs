@@ -35,7 +35,7 @@ const NOT_TLS: &str = "first record does not look like a TLS handshake";
 
 thread_local! {
     static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
-    /// Several records that are sent together.
+    /// A buffer that joins several TLS records for one write to the socket.
     static GATHERED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -93,7 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             let certificate = Certificate::parse(certificate).map_err(failed)?;
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
             if is_resumed && matches!(encrypted.tls, Connection::Server(_)) {
-                // `rustls` has checked the client's certificate when the session began.
+                // Check the validity period again: for a resumed session, `rustls` does not verify the certificate.
                 let checked = certificate.period.check(Time::now());
                 checked.map_err(|cause| failed(certificate.violation(cause.to_string())))?;
             }
@@ -121,7 +121,7 @@ impl<S> Stream<S> {
         }
     }
 
-    /// The result of ALPN.
+    /// The protocol that ALPN has negotiated.
     pub fn protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
@@ -148,7 +148,7 @@ fn failed(error: impl Into<rustls::Error>) -> io::Error {
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            // The client's first data may arrive with the handshake. It is kept for the first read.
+            // Send pending handshake messages first. Data that arrives with the handshake stays in `rustls` until a read.
             ready!(self.poll_send(context))?;
             if !self.tls.is_handshaking() {
                 return Poll::Ready(Ok(()));
@@ -166,7 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             let records = buffer.get(..received).unwrap_or_default();
             let is_other = records.first().is_some_and(|first| *first != HANDSHAKE_RECORD);
             if std::mem::take(&mut self.is_new) && is_other {
-                // As in etcd, without an alert: the client would not understand it.
+                // As in etcd, a client without TLS gets no alert, which it would not understand.
                 return Poll::Ready(Err(invalid(NOT_TLS)));
             }
             match self.hello.take() {
@@ -194,7 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
         let is_first = self.tls.handshake_kind().is_none();
         self.decrypt(&held)?;
-        // A client that is asked for another key share sends the message again, with the same name.
+        // After a HelloRetryRequest, expect a second `ClientHello` whose invalid server name must be hidden from `rustls`.
         let is_retried =
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
         self.hello = (hello == Hello::Hidden && is_first && is_retried).then(Vec::new);
@@ -241,8 +241,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         loop {
             match self.tls.reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // Many clients close the socket without TLS's closing alert. HTTP and peer frames have lengths, so the end
-                // of a message is known.
+                // Treat a close without `close_notify` as a normal end, since many clients send none. HTTP and peer frames have
+                // lengths, so truncation is still detected.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     return Poll::Ready(Ok(0));
                 }
@@ -262,7 +262,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         let written = self.tls.writer().write(bytes)?;
         match self.poll_send(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            // The next write or `poll_flush` sends the rest.
+            // `rustls` keeps the records that the socket did not take. The next write or `poll_flush` sends them.
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Ready(Ok(written)),
         }
     }
@@ -339,7 +339,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_close(context),
             Self::Tls(encrypted) => {
-                // Repeated calls have no effect.
+                // `rustls` queues `close_notify` only once, so each poll may make this call.
                 encrypted.tls.send_close_notify();
                 ready!(encrypted.poll_send(context))?;
                 Pin::new(&mut encrypted.stream).poll_close(context)

@@ -142,18 +142,18 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) servers: Servers,
-    /// The domain that a certificate may name, and whether it must.
+    /// A domain that the server's certificate may have instead of the server's name, and whether the domain is required.
     pub(super) domain: Option<(ServerName<'static>, bool)>,
     pub(super) rules: Rules,
 }
 
-/// The servers that are accepted.
+/// Which server certificates a client accepts.
 #[derive(Debug)]
 pub(super) enum Servers {
     Any,
     /// A trusted CA must have issued the certificate to the server's name.
     IssuedBy(Trusted),
-    /// The system's CAs are trusted. They are read for the first certificate, because most members never need them.
+    /// One of the system's CAs must be the issuer. The CAs are loaded on first use, because most members never need them.
     IssuedBySystem(OnceLock<Trusted>),
 }
 

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Device, inode, size, and the times of the last changes of content and metadata. `None` if the file is missing.
 type Stamp = Option<[u64; 6]>;
 
-/// The identities that this process watches, each with its purpose.
+/// The TLS identities whose files this process watches, each with its purpose, such as "client".
 static WATCHED: Mutex<Vec<(&str, Weak<Identity>)>> = Mutex::new(Vec::new());
 
 /// When the certificate in a file expires.
@@ -31,7 +31,7 @@ pub struct Expiry {
     pub time: Time,
 }
 
-/// The files of all watched identities, each once for a purpose.
+/// When each watched certificate file expires, with one entry for each purpose and path.
 pub fn expiries() -> Vec<Expiry> {
     let mut all = Vec::new();
     for (purpose, identity) in &*WATCHED.lock().unwrap_or_else(PoisonError::into_inner) {
@@ -70,13 +70,13 @@ pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
 pub(super) struct Watched {
     identity: Weak<Identity>,
     purpose: &'static str,
-    /// Stamps of the files that are in use, or that were refused.
+    /// Metadata of the TLS files when they were last loaded or refused. A change causes a reload.
     settled: Vec<Stamp>,
-    /// Stamps of the files, if they failed to load at the last check.
+    /// Metadata of the TLS files, if they failed to load at the last check.
     failed: Option<Vec<Stamp>>,
-    /// When the refused files become valid, if that is why they were refused.
+    /// When to reload files that were refused because their certificate was not valid yet.
     retry_at: Option<Time>,
-    /// The flaws that have been logged.
+    /// The warnings that have been logged, so that they are not repeated.
     warned: Vec<Warning>,
 }
 
@@ -87,7 +87,7 @@ impl Watched {
         Self { identity, purpose, settled, failed: None, retry_at: None, warned: Vec::new() }
     }
 
-    /// Logs each flaw once, also that a certificate has expired while it was in use.
+    /// Logs each new warning about the TLS files, for example that a certificate has expired while in use.
     fn warn(&mut self, identity: &Identity) {
         let (purpose, warnings) = (self.purpose, identity.warnings());
         for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
@@ -113,7 +113,7 @@ impl Watched {
                 tracing::info!(purpose, "using the changed certificates for new connections");
                 self.settled = stamps;
             }
-            // Certificate and key are often written one after the other, so the first failure may be temporary.
+            // Retry once before logging a failed reload: certificate and key are often written one after the other.
             Err(_) if failed.as_ref() != Some(&stamps) => self.failed = Some(stamps),
             Err(error) => {
                 tracing::warn!(purpose, %error, "cannot use the changed certificates; the old ones stay in use");

@@ -79,7 +79,7 @@ pub(super) async fn serve<S: Service>(
             draining = true;
             connection.as_mut().graceful_shutdown();
         }
-        // Errors concern the client only, and `hyper` has already sent a response where possible.
+        // Ignore the connection's error: it concerns only the client, and `hyper` has sent a response where possible.
         if connection.as_mut().poll(context).is_ready() {
             return Poll::Ready(());
         }
@@ -122,7 +122,7 @@ impl<S: Service> Shared<S> {
             Busy { connections: Rc::clone(&self.connections), control: Rc::clone(&self.control) };
         let memory = &self.connections.options().memory;
         response.map(|body| match body {
-            // A complete body counts as sent.
+            // With a complete body, the connection's idle timeout starts at once. A streamed body keeps it busy.
             Body::Whole(bytes) => {
                 Sending { body: Body::Whole(counted(memory, bytes)), _busy: None }
             }
@@ -179,7 +179,7 @@ impl Pieces for IncomingPieces {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
             let frame = ready!(Pin::new(&mut self.0).poll_frame(context));
-            // An error means that the client has disconnected. `hyper` handles that.
+            // End the body after an error: the client has disconnected, and `hyper` closes the connection.
             let Some(Ok(frame)) = frame else { return Poll::Ready(None) };
             if let Ok(data) = frame.into_data() {
                 return Poll::Ready(Some(data));
@@ -236,7 +236,7 @@ struct Sending {
 
 impl hyper::body::Body for Sending {
     type Data = Bytes;
-    /// An error closes the connection without the last chunk.
+    /// After an error, `hyper` closes the connection without the final chunk, so the client sees an incomplete body.
     type Error = io::Error;
 
     fn poll_frame(

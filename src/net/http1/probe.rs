@@ -67,7 +67,7 @@ pub fn serve<S: Service>(
                 Ok::<_, Infallible>(response.map(|body| Sending { body, _busy: None }))
             }
         });
-        // Errors concern the client only.
+        // Ignore the connection's error: it concerns only the client.
         builder().serve_connection(server, handler).await.ok();
     }
 }

@@ -16,6 +16,6 @@ pub(super) struct Shared<S> {
     pub(super) service: Rc<S>,
     pub(super) connections: Rc<Connections>,
     pub(super) control: Rc<Control>,
-    /// Set by a websocket handshake, which `hyper` answers. The websocket then serves this request.
+    /// The request of a websocket handshake, which is served once `hyper` has answered the handshake and released the socket.
     pub(super) upgrade: Cell<Option<Request<()>>>,
 }

@@ -43,7 +43,7 @@ const WAITING_REQUESTS_MAX: usize = 16;
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 /// The head of a client's ping or pong, with its mask.
 const CONTROL_HEAD_BYTES: usize = 6;
-/// Buffer of each direction.
+/// Size of a websocket's read buffer, and of its write buffer.
 const BUFFER_BYTES: usize = 4096;
 
 /// The response to a websocket handshake. `None` if the request is something else.
@@ -77,7 +77,7 @@ pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// The gateway request whose body the websocket's messages are.
+/// Turns a websocket handshake into the head of a POST to the JSON gateway. The websocket's messages will be the body.
 pub(super) fn request<B>(handshake: &Request<B>) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
@@ -89,7 +89,7 @@ pub(super) fn request<B>(handshake: &Request<B>) -> Request<()> {
     request
 }
 
-/// The token from the cookie, or else from the subprotocol.
+/// The auth token as an `Authorization` value: from the cookie `token`, or else from the websocket's subprotocol.
 fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name| headers.get(name).and_then(|field| field.to_str().ok());
     let mut cookies = text(header::COOKIE).unwrap_or_default().split(';');
@@ -128,7 +128,7 @@ pub(super) async fn serve<S: Service>(
     poll_fn(|context| {
         shared.control.register(context);
         transport.begin_poll();
-        // The service ends its streams when the member stops. A request without a response yet is dropped here.
+        // A shutdown closes a websocket whose response has not begun. The service itself ends the streams that have begun.
         let is_waiting = matches!(socket.response, Reading::Awaited(_));
         let ends = shared.control.close.get() || (shared.control.drain.get() && is_waiting);
         if ends || socket.poll(context).is_err() {
@@ -213,9 +213,9 @@ struct Socket<'a> {
     protocol: WebSocketContext,
     requests: Requests,
     response: Reading<'a>,
-    /// Frames of a message were sent, and its last one was not.
+    /// An outgoing message is incomplete, so the next frame is a continuation frame.
     is_in_message: bool,
-    /// Bytes that were received since the client's last message.
+    /// Bytes received of the client's incomplete message.
     incomplete: usize,
     held: Held,
     memory: &'a Memory,
@@ -240,7 +240,7 @@ impl Socket<'_> {
             if has_ended {
                 return Err(Ended);
             }
-            // The response was not polled while the socket was blocked, so it would not wake this task.
+            // Loop again if the socket has just unblocked: the response was not polled, so it would not wake this task.
             if !was_blocked || self.is_blocked {
                 return Ok(());
             }
@@ -252,7 +252,7 @@ impl Socket<'_> {
         while self.requests.has_space() {
             let message = self.protocol.read(stream);
             let received = std::mem::take(&mut stream.received);
-            // Pings may come between the frames of a message.
+            // Only a data message resets the count of incomplete bytes: pings may come between the frames of a message.
             let is_whole = matches!(message, Ok(Message::Text(_) | Message::Binary(_)));
             let skipped = message.as_ref().map_or(0, |message| message.len() + CONTROL_HEAD_BYTES);
             self.incomplete =
@@ -272,7 +272,7 @@ impl Socket<'_> {
         Ok(())
     }
 
-    /// Sends the pieces that are ready, a frame for each, unless the socket blocks. Returns true after the last one.
+    /// Sends the response's available pieces, a frame each, until the socket blocks. Returns true at the response's end.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, Ended> {
         while !self.is_blocked {
             let (mut piece, is_last) = match &mut self.response {
@@ -319,7 +319,7 @@ fn is_done(result: Result<(), Error>) -> Result<bool, Ended> {
 struct Stream<'a, 'b> {
     io: Http1Io,
     context: &'a mut Context<'b>,
-    /// Bytes that were read.
+    /// Bytes read from the socket, for the memory budget.
     received: usize,
 }
 

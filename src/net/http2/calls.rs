@@ -38,7 +38,7 @@ pub(in crate::net) struct Calls {
     client: Rc<Client>,
     session: RefCell<Session>,
     memory: RefCell<Held>,
-    /// The memory of the requests that the service is working on.
+    /// Counts the requests that the service is working on in the memory budget.
     handed_memory: RefCell<Held>,
     /// The number of requests that the service is working on. `held` has their bytes.
     handed: Cell<usize>,
@@ -46,9 +46,9 @@ pub(in crate::net) struct Calls {
     response_bytes: Cell<usize>,
     /// The connection's task has been woken and has not run since.
     woken: Cell<bool>,
-    /// A stream waits until fewer bytes are queued.
+    /// Some stream waits to send, and must be woken once the connection has queued few enough bytes.
     waiting: Cell<bool>,
-    /// Complete requests wait for capacity.
+    /// Complete requests wait for the connection's limits, so the end of a call must wake the connection's task.
     pub(super) parked: Cell<bool>,
 }
 
@@ -76,7 +76,7 @@ impl Calls {
         })
     }
 
-    /// The session, with a send buffer.
+    /// Borrows the HTTP/2 session, and gives it a send buffer from the shard's pool if it has none.
     pub(super) fn session(&self) -> RefMut<'_, Session> {
         let mut session = self.session.borrow_mut();
         if session.sender.out.capacity() == 0 {
@@ -122,7 +122,7 @@ impl Calls {
         }
     }
 
-    /// Sets or removes the deadline of a call. `is_ours`: the server has set it for the body, and removes it afterwards.
+    /// Sets or removes a call's deadline. `is_ours`: it is the server's timeout for receiving the body, not `grpc-timeout`.
     pub(super) fn set_deadline(self: &Rc<Self>, key: usize, at: Option<Instant>, is_ours: bool) {
         let deadline = at.map(|at| {
             let calls: Weak<Self> = Rc::downgrade(self);
@@ -194,7 +194,7 @@ impl Calls {
         self.wake();
     }
 
-    /// Responds to a plain request with a body in pieces, until its end or until the client resets the stream.
+    /// Responds to a non-gRPC request with a body in pieces, until its end or until the client resets the stream.
     pub(super) async fn respond_in_pieces(
         &self,
         key: usize,
@@ -224,7 +224,7 @@ impl Calls {
         ready
     }
 
-    /// The next piece, when the stream can send it. `None` at the end, or if the client has reset the stream.
+    /// The next piece of a response body, once the stream can send. `None` at the end, or if the client has reset the stream.
     fn poll_piece(
         &self,
         key: usize,
@@ -284,7 +284,7 @@ impl Calls {
         let answered = self.session().respond_unary(key, message);
         self.wake();
         if self.session.borrow().queued > 0 {
-            // Many responses may follow before the connection's task runs.
+            // Update the memory budget now: many more responses may be queued before the connection's task does so.
             self.count_memory();
         }
         match answered {
@@ -342,7 +342,7 @@ impl Expire for Calls {
     }
 }
 
-/// The slot of a call that the service is working on. Drop frees it. A caller without a response gets `INTERNAL` then.
+/// The service's handle for responding to a call. Dropping it frees the call's slot. An unanswered call gets `INTERNAL`.
 struct Slot {
     calls: Rc<Calls>,
     key: usize,
@@ -351,7 +351,7 @@ struct Slot {
 }
 
 impl Slot {
-    /// `code`, or [`Code::Cancelled`] if the caller no longer waits for it.
+    /// The status code for the statistics: `code`, or [`Code::Cancelled`] if the caller no longer waits for a response.
     fn delivered(&self, code: Code) -> Code {
         if self.calls.session().awaits_response(self.key) { code } else { Code::Cancelled }
     }

@@ -22,9 +22,9 @@ const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) idle_frames_per_second: u32,
-    /// The largest burst of resets, after a while without any.
+    /// The most RST_STREAM frames that a client may send in a burst.
     pub(super) resets_at_once: u32,
-    /// Resets per second in the long run.
+    /// The sustained rate of RST_STREAM frames that a client may send.
     pub(super) resets_per_second: u32,
     /// Shortest interval between pings while calls are in progress.
     pub(super) ping_interval_min: Duration,
@@ -54,7 +54,7 @@ pub(super) struct Guard {
     limits: Limits,
     second: u64,
     idle_frames: u32,
-    /// Resets, less those that the budget has refilled.
+    /// A leaky bucket of the client's RST_STREAM frames, which drains at `resets_per_second`.
     resets: u32,
     ping_last: Option<Instant>,
     ping_strikes: u32,
@@ -65,7 +65,7 @@ impl Guard {
         Self { limits, second: 0, idle_frames: 0, resets: 0, ping_last: None, ping_strikes: 0 }
     }
 
-    /// Sets the current second, which refills the budgets.
+    /// Advances the time to `second`, which refills the client's budgets of control frames and resets.
     pub(super) fn set_second(&mut self, second: u64) {
         if second != self.second {
             let passed = u32::try_from(second.saturating_sub(self.second)).unwrap_or(u32::MAX);
@@ -92,7 +92,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Checks a ping. `measures`: the ping may be one that measures the bandwidth, so it is no strike.
+    /// Enforces gRPC's least interval between pings. `measures`: the ping may be a bandwidth probe, which is exempt.
     pub(super) fn ping(
         &mut self,
         now: Instant,

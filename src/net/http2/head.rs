@@ -46,18 +46,18 @@ pub(super) struct Metadata {
 #[derive(Debug)]
 pub(super) struct Head {
     pub(super) target: Target,
-    /// `grpc-timeout`.
+    /// The value of the header `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
     pub(super) content_length: Option<u64>,
     pub(super) client: ClientVersion,
-    /// `grpc-encoding`.
+    /// The messages' compression, from the header `grpc-encoding`.
     pub(super) encoding: Encoding,
 }
 
 /// A gRPC call's method, timeout and message encoding.
 type Called = (Method, Option<Duration>, Encoding);
 
-/// Values of the fields that this module uses.
+/// The raw values of the request headers that the server interprets.
 #[derive(Default)]
 struct Known<'a> {
     method: Option<&'a [u8]>,
@@ -157,7 +157,7 @@ impl<'a> Known<'a> {
     }
 }
 
-/// Whether a regular field may have this name: a token without capitals.
+/// Whether `name` is valid for a header that is no pseudo-header: an HTTP token without capital letters.
 fn is_field_name(name: &[u8]) -> bool {
     !name.is_empty()
         && name.iter().all(|byte| {
@@ -210,7 +210,7 @@ fn parts(
     for (name, value) in fields.iter().filter(|(name, _)| name.first() != Some(&b':')) {
         let name = HeaderName::from_bytes(name).map_err(|_| Malformed)?;
         let value = HeaderValue::from_bytes(value).map_err(|_| Malformed)?;
-        // Fails if there are more fields than a map can hold.
+        // A request with more headers than a `HeaderMap` can hold counts as malformed.
         headers.try_append(name, value).map_err(|_| Malformed)?;
     }
     if let Some(authority) = authority {

@@ -13,8 +13,7 @@ const CONTINUATIONS_MAX: usize = 16;
 const CONTINUATION_BYTES_MIN: usize = 4096;
 /// The largest frame buffer that is kept between frames.
 pub(super) const KEPT_BYTES: usize = 1024;
-/// The largest header list whose memory is kept. A short block that refers to a long table entry many times can have a list
-/// of megabytes.
+/// The buffer of a decoded header list is freed above this size. A short HPACK block can decode to megabytes.
 const KEPT_LIST_BYTES: usize = 16 * 1024;
 
 #[derive(Debug)]

@@ -109,7 +109,7 @@ pub(super) async fn serve<S: Service>(
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// A shutdown, a broken socket, or a timeout.
+    /// The connection has ended because of a shutdown, a closed or broken socket, or a timeout.
     Done,
     /// The client violated the protocol or a limit.
     Failed(Failure),
@@ -124,9 +124,9 @@ struct Connection<S> {
     service: Rc<S>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Incomplete requests that began in this poll.
+    /// Slots of the incomplete requests that began in this poll, which may need a timeout for their body.
     opened: Vec<usize>,
-    /// Complete requests that wait for capacity, by slot and stream id. The slot may have a new stream by then.
+    /// Complete requests that wait until the service may take more: each slot, and the stream id to detect a reused slot.
     parked: VecDeque<(usize, u32)>,
     /// Requests that this poll has passed to the service.
     requests: usize,
@@ -137,11 +137,11 @@ struct Connection<S> {
     busy_poll: BusyPoll,
 }
 
-/// The body of a plain request that is passed on as it arrives.
+/// The body of a non-gRPC request that is passed on as it arrives.
 struct IncomingPieces {
     calls: Rc<Calls>,
     key: usize,
-    /// The stream's id. Its slot may have a new stream later.
+    /// The HTTP/2 stream id, to detect that the slot was reused for a new stream.
     id: u32,
 }
 
@@ -176,7 +176,7 @@ impl<S: Service> Connection<S> {
         match (received, sent) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
             (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(&self.control),
-            // The poll has stopped reading because the connection is at its limits, so no event of the socket will wake the task.
+            // Reading stopped at a full send buffer, which has space again. Poll again: no socket event would wake the task.
             _ if stopped && self.calls.session().sender.has_capacity() => {
                 context.waker().wake_by_ref()
             }
@@ -209,7 +209,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Carries out what the shard's clock or a shutdown has requested.
+    /// Updates the session's limits at the start of a poll, and sends the GOAWAY or keepalive ping that was requested.
     fn prepare(&self) {
         let is_draining = self.control.drain.get();
         let is_pinging = self.control.ping.take();
@@ -308,7 +308,7 @@ impl<S: Service> Connection<S> {
                 self.calls.respond_http(key, response);
                 return;
             }
-            // The service gets the call now, and its requests as they arrive.
+            // A call with a request stream goes to the service at once, before its messages arrive.
             Some(Target::Call(method, metadata)) if method.streams_requests() => {
                 let (method, metadata) = (*method, std::mem::take(metadata));
                 stream.request.target = None;
@@ -320,7 +320,7 @@ impl<S: Service> Connection<S> {
                 self.requests += 1;
                 return self.start_call(key, method, metadata, Bytes::new());
             }
-            // The JSON gateway gets a request stream now, and its messages as they arrive.
+            // A request stream goes to the JSON gateway at once, before its body arrives.
             Some(Target::Http(_)) if stream.request.messages.is_some() => {
                 let id = stream.id;
                 let Some(Target::Http(parts)) = stream.request.target.take() else { return };
@@ -359,11 +359,11 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Passes parked requests to the service while there is capacity.
+    /// Passes waiting requests to the service, as far as the connection's limits allow.
     fn unpark(&mut self) {
         while self.requests < POLL_REQUESTS && self.calls.has_capacity() {
             let Some((key, stream)) = self.parked.pop_front() else { break };
-            // The deadline of a parked call may have passed.
+            // Skip a call that has ended while it waited, for example at its deadline.
             if self.calls.awaits_response(key, stream) {
                 self.start(key);
             }
@@ -380,7 +380,7 @@ impl<S: Service> Connection<S> {
         if deadline_is_ours {
             self.calls.set_deadline(key, None, false);
         }
-        // The decompressed size counts: a compressed body may be a few bytes long.
+        // A large request counts as several in the limit of a poll, by its decompressed size: compressed, it may be tiny.
         self.requests += body.as_ref().map_or(0, Bytes::len) / POLL_REQUEST_BYTES;
         let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
@@ -402,7 +402,7 @@ impl<S: Service> Connection<S> {
         self.service.call(call);
     }
 
-    /// Each plain request gets a task, which ends if the client resets the stream.
+    /// Spawns a task for an HTTP request that is not gRPC. The task ends if the client resets the stream.
     fn start_http(&self, key: usize, parts: Parts, body: Body) {
         let bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
         self.calls.start_http(key, bytes);
@@ -448,7 +448,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Refuses a request because of its body.
+    /// Refuses a request whose body is invalid or too large: with a gRPC status or an HTTP error, depending on `target`.
     fn refuse_as(&self, key: usize, target: &Target, status: &Status) {
         if matches!(target, Target::Http(_)) && *status == Unavailable::TooManyRequests.into() {
             self.calls.respond_http(key, too_many_requests());
@@ -498,7 +498,7 @@ impl<S: Service> Connection<S> {
     }
 }
 
-/// Passes a plain request to the JSON gateway, or else to the service.
+/// Passes a non-gRPC request to the JSON gateway, or else to the service.
 async fn serve_http<S: Service>(
     service: &Rc<S>,
     scope: Scope,
@@ -513,7 +513,7 @@ async fn serve_http<S: Service>(
         return gateway::serve(service, settings, client, backlog, connections, request).await;
     }
     add(&connections.statistics().http_requests, 1);
-    // Only paths of the gateway have bodies in pieces. Without a gateway the service does not know these paths.
+    // Drop a streamed body: only paths of the JSON gateway have one, and the service does not know those paths.
     let request = request.map(|body| match body {
         Body::Whole(bytes) => bytes,
         Body::Pieces(_) => Bytes::new(),

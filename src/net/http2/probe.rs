@@ -18,10 +18,7 @@ use crate::net::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 use crate::rpc::status::DEADLINE_EXCEEDED;
 use crate::rpc::{Code, Encoded, Method, Status};
 
-/// The message of a unary call whose body, maybe compressed, has arrived in `pieces`.
-///
-/// # Errors
-/// The status that the caller would get.
+/// Extracts the message of a unary call from its body, maybe compressed, in `pieces`. The error is the caller's status.
 pub fn unframe<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
@@ -56,18 +53,18 @@ pub fn unframe_stream<'a>(
 /// The effect of received frames. Each `usize` is the stream's key in `Session::streams`.
 #[derive(Debug)]
 pub enum Effect {
-    /// A complete request.
+    /// The request of a gRPC call is complete.
     Call(usize, Method, Bytes),
-    /// The begin of a call that streams its requests.
+    /// A call that streams its requests has begun.
     Stream(usize, Method),
-    /// A complete plain request.
+    /// An HTTP request that is not gRPC is complete.
     Http(usize),
     /// A request was refused, or its deadline has passed.
     Refused(Code),
     Reset,
 }
 
-/// A session with its limits.
+/// The server's side of an HTTP/2 connection, without socket and clock, for fuzzing.
 #[derive(Debug)]
 pub struct Probe {
     session: Session,
@@ -87,10 +84,7 @@ impl Probe {
         Self { session, streams_max: streams_max as usize }
     }
 
-    /// Handles bytes from the client.
-    ///
-    /// # Errors
-    /// Why the connection ends. The session has sent the reason to the client.
+    /// Handles bytes from the client. An error ends the connection, and is the reason that was sent in the GOAWAY frame.
     pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Vec<Effect>, String> {
         let mut effects = Vec::new();
         while !bytes.is_empty() {
@@ -202,7 +196,7 @@ impl Probe {
 
     /// Responds to a call with a message of `bytes` bytes, and drops the call.
     pub fn respond(&mut self, key: usize, bytes: usize) {
-        // The client may have reset the stream.
+        // Ignore an error: the client may have reset the stream.
         self.session.respond_unary(key, encoded(bytes)).ok();
         self.session.release(key);
     }
@@ -214,7 +208,7 @@ impl Probe {
         self.session.release(key);
     }
 
-    /// Responds to a plain request with a body of `bytes` bytes.
+    /// Responds to a non-gRPC request with a body of `bytes` bytes.
     pub fn respond_http(&mut self, key: usize, bytes: usize) {
         self.session.respond_http(key, Response::new(Bytes::from(vec![b'x'; bytes])));
         self.session.release(key);
@@ -272,10 +266,7 @@ impl Probe {
         self.session.close();
     }
 
-    /// Compares the session's counters with its streams.
-    ///
-    /// # Panics
-    /// They differ.
+    /// Panics if the session's counters disagree with its streams, or if it has more streams than allowed.
     pub fn check(&self) {
         let session = &self.session;
         let pending: usize = session.streams.iter().map(|(_, it)| it.pending_bytes()).sum();

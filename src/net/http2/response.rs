@@ -81,7 +81,7 @@ impl Session {
         }
     }
 
-    /// Begins the response to a plain request. Its body follows in parts ([`Session::send_part`]).
+    /// Begins the response to a non-gRPC request. Its body follows in parts ([`Session::send_part`]).
     pub(super) fn begin_http(&mut self, key: usize, head: &http::response::Parts) {
         let Some(stream) = self.responding(key) else { return };
         let id = stream.id;
@@ -95,7 +95,7 @@ impl Session {
         }
     }
 
-    /// Begins a stream of messages.
+    /// Writes the headers of a streamed gRPC response.
     pub(super) fn begin_stream(&mut self, key: usize) {
         let Some(stream) = self.responding(key) else { return };
         let id = stream.id;
@@ -157,7 +157,7 @@ impl Session {
             return Poll::Ready(Ok(capacity.min(window)));
         }
         stream.wait(context);
-        // With an empty window, the stream waits for a window update, and not for the other streams.
+        // Queue the stream for its turn to send, unless its own window is empty: a WINDOW_UPDATE wakes it in that case.
         if window > 0 && !stream.response.listed {
             stream.response.listed = true;
             self.ready.push_back(key);
@@ -165,7 +165,6 @@ impl Session {
         Poll::Pending
     }
 
-    /// Ends a stream of messages.
     pub(super) fn end_stream(&mut self, key: usize, status: Status) {
         if self.responding(key).is_some() {
             self.end(key, End::Status(status));
@@ -181,7 +180,7 @@ impl Session {
         if stream.response.pending.is_empty() && stream.response.missing == 0 {
             return self.end(key, End::Status(status.clone()));
         }
-        // grpc-go's server resets with this code, and its client then reports the deadline.
+        // Reset an expired call with CANCEL as grpc-go's server does, so that its client reports the deadline.
         self.abort(key, ErrorCode::CANCEL);
     }
 
@@ -209,7 +208,7 @@ impl Session {
         }
     }
 
-    /// Whether the queued responses are few enough for another one.
+    /// Whether the bytes of queued responses are within the connection's limit.
     pub(super) fn has_capacity(&self) -> bool {
         self.queued <= self.bounds.allowance.queued
     }
@@ -289,7 +288,7 @@ impl Session {
     fn end(&mut self, key: usize, end: End) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if stream.response.missing > 0 {
-            // Clients of etcd resume a watch after this code.
+            // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a watch after INTERNAL_ERROR.
             return self.abort(key, ErrorCode::INTERNAL_ERROR);
         }
         stream.response.end = Some(end);
@@ -304,7 +303,7 @@ impl Session {
             self.queued -= written;
             if written < data.len() {
                 *data = data.slice(written..);
-                // With an empty window, the stream waits for a window update.
+                // Queue the stream for its turn to send, unless its own window is empty and needs a WINDOW_UPDATE first.
                 if response.window > 0 && !response.listed {
                     response.listed = true;
                     self.ready.push_back(key);
@@ -345,7 +344,7 @@ impl Session {
         self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
     }
 
-    /// The connection has ended: resets all streams.
+    /// Marks all streams as reset, because the connection has ended.
     pub(super) fn close(&mut self) {
         let keys: Vec<usize> = self.open.values().copied().collect();
         for key in keys {

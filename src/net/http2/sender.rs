@@ -25,7 +25,7 @@ const CONTENT_TYPE: &str = "content-type";
 const CONTENT_TYPE_INDEX: usize = 31;
 const GRPC: &[u8] = b"application/grpc";
 const GRPC_STATUS: &str = "grpc-status";
-/// `:status: 200`, in the static table.
+/// The HPACK encoding of `:status: 200`, an entry of the static table.
 const STATUS_200: u8 = 0x88;
 /// The index of the name `:status` in HPACK's static table, for literals.
 const STATUS_INDEX: usize = 8;
@@ -41,14 +41,14 @@ const RESIZE: (u8, u32) = (0x20, 5);
 #[derive(Debug)]
 pub(super) struct Sender {
     pub(super) out: Vec<u8>,
-    /// Bytes of `out` that are sent already.
+    /// Bytes at the start of the send buffer `out` that the socket has taken.
     pub(super) sent: usize,
-    /// Bytes to gather before they must be sent. Set before each poll of the connection.
+    /// Unsent bytes at which the send buffer counts as full. Set before each poll of the connection.
     pub(super) bytes_max: usize,
     /// The connection's flow-control window.
     window: i64,
     table: Table,
-    /// The DATA frame at the end of `out`. More data of its stream is added to it.
+    /// The DATA frame at the end of the send buffer, which further data of the same stream extends.
     last_data: Option<LastData>,
     /// Whether HEADERS, DATA or WINDOW_UPDATE frames were written since the last call of [`Sender::take_measurable`].
     measurable: bool,
@@ -57,11 +57,11 @@ pub(super) struct Sender {
 #[derive(Clone, Copy, Debug)]
 struct LastData {
     stream: u32,
-    /// Where the frame begins in `out`.
+    /// The offset of the DATA frame in the send buffer.
     at: usize,
 }
 
-/// The client's dynamic table.
+/// The state of the client's HPACK dynamic table, as far as the server has filled it.
 #[derive(Debug, Default)]
 struct Table {
     bytes_max: usize,
@@ -84,10 +84,9 @@ impl Sender {
         }
     }
 
-    /// Whether HEADERS, DATA or WINDOW_UPDATE frames were written since the last call. A client sends a ping to
-    /// measure the bandwidth only after it has received such a frame. Frames leave in the order in which they were
-    /// written, so frames that the client receives after the acknowledgement of its last ping were also written after
-    /// it.
+    /// Whether HEADERS, DATA or WINDOW_UPDATE frames were written since the last call, which is made for each ping. A client
+    /// sends a bandwidth probe only after such a frame. Frames leave in the order of writing, so a frame that the client receives
+    /// after the last ping's acknowledgement was also written after that ping.
     pub(super) fn take_measurable(&mut self) -> bool {
         std::mem::take(&mut self.measurable)
     }
@@ -98,18 +97,17 @@ impl Sender {
         self.sent == 0 && !self.out.is_empty() && self.out.chunks(HEAD_BYTES + 8).all(is_ack)
     }
 
-    /// Replaces the send buffer by `out`.
     pub(super) fn renew(&mut self, out: Vec<u8>) {
         self.out = out;
         self.last_data = None;
     }
 
-    /// Whether the buffer has space before it must be sent.
+    /// Whether the send buffer has fewer unsent bytes than its limit.
     pub(super) fn has_capacity(&self) -> bool {
         self.out.len() - self.sent < self.bytes_max
     }
 
-    /// Whether data can be written now.
+    /// Whether the connection's flow-control window and the send buffer both allow more DATA.
     pub(super) fn is_open(&self) -> bool {
         self.window > 0 && self.has_capacity()
     }
@@ -179,8 +177,8 @@ impl Sender {
         written
     }
 
-    /// Adds data to the last frame of the buffer, if it is a DATA frame of this stream and not sent yet. Returns the number of
-    /// bytes. Otherwise many small messages would be as many frames, and some clients take that for an attack.
+    /// Appends data to the buffer's last frame, if that is an unsent DATA frame of `stream`. Returns the bytes appended. Some
+    /// clients take many small frames for an attack.
     fn join_last_data(&mut self, stream: u32, data: &[u8]) -> usize {
         let Some(LastData { stream: last, at }) = self.last_data else { return 0 };
         if last != stream || at < self.sent {
@@ -201,7 +199,7 @@ impl Sender {
         self.frame(kind::DATA, flag::END_STREAM, stream, &[]);
     }
 
-    /// The head of a gRPC response with messages.
+    /// Writes the headers of a gRPC response with messages.
     pub(super) fn grpc_head(&mut self, stream: u32, encoding: Encoding) {
         let at = self.begin_block();
         self.out.push(STATUS_200);
@@ -221,14 +219,14 @@ impl Sender {
         self.end_block(at, stream, flag::END_HEADERS);
     }
 
-    /// The end of a gRPC response with messages.
+    /// Writes the trailers that end a gRPC response with messages.
     pub(super) fn grpc_trailers(&mut self, stream: u32, status: &Status) {
         let at = self.begin_block();
         self.put_status(status);
         self.end_block(at, stream, flag::END_HEADERS | flag::END_STREAM);
     }
 
-    /// A gRPC response that has only a status.
+    /// Writes a gRPC response that has only a status ("Trailers-Only").
     pub(super) fn grpc_status_only(&mut self, stream: u32, http: StatusCode, status: &Status) {
         let at = self.begin_block();
         self.put_http_status(http);
@@ -242,7 +240,7 @@ impl Sender {
         self.end_block(at, stream, flag::END_HEADERS | flag::END_STREAM);
     }
 
-    /// The head of a plain response. `ends`: there is no body.
+    /// Writes the headers of a response that is not gRPC. `ends`: there is no body.
     pub(super) fn http_head(
         &mut self,
         stream: u32,
@@ -275,7 +273,7 @@ impl Sender {
         if is_ok && table.has_status {
             return put_integer(&mut self.out, INDEXED.0, INDEXED.1, STATIC_ENTRIES + 1);
         }
-        // The status enters the header table after the content type, so that the indexes of both are known.
+        // Add `grpc-status: 0` to the HPACK table only after `content-type`, so that the indexes of both are known.
         let enters = is_ok && table.has_content_type;
         table.has_status |= enters;
         let (bits, prefix) = if enters { ENTERING } else { LITERAL };
@@ -295,7 +293,7 @@ impl Sender {
         let at = self.out.len();
         self.out.extend_from_slice(&[0; HEAD_BYTES]);
         if std::mem::take(&mut self.table.resized) {
-            // A size of 0 empties the table first.
+            // Resize the client's HPACK table to 0 first, which evicts all its entries.
             put_integer(&mut self.out, RESIZE.0, RESIZE.1, 0);
             if self.table.bytes_max > 0 {
                 put_integer(&mut self.out, RESIZE.0, RESIZE.1, self.table.bytes_max);
@@ -304,7 +302,7 @@ impl Sender {
         at
     }
 
-    /// Fills in the frame's head. A block that is too long for one frame is split.
+    /// Completes the HEADERS frame at offset `at`. A header block that is too long is split into CONTINUATION frames.
     fn end_block(&mut self, at: usize, stream: u32, flags: u8) {
         let length = self.out.len() - at - HEAD_BYTES;
         if length > PAYLOAD_BYTES_MAX {

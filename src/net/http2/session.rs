@@ -50,7 +50,7 @@ pub(super) enum Event {
     Opened { key: usize, timeout: Option<Duration>, whole: bool },
     /// A request is complete.
     Whole(usize),
-    /// A request is refused because of its body.
+    /// A request's body is invalid or exceeds a limit, so the request must be refused with this status.
     Refused(usize, Status),
     /// The stream was reset, maybe after the service has got the request.
     Reset(usize),
@@ -89,15 +89,15 @@ pub(super) struct Session {
     pub(super) streams: Slab<Stream>,
     /// Streams that are not closed, by their ids.
     pub(super) open: BTreeMap<u32, usize>,
-    /// Bytes of incomplete bodies.
+    /// Buffered bytes of the request bodies that the service has not taken yet.
     pub(super) bodies_bytes: usize,
 
     pub(super) sender: Sender,
-    /// Slots of streams that can write pending data when there is space.
+    /// Slots of the streams that wait only for the connection's window or for space in the send buffer.
     pub(super) ready: VecDeque<usize>,
-    /// Bytes of pending data of all streams.
+    /// Response bytes of all streams that are not in the send buffer yet.
     pub(super) queued: usize,
-    /// Window of a new stream for the server's data.
+    /// The send window of a new stream: the client's SETTINGS_INITIAL_WINDOW_SIZE.
     window_initial: i64,
 }
 
@@ -187,7 +187,7 @@ impl Session {
             }
             kind::PUSH_PROMISE => Err(protocol("a client cannot push")),
             kind::PRIORITY if payload.len() != 5 => Err(frame_size()),
-            // Priorities and unknown types.
+            // Ignore PRIORITY frames and unknown types, but count them against the flood limit.
             _ => Ok(self.guard.idle_frame().map(|()| None)?),
         }
     }
@@ -236,14 +236,14 @@ impl Session {
         } else {
             request.body.push(Bytes::copy_from_slice(body))
         };
-        // A refused body is dropped.
+        // The total may also shrink, because a refused request drops its buffered body.
         self.bodies_bytes = self.bodies_bytes + request.held() - before;
         if let Err(status) = pushed {
             return Ok(Some(Event::Refused(key, status)));
         }
         let Allowance { bodies: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.messages.is_some() {
-            // The service has the call already, and is notified of the reset.
+            // The service already has a streaming call, so reset the stream instead of responding with a status.
             return Ok(self.reset(key, ErrorCode::ENHANCE_YOUR_CALM));
         }
         if self.bodies_bytes > bytes_max {
@@ -438,7 +438,7 @@ impl Session {
                 _ => {}
             }
         }
-        // Apply only the frame's last initial window size, because that updates all streams.
+        // Apply only the last INITIAL_WINDOW_SIZE of a SETTINGS frame, because each change updates all streams.
         if let Some(value) = window_initial {
             self.set_window_initial(value)?;
         }
@@ -447,7 +447,7 @@ impl Session {
         Ok(())
     }
 
-    /// Changes the windows of all streams by the difference (RFC 9113, section 6.9.2).
+    /// Sets the initial send window, and shifts the windows of all streams by the change (RFC 9113, section 6.9.2).
     fn set_window_initial(&mut self, value: u32) -> Result<(), Failure> {
         let overflow = Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
         let value = i64::from(value);
@@ -536,7 +536,7 @@ impl Session {
         }
     }
 
-    /// Sends the reason why the connection ends.
+    /// Sends a GOAWAY frame with the reason why the connection ends.
     pub(super) fn fail(&mut self, failure: Failure) {
         let (code, reason) = match failure {
             Failure::Protocol(code, reason) => (code, reason),
@@ -546,7 +546,6 @@ impl Session {
     }
 }
 
-/// The payload without its padding.
 fn unpad(head: FrameHead, payload: &[u8]) -> Result<&[u8], Failure> {
     if !head.has(flag::PADDED) {
         return Ok(payload);

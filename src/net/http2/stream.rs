@@ -79,15 +79,15 @@ pub(super) struct Response {
     /// The stream's flow-control window.
     pub(super) window: i64,
     pub(super) begun: bool,
-    /// Encoding of the messages: that of the request.
+    /// The compression of response messages, which is the same as the request's.
     pub(super) encoding: Encoding,
     /// Data that waits for a window or for space in the send buffer.
     pub(super) pending: VecDeque<Bytes>,
-    /// Bytes of a message in parts that the service has not passed yet.
+    /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing: usize,
     /// The end of the response, which is written after the pending data.
     pub(super) end: Option<End>,
-    /// The stream is in [`Session::ready`](super::session::Session::ready).
+    /// The stream is queued for its turn to send, in [`Session::ready`](super::session::Session::ready).
     pub(super) listed: bool,
     /// The whole response is written to the send buffer.
     pub(super) ended: bool,
@@ -95,9 +95,9 @@ pub(super) struct Response {
 
 #[derive(Debug)]
 pub(super) enum End {
-    /// gRPC's trailers.
+    /// The response ends with gRPC trailers that carry this status.
     Status(Status),
-    /// No trailers.
+    /// The response ends with an empty DATA frame, without trailers.
     Plain,
 }
 
@@ -105,9 +105,9 @@ pub(super) enum End {
 #[derive(Debug, Default)]
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::Key>,
-    /// The server has set the deadline, and removes it when the body is complete.
+    /// The deadline is the server's timeout for receiving the body, and is removed when the body is complete.
     pub(super) deadline_is_ours: bool,
-    /// Bytes of the request.
+    /// Bytes of the request, which count against the connection's limit while the service has the call.
     pub(super) held: usize,
     /// The service has got the request.
     pub(super) handed: bool,
@@ -122,7 +122,7 @@ pub(super) struct CallState {
     pub(super) released: bool,
     /// The task that waits for a change of the stream.
     pub(super) waker: WakerSlot,
-    /// The task that reads the body of a plain request. Another task sends the response.
+    /// The task that reads the body of a non-gRPC request. Another task sends the response.
     pub(super) reader: WakerSlot,
 }
 
@@ -137,7 +137,6 @@ impl Stream {
         self.reset || self.response.ended || self.response.end.is_some()
     }
 
-    /// Bytes of pending data.
     pub(super) fn pending_bytes(&self) -> usize {
         self.response.pending.iter().map(Bytes::len).sum()
     }

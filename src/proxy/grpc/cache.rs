@@ -20,7 +20,7 @@ use crate::rpc::Method;
 const RESPONSES_MAX: usize = 2048;
 const BYTES_MAX: usize = 64 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// Writes that are remembered for concurrent reads.
+/// Number of recent writes that are remembered, so that a read which overlapped one of them is not cached.
 const WRITES_MAX: usize = 256;
 
 /// The key of a cached response: the client's token and the encoded request.
@@ -59,7 +59,7 @@ pub(super) struct Cache {
     /// The keys of `responses`, oldest first.
     order: VecDeque<Key>,
     bytes: usize,
-    /// The newest writes, and the number of all writes.
+    /// The key ranges of the newest writes, oldest first. `written` counts all writes.
     writes: VecDeque<Span>,
     written: u64,
     pub(super) hits: u64,
@@ -70,12 +70,12 @@ pub(super) struct Cache {
 pub(super) struct Read {
     key: Key,
     span: Span,
-    /// Number of writes before the read.
+    /// The cache's count of writes when the read began.
     written: u64,
 }
 
 impl Cache {
-    /// Returns the cached response, or a value with which the response can be cached. `None` if the read is not serializable.
+    /// Looks up a range request: `Ok` is a hit, and `Err` a miss to pass to [`Cache::keep`]. `None` if it is not serializable.
     pub(super) fn find(
         &mut self,
         token: &Option<Bytes>,
@@ -160,7 +160,7 @@ fn written(method: Method, message: &Bytes) -> Vec<Span> {
                 of_txn(txn, &mut spans);
             }
         }
-        // The keys are unknown: the request may write any.
+        // Invalidate the whole cache for requests whose written keys the proxy does not know.
         Method::Txn
         | Method::LeaseRevoke
         | Method::Lock

@@ -23,7 +23,7 @@ use crate::api::node::after;
 use crate::api::v3::requests::decode;
 use crate::rpc::{Code, Method, ReplyStream, Status};
 
-/// Concurrent renewals of one client.
+/// Most keep-alive requests of one client's stream that wait for a response.
 const UNDER_WAY_MAX: usize = 1024;
 /// Pause before a broken stream to the cluster is opened again.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -42,7 +42,7 @@ pub(super) async fn keep_alive(
     if !is_known {
         let token = metadata.token;
         proxy.renewals.borrow_mut().insert(token.clone(), Rc::clone(&renewals));
-        // The task ends when no client has a stream.
+        // Start the token's shared stream to the cluster. Its task ends with the last client's stream.
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
     }
     let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
@@ -109,7 +109,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Rene
         let metadata = Metadata { token: token.clone(), needs_leader: false };
         let path = Method::LeaseKeepAlive.path();
         let (requests, mut responses) = proxy.client.pass_stream(path, metadata);
-        // Repeat the requests without a response from a broken stream. To renew a lease twice does no harm.
+        // Resend the keep-alives that a broken stream has left unanswered. To renew a lease twice does no harm.
         renewals.unsent.replace(renewals.waiting.borrow().keys().copied().collect());
         let end = loop {
             while let Some(id) = renewals.unsent.borrow_mut().pop_front() {

@@ -41,7 +41,7 @@ pub struct GrpcProxy {
     /// Purpose and address of each listener, and whether it uses TLS.
     pub listeners: Vec<(Scope, SocketAddr, bool)>,
     pub tls: tls::Settings,
-    /// Set if the proxy creates its certificate.
+    /// Set if the proxy creates a self-signed certificate (`--auto-tls`).
     pub own: Option<OwnCertificate>,
     /// The cluster that requests are forwarded to.
     pub cluster: Source,

@@ -40,19 +40,19 @@ impl Namespace {
         if self.is_empty() { key.clone() } else { [&self.0[..], key].concat().into() }
     }
 
-    /// Adds the prefix to a range.
+    /// Adds the namespace's prefix to both ends of a key range.
     pub fn range(&self, key: &Bytes, range_end: &Bytes) -> (Bytes, Bytes) {
         let range_end = match &range_end[..] {
             _ if self.is_empty() => range_end.clone(),
             [] => Bytes::new(),
-            // All later keys: up to the end of the namespace.
+            // A range end of `\0` means all later keys, so limit it to the end of the namespace.
             [0] => self.end(),
             _ => self.key(range_end),
         };
         (self.key(key), range_end)
     }
 
-    /// The first key after those with the prefix.
+    /// The first key after all keys of the namespace, or `\0` if there is none.
     fn end(&self) -> Bytes {
         let mut end = self.0.to_vec();
         while let Some(last) = end.pop() {
@@ -173,7 +173,7 @@ impl Namespace {
     }
 }
 
-/// Changes a message that is encoded.
+/// Decodes a message, applies `change`, and encodes it again.
 fn edit<M: Message + Default>(
     message: Bytes,
     change: impl FnOnce(&mut M) -> Result<(), Status>,

@@ -25,7 +25,7 @@ use crate::rpc::responses::{plain, with_type};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The key that checks read. It need not exist.
+/// The key that health checks read and watch. It need not exist.
 const KEY: &str = "a";
 
 pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<Bytes> {
@@ -55,7 +55,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
         _ => return plain(StatusCode::NOT_FOUND, "404 page not found\n"),
     };
     let reason = checked.err().unwrap_or_default();
-    // Formatted by hand, to keep the order of etcd's fields.
+    // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body =
         |health| format!("{{\"health\":\"{health}\",\"reason\":{}}}", serde_json::json!(reason));
     match reason.is_empty() {
@@ -64,7 +64,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
     }
 }
 
-/// The work that sharing and caching have saved the cluster.
+/// Metrics of the work that shared watches and cached reads have saved the cluster.
 fn saved(proxy: &Proxy) -> Saved {
     let (watched, cache) = (proxy.hub.borrow().watched(), proxy.cache.borrow());
     Saved {
@@ -82,7 +82,7 @@ async fn read(proxy: &Proxy) -> Result<(), String> {
     let failed = |reason: &str| Err(format!("GET ERROR:{reason}"));
     match within(READ_TIMEOUT, reading).await {
         Some(Ok(_)) => Ok(()),
-        // The cluster has responded: it requires authentication.
+        // An authentication error counts as healthy, because the cluster has responded.
         Some(Err(status)) if is_for_users(&status) => Ok(()),
         Some(Err(status)) => failed(status.message()),
         None => failed("context deadline exceeded"),

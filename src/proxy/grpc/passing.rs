@@ -63,7 +63,7 @@ struct Passing {
 }
 
 impl Passing {
-    /// Passes on requests. Ready with the next response, or at the end.
+    /// Forwards the client's requests to the cluster. Ready with the cluster's next response, or when the stream ends.
     fn poll(&mut self, stream: &mut dyn ReplyStream, context: &mut Context<'_>) -> Poll<Next> {
         while let Some(requests) = &self.requests {
             match stream.poll_request(context) {

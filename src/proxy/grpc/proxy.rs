@@ -29,7 +29,7 @@ pub struct Proxy {
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,
     pub(super) front: Front,
-    /// As for a member by default, browsers may use the proxy from any origin.
+    /// The CORS origins. The proxy allows all, as a member does by default.
     pub(super) origins: Origins,
     pub(super) host_name: String,
 }
@@ -55,7 +55,7 @@ impl Proxy {
     pub(super) fn drained(&self) -> impl Future<Output = ()> + 'static {
         let mut is_draining = self.front.is_draining.clone();
         async move {
-            // An error means that the executor ends, which ends its streams anyway.
+            // Treat a closed channel as a shutdown: the executor is ending, and its streams with it.
             is_draining.wait_for(|is_so| *is_so).await.ok();
         }
     }
@@ -77,12 +77,12 @@ impl Proxy {
             Some(Err(read)) => Some(read),
             None => None,
         };
-        // The write may take effect even if the caller cancels it.
+        // A drop guard invalidates the cache, because a write may take effect even if the caller cancels it.
         let _written = Written { cache: &self.cache, method, message: message.clone() };
         let known = self.hub.borrow().revision();
         let mut response = self.send(method, metadata.clone(), message.clone()).await?;
         if is_ordered && revision(&response).is_some_and(|revision| revision < known) {
-            // The member lags. A linearizable read waits until it has caught up.
+            // The response is older than an earlier one, so repeat the read as linearizable: the member must catch up first.
             response = self.send(method, metadata, linearizable(&message)).await?;
         }
         if method == Method::Authenticate {

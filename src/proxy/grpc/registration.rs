@@ -22,7 +22,7 @@ use crate::rpc::{Code, Method, Status};
 /// Pause before another attempt to register.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Keeps this proxy registered.
+/// Keeps this proxy's key under `--resolver-prefix`, and writes it again after an error or an expired lease.
 pub(super) async fn register(proxy: Rc<Proxy>, resolver: Resolver) {
     loop {
         match keep_registered(&proxy, &resolver).await {
@@ -64,7 +64,7 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
 
 pub(super) async fn members(proxy: &Proxy, resolver: &Resolver) -> Result<Vec<Member>, Status> {
     let prefix = format!("{}/", resolver.prefix);
-    // `0` is the byte after `/`.
+    // `0` is the byte after `/`, so the range has all keys under `PREFIX/`.
     let range_end = format!("{}0", resolver.prefix);
     let range =
         RangeRequest { key: prefix.into(), range_end: range_end.into(), ..RangeRequest::default() };
@@ -82,7 +82,7 @@ fn member(value: &[u8]) -> Option<Member> {
     Some(Member { name, client_ur_ls: vec![address], ..Member::default() })
 }
 
-/// A call of the proxy itself, in its namespace.
+/// Sends a request of the proxy itself to the cluster, without a token and within `--namespace`.
 async fn send<A: Message + Default>(
     proxy: &Proxy,
     method: Method,

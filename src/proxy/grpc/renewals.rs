@@ -9,18 +9,18 @@ use tokio::sync::oneshot;
 use crate::rpc::Status;
 use crate::rpc::waker::WakerSlot;
 
-/// A response of the cluster, or the error of the stream.
+/// The cluster's encoded keep-alive response, or the error that ended the stream to the cluster.
 pub(super) type Renewed = Result<Bytes, Status>;
 
 /// The lease renewals of all clients that use the same token.
 #[derive(Default)]
 pub(super) struct Renewals {
-    /// Waiting clients, by lease.
+    /// The clients that wait for a keep-alive response, by lease id.
     pub(super) waiting: RefCell<BTreeMap<i64, Vec<oneshot::Sender<Renewed>>>>,
     /// Leases whose requests are not sent yet.
     pub(super) unsent: RefCell<VecDeque<i64>>,
     pub(super) streams: Cell<usize>,
-    /// The task with the stream to the cluster.
+    /// Wakes the task that sends keep-alives to the cluster.
     pub(super) waker: RefCell<WakerSlot>,
 }
 
@@ -43,7 +43,7 @@ impl Renewals {
 
     pub(super) fn finish(&self, id: i64, renewed: &Renewed) {
         for sender in self.waiting.borrow_mut().remove(&id).unwrap_or_default() {
-            // The client may have disconnected.
+            // Ignore an error: the client has disconnected.
             sender.send(renewed.clone()).ok();
         }
     }

@@ -75,7 +75,7 @@ impl Service for Proxy {
                     keep_alive(&proxy, metadata, reply.stream()).await;
                 })
             }
-            // The members may be etcd, which has no reflection.
+            // The proxy serves gRPC reflection itself, because the members may be etcd, which has none.
             Streaming::Both if method.is_reflection() => {
                 runtime::spawn_local(reflection::serve(reply.stream(), proxy.drained()))
             }
@@ -87,7 +87,7 @@ impl Service for Proxy {
     }
 
     fn gateway(&self) -> Option<gateway::Settings<'_>> {
-        // Clients' certificates do not authenticate users here.
+        // The proxy takes no user from client certificates, so the gateway need not reject those with a common name.
         Some(gateway::Settings { origins: &self.origins, is_auth_enabled: false })
     }
 

@@ -7,7 +7,7 @@ use super::namespace::Namespace;
 pub struct Resolver {
     /// Prefix of the keys with which proxies register. Not empty.
     pub prefix: String,
-    /// Seconds until a proxy that has ended is removed from the list.
+    /// TTL of a proxy's registration in seconds, after which a stopped proxy leaves the list of members.
     pub ttl: u32,
 }
 
@@ -19,10 +19,9 @@ pub struct Settings {
     pub received_bytes_max: usize,
     /// `--advertise-client-url`: the only address in the list of members. If empty, the list has the members' addresses.
     pub advertised: String,
-    /// `--namespace`.
     pub namespace: Namespace,
     /// Where proxies register for the list of members. `None`: the list has no other proxies.
     pub resolver: Option<Resolver>,
-    /// `--experimental-serializable-ordering`.
+    /// `--experimental-serializable-ordering`: a serializable read never returns an older revision than earlier responses.
     pub is_ordered: bool,
 }

@@ -16,7 +16,7 @@ use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 use crate::system::{SystemError, cpus, resources};
 
-/// The connections of the service.
+/// The state of the client connections that the proxy's service can read.
 pub struct Front {
     /// True once the service has to end its streams.
     pub is_draining: watch::Receiver<bool>,
@@ -24,10 +24,7 @@ pub struct Front {
     pub calls: Arc<Calls>,
 }
 
-/// Serves until SIGTERM or SIGINT. `make` makes the service on its executor.
-///
-/// # Errors
-/// The system lacks a resource.
+/// Serves until SIGTERM or SIGINT. `make` creates the service on its executor. Fails if the system lacks a resource.
 pub fn serve<S: Service>(
     listeners: Vec<(net::Bound, net::ListenerOptions)>,
     options: net::Options,
@@ -56,7 +53,7 @@ pub fn serve<S: Service>(
                 runtime::sleep(POLL_INTERVAL).await;
             }
             tracing::info!("stopping: no new connections, answering calls in flight");
-            // Dropping a task cancels it, and with it its listener.
+            // Close the listeners, by dropping the tasks that accept connections.
             drop(accepting);
             draining.send_replace(true);
             connections.drain();

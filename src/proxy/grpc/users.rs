@@ -9,10 +9,10 @@ use bytes::Bytes;
 use prost::Message;
 use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
-/// Largest number of known tokens.
+/// Most auth tokens whose user the proxy remembers. The oldest is forgotten first.
 const TOKENS_MAX: usize = 100_000;
 
-/// The user of a watch at the cluster.
+/// The user on whose behalf the proxy watches. Only clients with the same identity share a watch at the cluster.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Identity {
     /// A client without a token.
@@ -34,7 +34,7 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Stores the token in the response to an `Authenticate` request.
+    /// Remembers which user a token belongs to, from an `Authenticate` request and its response.
     pub(super) fn learn(&mut self, request: &Bytes, response: &Bytes) {
         let request = AuthenticateRequest::decode(request.clone());
         let response = AuthenticateResponse::decode(response.clone());

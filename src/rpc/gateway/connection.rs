@@ -27,7 +27,7 @@ impl Connection {
     }
 }
 
-/// The size of the largest body, if the largest message has `message_bytes`. Base64 makes four bytes of three.
+/// The size limit of a JSON body for a protobuf limit of `message_bytes`. Base64 encodes three bytes as four.
 #[must_use]
 pub fn body_bytes_max(message_bytes: usize) -> usize {
     message_bytes / 3 * 4 + JSON_OVERHEAD_BYTES

@@ -12,7 +12,7 @@ use crate::rpc::body::Body;
 use crate::rpc::responses::JSON;
 use crate::rpc::status::{Code, Status};
 
-/// The error of a response.
+/// The JSON body of a failed unary call.
 #[derive(Serialize)]
 struct Refusal<'a> {
     error: &'a str,
@@ -84,7 +84,6 @@ fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
     response
 }
 
-/// The HTTP status for a gRPC code.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

@@ -30,13 +30,13 @@ use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
 use crate::rpc::status::{Code, DROPPED, Status};
 use crate::rpc::waker::WakerSlot;
 
-/// Bytes that may be queued for a client before the service has to wait. Also the most that one piece converts.
+/// Bytes that may be queued for a client before the service has to wait, and the size of a large message's pieces.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
-/// The largest response that is converted as a whole, with etcd's order of fields, while memory is plenty.
+/// The largest unary response that is converted to JSON at once, with etcd's order of fields, without memory pressure.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The largest message of a stream that is converted as a whole. Some clients take each chunk of the body for a line.
+/// The largest stream message that is converted to one chunk of JSON. It is large because some clients take a chunk for a line.
 const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
-/// A message that is converted as a whole may take at most the memory budget divided by this number.
+/// A message that is converted to JSON at once may take at most the memory budget divided by this number.
 const WHOLE_PART_OF_BUDGET: usize = 32;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
@@ -48,7 +48,7 @@ pub(super) struct Exchange {
 
 /// A part of the response that the client has not read.
 enum Waiting {
-    /// A whole message.
+    /// A whole message, already converted to JSON.
     Json(Bytes),
     /// A large message of this many bytes begins.
     Begin(usize),
@@ -60,18 +60,18 @@ enum Waiting {
 struct State {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    /// Converts the large message that the client is reading.
+    /// Converts the large message that the client is reading to JSON, part by part.
     writer: Option<Writer>,
     end: Option<Status>,
     has_left: bool,
     /// Wakes the task of the HTTP response.
     client: WakerSlot,
-    /// Wakes the service.
+    /// Wakes the service when the client has read enough for more messages, or has gone.
     service: WakerSlot,
 }
 
 impl Exchange {
-    /// Both ends of a new call. `requests` is for methods that stream them.
+    /// Creates the service's end and the HTTP client's end of a call. `requests` is set if the method streams its requests.
     pub(super) fn begin(
         route: &'static Route,
         requests: Option<Requests>,
@@ -84,26 +84,26 @@ impl Exchange {
         (GatewayReply { sender, requests, connection, backlog }, ClientEnd { exchange })
     }
 
-    /// Whether a message of this size is converted as a whole.
+    /// Whether a response message of this size is converted to JSON at once, and not part by part.
     fn is_small(&self, bytes: usize) -> bool {
         let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
         let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_PART_OF_BUDGET);
         bytes <= WAITING_BYTES_MAX || (bytes <= bytes_max && self.memory.level() == Level::Plenty)
     }
 
-    /// The text before and after each message.
+    /// The JSON text before and after each message: a stream wraps its messages in `{"result":...}` lines.
     fn envelope(&self) -> (&'static [u8], &'static [u8]) {
         if self.is_stream() { (b"{\"result\":", b"}\n") } else { (b"", b"") }
     }
 
-    /// Converts a whole message.
+    /// Converts a whole response message from protobuf to JSON.
     fn convert(&self, message: Bytes) -> Result<Bytes, Status> {
         let (before, after) = self.envelope();
-        // Base64 has four bytes for three.
+        // Reserve space for base64, which encodes three bytes as four.
         let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
         json.extend_from_slice(before);
         if (self.route.codec.write)(message.clone(), &mut json).is_err() {
-            // prost does not decode the response to a transaction that nests deeply.
+            // Start over with the incremental converter: prost cannot decode the response to a deeply nested transaction.
             json.truncate(before.len());
             self.writer(message.len()).write(&message, &mut json)?;
         }
@@ -115,7 +115,7 @@ impl Exchange {
         Writer::new(describe(self.route.method).output(), message_bytes)
     }
 
-    /// Converts the next part of the large message.
+    /// Converts the next part of a large response message from protobuf to JSON.
     fn convert_part(&self, state: &mut State, part: &[u8]) -> Result<Bytes, Status> {
         let Some(writer) = &mut state.writer else { return Ok(Bytes::new()) };
         let (before, after) = self.envelope();
@@ -248,7 +248,7 @@ impl Reply for GatewayReply {
 struct GatewayStream {
     sender: Sender,
     requests: Option<Requests>,
-    /// A small message whose parts are arriving.
+    /// The parts so far of a response message that is small enough to be converted to JSON at once.
     collected: Option<Collected>,
 }
 
@@ -282,7 +282,7 @@ impl ReplyStream for GatewayStream {
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        // Wakes a service that waits for a request when the client goes.
+        // End the requests if the client has gone. The poll also registers the service to be woken when the client goes.
         if self.poll_cancelled(context).is_ready() {
             return Poll::Ready(None);
         }
@@ -366,7 +366,7 @@ impl ClientEnd {
         Poll::Pending
     }
 
-    /// Whether the client has read a part of a message.
+    /// Whether the client has read the beginning of a message, but not its end.
     fn is_in_message(&self) -> bool {
         self.exchange.state.borrow().writer.as_ref().is_some_and(Writer::has_begun)
     }
@@ -396,7 +396,7 @@ impl Drop for ClientEnd {
         let mut state = self.exchange.state.borrow_mut();
         state.has_left = true;
         let mut service = std::mem::take(&mut state.service);
-        // The service may use the call when it is woken.
+        // Release the borrow before waking the service, which may use the call's state at once.
         drop(state);
         service.wake();
     }
@@ -405,7 +405,7 @@ impl Drop for ClientEnd {
 /// The body of a stream, or of a large message.
 struct Rest {
     first: Option<Bytes>,
-    /// `None` once the response has ended.
+    /// The source of the response's remaining pieces. `None` once the response has ended.
     client: Option<ClientEnd>,
     is_cut_off: bool,
 }
@@ -419,7 +419,7 @@ impl Pieces for Rest {
         match std::task::ready!(client.poll_next(context)) {
             Ok(piece) => Poll::Ready(Some(piece)),
             Err(status) => {
-                // An error cannot be sent inside a JSON text.
+                // An error cannot be sent inside a JSON text, so a response that ends within a message is aborted.
                 self.is_cut_off = client.is_in_message();
                 let has_last_line =
                     status.code != Code::Ok && client.exchange.is_stream() && !self.is_cut_off;

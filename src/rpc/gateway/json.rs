@@ -18,14 +18,14 @@ use crate::rpc::Method;
 use crate::rpc::body::check_json_values;
 use crate::rpc::status::{Code, Status, too_large};
 
-/// Converts the JSON of one kind of message.
+/// Converts one type of message from JSON to protobuf.
 type Read = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;
 
-/// The conversions of a method's messages.
+/// Converts the requests and responses of one gRPC method between JSON and protobuf.
 pub(super) struct Codec {
-    /// Converts a request.
+    /// Converts a request from JSON to protobuf.
     read: Read,
-    /// Converts a response, and appends the JSON.
+    /// Converts a response from protobuf, and appends the JSON to the buffer.
     pub(super) write: fn(Bytes, &mut Vec<u8>) -> Result<(), Status>,
 }
 
@@ -49,7 +49,7 @@ impl Codec {
         if json.iter().all(u8::is_ascii_whitespace) {
             return Ok(Bytes::new());
         }
-        // Besides transactions, only these requests have lists.
+        // Limit the number of JSON values in requests that have lists. Transactions have a parser of their own.
         if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
             check_json_values(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
         }
@@ -78,7 +78,7 @@ fn write<M: Message + Default + Serialize + Any>(
     let mut message = M::decode(message).map_err(|error| {
         Status::new(Code::Internal, format!("grpc: error unmarshalling response: {error}"))
     })?;
-    // etcd does not have this field. Its gRPC clients ignore it, but its JSON clients would see it.
+    // Leave out `urd_cluster_version`, which etcd lacks: gRPC clients ignore it, but JSON clients would see it.
     if let Some(status) = (&mut message as &mut dyn Any).downcast_mut::<StatusResponse>() {
         status.urd_cluster_version = 0;
     }

@@ -11,18 +11,18 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use crate::rpc::status::{Code, Status};
 
-/// The longest key and length of a field.
+/// Most bytes of a protobuf field's key and length: two varints.
 const HEAD_BYTES_MAX: usize = 20;
 
 /// Converts one encoded response to JSON, part by part.
 pub(super) struct Writer {
     /// The messages that have begun and not ended, the outermost first.
     open: Vec<Object>,
-    /// Bytes of the message that are converted.
+    /// Bytes of the protobuf message that have been converted to JSON so far.
     at: usize,
     /// Received bytes that are not converted yet: an incomplete field, or fewer than base64 encodes at once.
     rest: Vec<u8>,
-    /// The offset at which the `bytes` field ends that is being converted.
+    /// While a `bytes` field is being converted: the offset of its end in the protobuf message.
     bytes_end: Option<usize>,
     has_begun: bool,
 }
@@ -93,7 +93,7 @@ impl Writer {
         };
         let end = (self.at + head_bytes).checked_add(length).filter(|end| *end <= object.end);
         let end = end.ok_or(Malformed)?;
-        // A newer etcd behind the proxy may send unknown fields.
+        // Skip unknown fields, which a newer etcd behind the proxy may send.
         let Some(field) = object.message.get_field(number) else {
             return Ok((content.len() >= length).then_some(head_bytes + length));
         };
@@ -125,7 +125,7 @@ impl Writer {
         Ok(Some(head_bytes))
     }
 
-    /// Converts some of the `missing` bytes of a field.
+    /// Writes the next part of a `bytes` field, of which `missing` bytes are left, as base64. Returns the bytes used.
     fn write_bytes(&mut self, input: &[u8], missing: usize, json: &mut Vec<u8>) -> Option<usize> {
         let is_last = input.len() >= missing;
         let taken = if is_last { missing } else { input.len() / 3 * 3 };
@@ -139,7 +139,7 @@ impl Writer {
 }
 
 impl Object {
-    /// Writes what comes before a value of this field.
+    /// Writes the JSON before a value: a comma, and the field's name unless the value continues a list.
     fn begin_value(&mut self, field: &FieldDescriptor, json: &mut Vec<u8>) {
         let now = (field.number(), field.is_list());
         if field.is_list() && self.last == Some(now) {

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Integers below this are exact as floating-point numbers.
 const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 
-/// Rewrites the fields of `value`, which is a `message`. Invalid values stay as they are.
+/// Rewrites the lenient JSON forms that etcd accepts in `value`, of type `message`, to strict ones. Invalid values stay.
 pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
     let Value::Object(fields) = value else { return };
     fields.retain(|name, value| {
@@ -30,7 +30,7 @@ pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
     });
 }
 
-/// Rewrites one value of type `kind`. Returns false if the value is to be left out.
+/// Rewrites one JSON value of type `kind` to its strict form. Returns false if the value is to be left out.
 fn normalize_one(kind: &Kind, value: &mut Value) -> bool {
     let number = match (kind, &mut *value) {
         (Kind::Message(message), value) => {

@@ -14,7 +14,7 @@ use super::lenient;
 use crate::rpc::Method;
 use crate::rpc::body::check_json_values;
 
-/// Descriptions of all messages and methods.
+/// The protobuf descriptors of all messages and methods.
 pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET)
         .expect("invariant: the descriptors were compiled with the messages")
@@ -31,14 +31,14 @@ pub(super) fn read_inner<M: Message + DeserializeOwned>(
     })
 }
 
-/// Reads JSON that `pbjson` has rejected with `error`.
+/// Converts JSON that `pbjson` has rejected with `error`, with the more lenient `prost-reflect`.
 #[cold]
 pub(super) fn read_again(
     message: MessageDescriptor,
     json: &[u8],
     error: serde_json::Error,
 ) -> Result<Vec<u8>, serde_json::Error> {
-    // `prost-reflect` would use the last value.
+    // A duplicate field stays an error: `prost-reflect` would accept it and use the last value.
     if error.to_string().starts_with("duplicate field") {
         return Err(error);
     }
@@ -49,7 +49,7 @@ pub(super) fn read_again(
         let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser()));
         let Some(Ok(mut value)) = value else { return Err(error) };
         lenient::normalize(&message, &mut value);
-        // Keep the earlier error: only it has a line and a column in the JSON text.
+        // If the rewritten JSON fails, report the original text's error, which has a line and a column.
         DynamicMessage::deserialize_with_options(message, value, &options).map_err(|_| error)
     });
     Ok(read?.encode_to_vec())
@@ -62,7 +62,6 @@ pub(super) fn read<M: Message + DeserializeOwned>(
     Ok(M::deserialize(&mut deserializer)?.encode_to_vec())
 }
 
-/// The description of a method and its messages.
 pub(super) fn describe(method: Method) -> MethodDescriptor {
     let (service, name) = method.names();
     let service = DESCRIPTORS.get_service_by_name(service);

@@ -43,10 +43,9 @@ use crate::auth::Secret;
 pub use self::connection::{Backlog, Connection, OneAtATime, body_bytes_max};
 pub use self::errors::{last_line, refusal, refuse};
 
-/// The beginnings of the gateway's paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
-/// Settings from the service.
+/// The settings of the JSON gateway, which the service provides.
 pub struct Settings<'a> {
     /// Origins that browsers may use the gateway from.
     pub origins: &'a Origins,
@@ -66,7 +65,7 @@ pub fn streams_requests(path: &str) -> bool {
     find(path).is_some_and(|route| route.method.streams_requests())
 }
 
-/// The path after the prefix. `None` for other services' paths, and for paths that are redirected.
+/// The path after `/v3/` or an older prefix. `None` without such a prefix, and for unclean paths, which are redirected.
 fn relative(path: &str) -> Option<&str> {
     let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     let is_clean = !path.contains("//") && !path.contains("/.");
@@ -77,10 +76,8 @@ fn find(path: &str) -> Option<&'static Route> {
     routes::find(relative(path)?)
 }
 
-/// Answers a request that [`is_ours`]. `call` starts the call.
-///
-/// Dropping the future, or the body that it returns, cancels the call. The caller adds the fields for the request's
-/// origin.
+/// Answers a request to the JSON gateway, whose gRPC call `call` starts. The caller adds the CORS headers. Dropping the future,
+/// or the body that it returns, cancels the call.
 pub async fn serve(
     settings: &Settings<'_>,
     connection: &Connection,
@@ -100,7 +97,7 @@ pub async fn serve(
     }
 }
 
-/// Turns a request into a call.
+/// Turns an HTTP request with JSON into a gRPC call, and a handle from which its response is read.
 fn begin(
     parts: &http::request::Parts,
     body: Body,
@@ -136,7 +133,7 @@ fn begin(
     Ok((call, response))
 }
 
-/// The value of gRPC metadata, which HTTP clients send with a prefix.
+/// The value of the gRPC metadata `name`, which HTTP clients send as the header `grpc-metadata-NAME`.
 fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     let mut fields = headers.iter();
     let is_it = |field: &str| field.strip_prefix("grpc-metadata-") == Some(name);

@@ -20,7 +20,7 @@ const SCARCE_BYTES_MAX: usize = 256 * 1024;
 /// Splits an HTTP body into the JSON objects of a request stream.
 pub(super) struct Requests {
     route: &'static Route,
-    /// `None` once the body has ended.
+    /// The rest of the HTTP request's body. `None` once it has ended.
     body: Option<Body>,
     unread: BytesMut,
     /// Counts the bytes of `unread` in the memory budget.
@@ -51,7 +51,7 @@ impl Requests {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
                 if object.len() > self.unread.len() {
-                    // Frees the object's memory: streams are long-lived, and mostly idle.
+                    // Copy the rest to a new buffer, so that the large one is freed: streams are long-lived, and mostly idle.
                     self.unread = self.unread[..].into();
                 }
                 self.held.set(self.unread.len());
@@ -80,7 +80,7 @@ impl Requests {
                 None => {
                     self.body = None;
                     if !self.unread.is_empty() {
-                        // The last object is incomplete. The error says where.
+                        // The body ends within a JSON object. Parse the fragment to get an error with a position.
                         let rest = self.unread.split();
                         return Poll::Ready(Some(self.read(&rest)));
                     }
@@ -105,19 +105,19 @@ impl Requests {
     }
 }
 
-/// Finds the end of each object.
+/// Finds the end of each JSON object in a stream of bytes.
 #[derive(Default)]
 struct Scanner {
-    /// Bytes of the object that were scanned.
+    /// Bytes of the current JSON object that have been scanned.
     at: usize,
-    /// Open objects and lists.
+    /// Number of JSON objects and arrays that have begun and not ended.
     depth: usize,
     is_in_string: bool,
     is_escaped: bool,
 }
 
 impl Scanner {
-    /// Takes the next object if it is complete. Takes all bytes if they are not an object, for the error.
+    /// Takes the next JSON object if it is complete. Bytes that begin no object are all taken, so that the parser rejects them.
     fn next(&mut self, bytes: &mut BytesMut) -> Option<BytesMut> {
         if self.at == 0 {
             bytes.advance(bytes.iter().take_while(|byte| byte.is_ascii_whitespace()).count());

@@ -12,7 +12,6 @@ pub(super) struct Route {
 
 macro_rules! routes {
     ($($path:literal $(| $other:literal)? $method:ident $request:ty => $response:ty)+) => {
-        /// The route of a path.
         pub(super) fn find(path: &str) -> Option<&'static Route> {
             Some(match path {
                 $($path $(| $other)? => const {
@@ -22,7 +21,7 @@ macro_rules! routes {
             })
         }
 
-        /// All paths, in the order of the table.
+        /// All paths of the gateway, without `/v3/`.
         #[cfg(test)]
         pub(super) const PATHS: &[&str] = &[$($path, $($other,)?)+];
     };

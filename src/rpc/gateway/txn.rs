@@ -12,7 +12,7 @@ use urd_proto::txn::DEPTH_MAX;
 
 use super::messages::read_inner;
 
-/// Converts a `TxnRequest`. The text after it is ignored. The error says what is wrong, and where.
+/// Converts a `TxnRequest` from JSON to protobuf, and ignores the text after it. An error has its cause and position.
 pub(super) fn read(json: &[u8]) -> Result<Vec<u8>, String> {
     let mut reader = Reader { json, at: 0, out: Output::default() };
     reader.txn(0)?;
@@ -28,7 +28,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn txn(&mut self, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
-            // The service refuses a transaction that nests this deeply, so the content of this level does not matter.
+            // Skip a transaction beyond the nesting limit: the service refuses the request anyway.
             return self.skip();
         }
         let mut seen = Vec::new();
@@ -78,7 +78,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Converts a message without lists. `name` is the full name of `M`.
+    /// Converts the next JSON value to the protobuf message `M`, which has no lists. `name` is the full name of `M`.
     fn message<M: Message + DeserializeOwned>(&mut self, name: &str) -> Result<(), String> {
         let begin = self.at;
         self.skip()?;
@@ -87,7 +87,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Writes a field whose content `content` writes.
+    /// Writes a length-delimited protobuf field. The closure `content` writes its bytes.
     fn field(
         &mut self,
         field: u32,
@@ -111,7 +111,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Reads the items between two brackets.
+    /// Reads a JSON array or object, and calls `item` for each comma-separated element.
     fn items(
         &mut self,
         [open, close]: [u8; 2],
@@ -167,15 +167,14 @@ fn in_value(error: &serde_json::Error, begin: usize) -> String {
     format!("{error} of the value at byte {begin}")
 }
 
-/// A message whose fields get their lengths after their content.
-///
-/// A length has one byte at first. Longer ones are inserted at the end, so that a content is not moved once for each level.
+/// A protobuf message under construction, in which a field's length is written after its content. One byte is reserved for each
+/// length. Longer lengths are inserted in a final pass, so that content is not moved once for each level of nesting.
 #[derive(Default)]
 struct Output {
     bytes: Vec<u8>,
-    /// The offset and the value of each length that needs more than one byte.
+    /// The offset and the value of each field length whose varint needs more than the one reserved byte.
     lengths: Vec<(usize, usize)>,
-    /// Bytes that inserting `lengths` will add.
+    /// Bytes by which the message will grow when the field lengths of more than one byte are inserted.
     added: usize,
 }
 
@@ -184,7 +183,7 @@ struct Output {
 struct Open {
     /// The offset of the field's length.
     at: usize,
-    /// [`Output::added`] before the field's content was written.
+    /// [`Output::added`] when the field began. The growth since then is part of the field's length.
     added: usize,
 }
 

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::command::Command;
 
-/// Bytes of a request that are logged. Keys and transactions can be longer.
+/// The text of a request in the log is truncated to this many bytes.
 const BYTES_MAX: usize = 2048;
 
 pub(super) fn of_command(command: &Command) -> String {
@@ -34,14 +34,14 @@ pub(super) fn of_txn(request: &TxnRequest) -> String {
 
 fn finished(mut text: String) -> String {
     if text.len() > BYTES_MAX {
-        // The text is ASCII.
+        // The text is ASCII, so truncating cannot split a character.
         text.truncate(BYTES_MAX);
         text.push_str("...");
     }
     text
 }
 
-/// The fields of a message, without those that have their default value.
+/// Builds the `name:value` text of a message, without the fields that have their default value.
 #[derive(Default)]
 struct Fields(String);
 
@@ -80,7 +80,7 @@ fn put(request: &PutRequest) -> String {
         .flag("prev_kv", request.prev_kv)
         .flag("ignore_value", request.ignore_value)
         .flag("ignore_lease", request.ignore_lease);
-    // etcd's text ends with a space.
+    // Add a trailing space, as etcd's log has after a put.
     fields.0 + " "
 }
 

@@ -13,13 +13,13 @@ use urd_proto::mvccpb::Event;
 use crate::proxy::grpc::namespace::Namespace;
 use crate::proxy::grpc::users::Identity;
 
-/// Bytes of events that a feed keeps for watchers that lag or begin in the past.
+/// Bytes of recent events that a shared watch buffers for watchers that lag or begin in the past.
 pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
-/// Bytes of all feeds. Above it, a feed keeps only events that its watchers have not read yet.
+/// Above this many buffered bytes in all shared watches, each keeps only the events that none of its watchers has read.
 pub(super) const ALL_BYTES_MAX: usize = 256 << 20;
-/// Bytes of the events of one response of the cluster, with all its fragments. A larger one ends the feed.
+/// Most bytes of events in one response of the cluster, with all its fragments. A larger response cancels the shared watch.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 20;
-/// `WatchResponse.events`.
+/// The protobuf field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
 /// Keys and options of a watch. Watchers with the same topic get the same events.
@@ -42,7 +42,7 @@ impl Topic {
             key: self.key.clone(),
             range_end: self.range_end.clone(),
             start_revision: start,
-            // Notifications show that the feed has missed no events.
+            // Progress notifications advance the revision from which an idle watch resumes.
             progress_notify: true,
             filters: filters
                 .iter()
@@ -60,7 +60,7 @@ impl Topic {
 /// Events of one or more whole revisions, encoded as fields of a `WatchResponse`.
 pub(super) struct Batch {
     bytes: Bytes,
-    /// Revision and end of each event.
+    /// The revision of each event, and the offset at which its encoding ends.
     ends: Vec<(i64, usize)>,
 }
 
@@ -118,34 +118,34 @@ impl Batch {
     }
 }
 
-/// State of a feed at the cluster.
+/// The state of a shared watch at the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Requested, and not confirmed yet.
+    /// The proxy has requested the watch, and the cluster has not confirmed it yet.
     Opening,
-    /// The cluster sends its events, under this watch id.
+    /// The cluster sends the watch's events, under this watch id.
     Open(i64),
-    /// Ended for now: all watchers lag, and the window is full.
+    /// The watch at the cluster is cancelled for now, because all watchers lag and the buffer of events is full.
     Paused,
 }
 
 pub(super) struct Feed {
     pub(super) topic: Topic,
     pub(super) state: State,
-    /// The window has, or will get, all events from this revision on. `None`: the feed begins now, and the cluster has not
-    /// reported the revision yet.
+    /// The first revision from which the feed has, or will get, all events. `None`: it watches from the current revision, which
+    /// the cluster has not reported yet.
     pub(super) begin: Option<i64>,
     /// The first revision whose events have not arrived yet.
     pub(super) next: i64,
     /// Whether the cluster has confirmed the feed at least once.
     pub(super) is_confirmed: bool,
-    /// The feed has caught up with the cluster once `next` is greater. This is the cluster's revision when the feed was
-    /// confirmed or paused, or the feed's first one if that is later.
+    /// The feed has caught up once it has the events of this revision: the cluster's revision when the feed was confirmed or
+    /// paused, or the feed's start revision if that is later.
     pub(super) caught_up_after: i64,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: Arriving,
     window: VecDeque<Rc<Batch>>,
-    /// Number of the window's first batch.
+    /// The sequence number of the oldest buffered batch of events.
     first: u64,
     bytes: usize,
 }
@@ -168,17 +168,17 @@ impl Feed {
         }
     }
 
-    /// Whether a watcher that needs the events from `start` on (0: from now on) can read them here.
+    /// Whether this feed can serve a watcher that needs the events from revision `start` on (0: from now on).
     pub(super) fn has(&self, start: i64) -> bool {
         match (start, self.begin) {
             (0, None) => true,
-            // A feed that still gets old events, or that begins in the future, would delay the watcher.
+            // A watcher of current events joins only a feed that neither replays old events nor begins in the future.
             (0, Some(_)) => self.is_confirmed && self.next > self.caught_up_after,
             (start, begin) => begin.is_some_and(|begin| begin <= start),
         }
     }
 
-    /// Number of the next batch that will arrive.
+    /// The sequence number that the next batch of events will get.
     pub(super) fn end(&self) -> u64 {
         self.first + self.window.len() as u64
     }
@@ -188,14 +188,14 @@ impl Feed {
         self.first + self.window.partition_point(|batch| batch.next() <= start) as u64
     }
 
-    /// The batch with this number. `None` if it has not arrived yet, an error if it was dropped from the window.
+    /// The batch of events with this sequence number. `None` if it has not arrived yet, an error if it is no longer buffered.
     pub(super) fn read(&self, number: u64) -> Result<Option<Rc<Batch>>, Lagging> {
         let place = number.checked_sub(self.first).ok_or(Lagging)?;
         Ok(usize::try_from(place).ok().and_then(|place| self.window.get(place)).cloned())
     }
 
-    /// Adds a batch, and drops old ones so that the window has at most `bytes_max`. `read` returns the number of the batch that
-    /// a watcher reads next. Returns false if there is no space, because all watchers still need the oldest batch.
+    /// Buffers a batch of events, and drops old ones to stay within `bytes_max`. `read` returns the number of the batch that a
+    /// watcher reads next. Returns false if there is no space, because all watchers still need the oldest batch.
     pub(super) fn push(
         &mut self,
         batch: Rc<Batch>,
@@ -227,6 +227,6 @@ impl Feed {
     }
 }
 
-/// The batch that a watcher needs was dropped from the window.
+/// The events that a watcher needs next are no longer buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lagging;

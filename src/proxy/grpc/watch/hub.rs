@@ -41,15 +41,15 @@ pub(super) struct Watcher {
     pub(super) stream: usize,
     pub(super) id: i64,
     pub(super) feed: usize,
-    /// The first revision that was not sent yet. 0: to be set when the feed is confirmed.
+    /// The first revision that the watcher has not been sent. 0: unknown until the cluster confirms the shared watch.
     pub(super) next: i64,
-    /// Number of the batch that the watcher reads next.
+    /// The sequence number of the batch of events that the watcher reads next.
     pub(super) batch: u64,
     /// Whether the watcher has requested progress notifications.
     pub(super) progress: bool,
     /// The watcher takes large responses in fragments.
     fragment: bool,
-    /// The client has got the response that the watcher is created.
+    /// The watcher's `created` response has been queued for the client.
     pub(super) is_created: bool,
     /// Whether the watcher is in its stream's list of watchers with events.
     pub(super) is_ready: bool,
@@ -76,7 +76,7 @@ pub(super) struct Upstream {
     pub(super) identity: Identity,
     pub(super) streams: usize,
     pub(super) requests: VecDeque<WatchRequest>,
-    /// Feeds that the cluster has not confirmed yet. It confirms them in order. `None`: the feed has ended.
+    /// Shared watches that the cluster will confirm, in the order of their requests. `None`: the watch has ended meanwhile.
     pub(super) creating: VecDeque<Option<usize>>,
     pub(super) open: BTreeMap<i64, usize>,
     pub(super) waker: WakerSlot,
@@ -89,12 +89,12 @@ impl Upstream {
     }
 }
 
-/// Numbers for the metrics.
+/// Counts of the proxy's watches, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
-    /// Watchers of clients.
+    /// Number of watches that clients have at the proxy.
     pub watchers: usize,
-    /// Watches at the cluster.
+    /// Number of watches that the proxy has at the cluster.
     pub feeds: usize,
     /// Responses that the cluster did not have to send, because watchers share them.
     pub events_saved: u64,
@@ -136,7 +136,7 @@ impl Hub {
         self.header.revision
     }
 
-    /// Adds a client's stream. Returns its number, and that of its upstream if the upstream is new.
+    /// Adds a client's watch stream. Returns its key, and the key of a new stream to the cluster if the caller must open one.
     pub fn open(&mut self, identity: Identity, needs_leader: bool) -> (usize, Option<usize>) {
         let known = self.by_identity.get(&identity).copied();
         let upstream = known.unwrap_or_else(|| {
@@ -259,7 +259,7 @@ impl Hub {
         WatchResponse { header: Some(self.header), ..WatchResponse::default() }
     }
 
-    /// Assigns a watcher to a feed that has the events it needs, or else to a new one.
+    /// Assigns a watcher to a shared watch that has the events it needs, or else opens a new one at the cluster.
     pub(super) fn join(&mut self, watcher: usize, topic: Topic) {
         let start = self.watchers[watcher].next;
         let known = self.topics.get(&topic).into_iter().flatten().copied();
@@ -274,7 +274,7 @@ impl Hub {
         self.attach(watcher, feed);
     }
 
-    /// Requests a feed's next events from the cluster.
+    /// Creates a shared watch at the cluster, from the first revision whose events have not arrived.
     pub(super) fn reopen(&mut self, feed: usize) {
         let Feed { topic, next, state, arriving, .. } = &mut self.feeds[feed];
         (*state, *arriving) = (State::Opening, Arriving::default());
@@ -291,7 +291,7 @@ impl Hub {
         let watcher = &mut self.watchers[key];
         watcher.feed = place;
         if watcher.next == 0 && feed.is_confirmed {
-            // The client may know the newest revision that the proxy knows. The watch begins after it.
+            // Begin after the newest revision that the proxy has seen, because the client may have seen that revision.
             watcher.next = feed.next.max(self.header.revision + 1);
         }
         watcher.batch = if watcher.next == 0 { feed.end() } else { feed.find(watcher.next) };
@@ -358,7 +358,7 @@ impl Hub {
                 continue;
             }
             self.watchers[key].next = batch.next();
-            // The stream's other watchers read before this one continues.
+            // Put the watcher at the end of its stream's queue, so that the other watchers get their turn.
             self.watchers[key].is_ready = true;
             self.streams[stream].ready.push_back(key);
             let header = ResponseHeader { revision: batch.next() - 1, ..self.header };
@@ -382,7 +382,7 @@ impl Hub {
     /// Requests the progress of a stream's watchers from the cluster.
     pub fn progress(&mut self, stream: usize) {
         let Stream { upstream, watchers, wants_progress, .. } = &mut self.streams[stream];
-        // The cluster does not respond while a watcher lags. Then the client repeats its request.
+        // Forward every progress request: the cluster ignores one while a watcher lags, and the client repeats it.
         if !watchers.is_empty() {
             *wants_progress = true;
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
@@ -400,7 +400,7 @@ impl Hub {
         }
     }
 
-    /// Removes a watcher from its feed. A feed without watchers ends.
+    /// Removes a watcher from its shared watch, which ends with its last watcher.
     pub(super) fn detach(&mut self, key: usize) {
         let place = self.watchers[key].feed;
         let feed = &mut self.feeds[place];
@@ -423,7 +423,7 @@ impl Hub {
         }
     }
 
-    /// Ends a feed's watch at the cluster.
+    /// Cancels a shared watch at the cluster. Its buffered events stay.
     pub(super) fn stop(&mut self, place: usize) {
         let feed = &self.feeds[place];
         let upstream = self.by_identity.get(&feed.topic.identity).copied();

@@ -63,14 +63,14 @@ type Checked = (WatchCreateRequest, Result<(), Status>);
 
 struct Requests<'a> {
     client: &'a Client,
-    /// The cluster checks whether the client may watch. Later requests wait, because clients expect responses in order.
+    /// The running permission check of a create request. Later requests wait, because clients expect responses in order.
     checking: Option<Pin<Box<dyn Future<Output = Checked> + 'a>>>,
     /// The client has closed its sending side. Its watchers continue until it cancels the call.
     has_ended: bool,
 }
 
 impl<'a> Requests<'a> {
-    /// Creates the watch after its check. Returns false while the check is in progress.
+    /// Polls the permission check of a create request, and creates or refuses the watch. Returns false while the check runs.
     fn is_checked(&mut self, proxy: &Proxy, key: usize, context: &mut Context<'_>) -> bool {
         let Some(checking) = &mut self.checking else { return true };
         let Poll::Ready((create, checked)) = checking.as_mut().poll(context) else { return false };
@@ -78,7 +78,7 @@ impl<'a> Requests<'a> {
         let mut hub = proxy.hub.borrow_mut();
         match checked {
             Ok(()) => hub.create(key, &create),
-            // The client can retry, as after the loss of its member.
+            // End the stream after a transient error, so that the client retries as after the loss of its member.
             Err(status) if is_transient(&status) => hub.end_stream(key, status),
             Err(status) => hub.refuse(key, &reason(&status)),
         }
@@ -121,7 +121,7 @@ fn poll<'a>(
     let mut taken = 0;
     let mut is_unfinished = false;
     while requests.is_checked(proxy, key, context) && !requests.has_ended {
-        // A client that sends many requests and reads few responses has to wait.
+        // Stop reading requests at the limit of one poll, or while the client leaves too many responses unread.
         if taken >= POLL_REQUESTS || proxy.hub.borrow().is_full(key) {
             is_unfinished = true;
             break;
@@ -188,7 +188,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
             return;
         }
         let token = proxy.users.borrow().token(&identity);
-        // The member ends the stream when it loses its leader. Another member may know one.
+        // Require a leader, so that a member without one ends the stream and the proxy can try another member.
         let metadata = Metadata { token: token.clone(), needs_leader: true };
         let (requests, mut responses) = proxy.client.pass_stream(Method::Watch.path(), metadata);
         let end = loop {
@@ -198,7 +198,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
             let next = poll_fn(|context| poll_upstream(&proxy, upstream, &mut responses, context));
             match next.await {
                 Next::Request => {}
-                // The user has a newer token than the one with which the stream began.
+                // If the cluster rejects the stream's token and the user has a newer one, reconnect with the newer token.
                 Next::Response(response)
                     if is_of_old_token(&response)
                         && proxy.users.borrow().token(&identity) != token =>
@@ -209,7 +209,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
                     broken_since = None;
                     let mut hub = proxy.hub.borrow_mut();
                     if is_of_old_token(&response) && hub.is_restarting(upstream) {
-                        // Clients open their streams again with new tokens, as after the loss of a member.
+                        // The token is outdated, so end the clients' streams: they reconnect with new tokens.
                         let end = Status::new(Code::Unavailable, response.cancel_reason.clone());
                         hub.end_streams(upstream, false, &end);
                     }
@@ -244,7 +244,7 @@ fn is_of_old_token(response: &WatchResponse) -> bool {
 }
 
 enum Next {
-    /// The hub has a request.
+    /// A watch request is ready to be sent to the cluster.
     Request,
     Response(WatchResponse),
     End(Status),

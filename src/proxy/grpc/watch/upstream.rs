@@ -15,8 +15,7 @@ impl Hub {
         self.upstreams[upstream].requests.pop_front()
     }
 
-    /// Ready with `true` once an upstream has a request to send. Ready with `false` once no stream uses the upstream: it is
-    /// removed then.
+    /// Ready with `true` once a stream to the cluster has a request to send, or with `false` after removing it as unused.
     pub fn poll_needed(&mut self, key: usize, context: &Context<'_>) -> Poll<bool> {
         let upstream = &mut self.upstreams[key];
         upstream.waker.register(context.waker());
@@ -27,7 +26,7 @@ impl Hub {
         if upstream.requests.is_empty() { Poll::Pending } else { Poll::Ready(true) }
     }
 
-    /// The connection has broken: every feed of the upstream begins again where it stopped.
+    /// Handles a broken stream to the cluster: requests each of its watches again, from the revision where it stopped.
     pub fn lost(&mut self, key: usize) {
         let upstream = &mut self.upstreams[key];
         upstream.requests.clear();
@@ -47,7 +46,7 @@ impl Hub {
         next.is_some_and(|feed| self.feeds[feed].is_confirmed)
     }
 
-    /// Ends the streams of an upstream. With `needs_leader`, only those whose clients require a leader.
+    /// Ends the client streams that share a stream to the cluster. With `needs_leader`, only those that require a leader.
     pub fn end_streams(&mut self, upstream: usize, needs_leader: bool, status: &Status) {
         for (_, stream) in &mut self.streams {
             if stream.upstream == upstream && (stream.needs_leader || !needs_leader) {
@@ -67,7 +66,7 @@ impl Hub {
         if response.watch_id == NO_WATCH_ID && !response.canceled {
             return self.progressed(upstream, header.revision);
         }
-        // Responses may arrive after the feed has ended.
+        // Ignore a late response for a watch that the proxy has cancelled.
         let Some(&feed) = self.upstreams[upstream].open.get(&response.watch_id) else { return };
         if response.canceled {
             self.upstreams[upstream].open.remove(&response.watch_id);
@@ -113,7 +112,7 @@ impl Hub {
         if !std::mem::replace(&mut feed.is_confirmed, true) {
             feed.caught_up_after = if feed.next > revision + 1 { feed.next } else { revision };
         }
-        // The member may lag. Watches from now on begin after the newest revision that the proxy has seen.
+        // Watchers without a start revision begin after the newest revision that the proxy has seen, since the member may lag.
         let next = feed.next.max(self.header.revision + 1);
         for key in feed.watchers.iter().copied().collect::<Vec<_>>() {
             let watcher = &mut self.watchers[key];
@@ -125,10 +124,10 @@ impl Hub {
         self.merge(place);
     }
 
-    /// The cluster has ended a feed, or refused it.
+    /// Cancels the watchers of a shared watch that has ended or was refused. Those that a compaction spares move to another.
     fn fail(&mut self, place: usize, response: &WatchResponse) {
         let feed = &mut self.feeds[place];
-        // The cluster does not have this feed any more, and no watcher may join it.
+        // Mark the ended watch so that no watcher joins it, and no cancel request is sent for it.
         feed.state = State::Paused;
         feed.is_confirmed = false;
         feed.begin = Some(i64::MAX);
@@ -138,7 +137,7 @@ impl Hub {
         for key in keys {
             let watcher = &self.watchers[key];
             if compacted > 0 && watcher.next >= compacted {
-                // The cluster still has the events that this watcher needs.
+                // The compaction has spared the events that this watcher needs, so move it to another shared watch.
                 self.detach(key);
                 self.join(key, topic.clone());
                 continue;
@@ -158,7 +157,7 @@ impl Hub {
         }
     }
 
-    /// Adds the events that have arrived to their feed, and lets its watchers read them.
+    /// Buffers the events of a complete response in their shared watch, and wakes its watchers.
     fn publish(&mut self, place: usize) {
         let batch = Rc::new(std::mem::take(&mut self.feeds[place].arriving).finish());
         let Hub { feeds, watchers, streams, .. } = self;
@@ -168,7 +167,7 @@ impl Hub {
         let has_space = feed.push(batch, bytes_max, |key| watchers[key].batch);
         self.bytes = self.bytes + feed.bytes() - before;
         if !has_space {
-            // All watchers lag. The feed continues from here when one of them has read the window.
+            // All watchers lag and the buffer is full, so pause the watch at the cluster until one of them has caught up.
             self.stop(place);
             let paused = &mut self.feeds[place];
             paused.state = State::Paused;
@@ -181,7 +180,7 @@ impl Hub {
         self.events_saved += (feed.watchers.len() as u64).saturating_sub(1);
     }
 
-    /// All events up to `revision` have arrived. Notifies the watchers that have requested progress.
+    /// Records that a shared watch has all events up to `revision`, and notifies the watchers that have requested progress.
     fn advance(&mut self, place: usize, revision: i64) {
         let feed = &mut self.feeds[place];
         feed.next = feed.next.max(revision + 1);
@@ -207,9 +206,8 @@ impl Hub {
         self.respond(stream, &WatchResponse { header, watch_id, ..WatchResponse::default() });
     }
 
-    /// The cluster reports, at a client's request, that all events of all feeds up to `revision` have arrived.
-    ///
-    /// etcd before 3.4.25 and 3.5.8 may report this too early. So it is only passed on, and no feed relies on it.
+    /// Passes the cluster's response to a progress request on to the clients that asked and have read all events. etcd before
+    /// 3.4.25 and 3.5.8 may respond too early, so the proxy's own watches do not advance to `revision`.
     fn progressed(&mut self, upstream: usize, revision: i64) {
         let mut notified = Vec::new();
         for (key, stream) in &mut self.streams {
@@ -231,7 +229,7 @@ impl Hub {
         }
     }
 
-    /// Merges two feeds with the same events, as soon as one has all events that the other's watchers need.
+    /// Merges two shared watches of the same keys, as soon as one has all events that the other's watchers need.
     fn merge(&mut self, place: usize) {
         let Some(feeds) = self.feeds.get(place).and_then(|feed| self.topics.get(&feed.topic))
         else {
@@ -239,7 +237,7 @@ impl Hub {
         };
         let watchers = |feed: usize| self.feeds[feed].watchers.len();
         let pairs = feeds.iter().filter(|other| **other != place).flat_map(|other| {
-            // Prefer to move the feed with fewer watchers.
+            // Try first to merge the shared watch with fewer watchers into the one with more.
             let (small, large) =
                 if watchers(place) < watchers(*other) { (place, *other) } else { (*other, place) };
             [(small, large), (large, small)]
@@ -254,7 +252,7 @@ impl Hub {
         }
     }
 
-    /// Whether all watchers of feed `from` can continue with feed `to`, without waiting for events that they have already read.
+    /// Whether all watchers of the shared watch `from` can move to `to`, without waiting for events that they have read.
     fn can_replace(&self, from: usize, to: usize) -> bool {
         let (from, to) = (&self.feeds[from], &self.feeds[to]);
         let is_running = to.is_confirmed && to.state != State::Paused;
