@@ -8,8 +8,8 @@ use urd_base::limits::MIB;
 
 use super::catalogue::{Moment, Piece};
 use super::file::{
-    END_BYTES, Error, HEAD_BYTES, Owner, RECORD_HEAD_BYTES, Record, decode_end, decode_head,
-    decode_record, record_bytes,
+    END_BYTES, Error, HEAD_BYTES, Owner, Record, decode_end, decode_head, decode_record,
+    record_bytes,
 };
 
 /// The content of a file or an object.
@@ -34,27 +34,28 @@ impl Reader {
         let left = file.seek(SeekFrom::End(0)).and_then(|bytes| file.rewind().map(|()| bytes));
         let left = left.map_err(|error| Error::reading(&path, error))?;
         let mut source = Self { path, file: BufReader::with_capacity(MIB, file), left };
-        let mut head = [0; HEAD_BYTES];
-        source.read(&mut head)?;
-        let owner = decode_head(&head, piece, &source.path)?;
+        let owner = decode_head(&source.read()?, piece, &source.path)?;
         Ok((source, owner))
     }
 
-    fn read(&mut self, to: &mut [u8]) -> Result<(), Error> {
-        if self.left < to.len() as u64 {
-            return Err(self.damaged("it is cut short"));
-        }
-        self.left -= to.len() as u64;
-        self.file.read_exact(to).map_err(|error| Error::reading(&self.path, error))
+    /// Counts the next `bytes` bytes as read. Fails if the file does not have them.
+    fn consume(&mut self, bytes: u64) -> Result<(), Error> {
+        self.left = self.left.checked_sub(bytes).ok_or_else(|| self.damaged("it is cut short"))?;
+        Ok(())
+    }
+
+    fn read<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+        self.consume(N as u64)?;
+        let mut bytes = [0; N];
+        self.file.read_exact(&mut bytes).map_err(|error| Error::reading(&self.path, error))?;
+        Ok(bytes)
     }
 
     /// Reads `length` bytes. Allocates memory only if the file has them.
     fn read_bytes(&mut self, length: u32) -> Result<Vec<u8>, Error> {
-        if self.left < u64::from(length) {
-            return Err(self.damaged("it is cut short"));
-        }
+        self.consume(length.into())?;
         let mut bytes = vec![0; length as usize];
-        self.read(&mut bytes)?;
+        self.file.read_exact(&mut bytes).map_err(|error| Error::reading(&self.path, error))?;
         Ok(bytes)
     }
 
@@ -63,19 +64,15 @@ impl Reader {
         if self.left == 0 {
             return Ok(None);
         }
-        let mut length = [0; 4];
-        self.read(&mut length)?;
-        self.read_bytes(u32::from_le_bytes(length)).map(Some)
+        let length = u32::from_le_bytes(self.read()?);
+        self.read_bytes(length).map(Some)
     }
 
     /// Checks that the chunks of a base end with the file, without reading them.
     pub(super) fn skip_chunks(&mut self) -> Result<(), Error> {
         loop {
-            let mut length = [0; 4];
-            self.read(&mut length)?;
-            let length = u32::from_le_bytes(length);
-            let left = self.left.checked_sub(length.into());
-            self.left = left.ok_or_else(|| self.damaged("it is cut short"))?;
+            let length = u32::from_le_bytes(self.read()?);
+            self.consume(length.into())?;
             if self.left == 0 {
                 return Ok(());
             }
@@ -104,10 +101,7 @@ impl LogReader {
         piece: &Piece,
     ) -> Result<(Self, Owner), Error> {
         let (mut source, owner) = Reader::open(file, piece)?;
-        if source.left < END_BYTES as u64 {
-            return Err(source.damaged("it is cut short"));
-        }
-        source.left -= END_BYTES as u64;
+        source.consume(END_BYTES as u64)?;
         let mut end = [0; END_BYTES];
         let place = SeekFrom::End(-(END_BYTES as i64));
         source.file.seek(place).map_err(Error::io("read", &source.path))?;
@@ -132,8 +126,7 @@ impl LogReader {
             };
         }
         self.records -= 1;
-        let mut head = [0; RECORD_HEAD_BYTES];
-        self.source.read(&mut head)?;
+        let head = self.source.read()?;
         let batch = self.source.read_bytes(record_bytes(&head))?;
         let record = decode_record(&head, batch).filter(|record| record.moment.index == self.next);
         let damaged =

@@ -38,13 +38,11 @@ impl Draft {
         let file = file.map_err(Error::io("create", &path))?;
         let draft =
             Self { path, file: BufWriter::new(file), bytes: 0, unsynced: 0, is_named: false };
-        if bytes > 0 {
-            match rustix::fs::fallocate(draft.file.get_ref(), FallocateFlags::KEEP_SIZE, 0, bytes) {
-                Err(errno) if errno == Errno::NOSPC || errno == Errno::DQUOT => {
-                    return Err(Error::io("reserve space for", &draft.path)(errno.into()));
-                }
-                _ => {}
-            }
+        if bytes > 0
+            && let Err(errno @ (Errno::NOSPC | Errno::DQUOT)) =
+                rustix::fs::fallocate(draft.file.get_ref(), FallocateFlags::KEEP_SIZE, 0, bytes)
+        {
+            return Err(Error::io("reserve space for", &draft.path)(errno.into()));
         }
         Ok(draft)
     }
@@ -65,18 +63,18 @@ impl Draft {
         synced.map_err(Error::io("make durable", &self.path))
     }
 
-    /// Makes the file durable under its name.
-    fn name(mut self, directory: &Path, name: &str) -> Result<u64, Error> {
+    /// Makes the file durable under the name of `piece`. Returns the piece and its length.
+    fn finish(mut self, directory: &Path, piece: Piece) -> Result<(Piece, u64), Error> {
         self.sync()?;
         let io = |action| Error::io(action, &self.path);
         // Releases preallocated space that was not used.
         self.file.get_ref().set_len(self.bytes).map_err(io("cut"))?;
         self.file.get_ref().sync_all().map_err(io("make durable"))?;
-        fs::rename(&self.path, directory.join(name)).map_err(io("rename"))?;
+        fs::rename(&self.path, directory.join(piece.name())).map_err(io("rename"))?;
         self.is_named = true;
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
         synced.map_err(Error::io("make durable the names in", directory))?;
-        Ok(self.bytes)
+        Ok((piece, self.bytes))
     }
 }
 
@@ -145,8 +143,7 @@ impl LogWriter {
     /// Completes the log, which must have an entry. Returns the file and its length.
     pub(super) fn finish(mut self, directory: &Path) -> Result<(Piece, u64), Error> {
         self.draft.write(&file::encode_end(self.records, self.piece.end, self.term))?;
-        let bytes = self.draft.name(directory, &self.piece.name())?;
-        Ok((self.piece, bytes))
+        self.draft.finish(directory, self.piece)
     }
 }
 
@@ -179,7 +176,6 @@ impl BaseWriter {
 
     /// Completes the base. Returns the file and its length.
     pub(super) fn finish(self, directory: &Path) -> Result<(Piece, u64), Error> {
-        let bytes = self.draft.name(directory, &self.piece.name())?;
-        Ok((self.piece, bytes))
+        self.draft.finish(directory, self.piece)
     }
 }

@@ -49,8 +49,6 @@ pub mod auth {
 pub mod cluster {
     /// Key of the cluster version. Since etcd 3.5.
     pub const VERSION: &[u8] = b"clusterVersion";
-    /// Key of the downgrade state. Since etcd 3.5.
-    pub const DOWNGRADE: &[u8] = b"downgrade";
 }
 
 /// Keys in the bucket `meta`.

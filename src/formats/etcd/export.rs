@@ -117,7 +117,7 @@ impl Plan {
             Source::Table(table) => {
                 let mut left = records;
                 let from = std::mem::take(&mut self.next_key);
-                self.view.clone().for_each_entry(*table, &from, |key, record| {
+                self.view.for_each_entry(*table, &from, |key, record| {
                     if left == 0 {
                         self.next_key = key.to_vec();
                         return false;
@@ -264,17 +264,16 @@ impl Export {
             return;
         }
         let begin = out.len();
-        let view = self.view.clone();
         let next_leaf = self.layout.leaf(self.next_leaf);
         let is_long = next_leaf.is_some_and(|(_, leaf)| leaf.page_bytes() > PIECE_BYTES_MAX as u64);
         if self.ready.is_empty() && is_long {
             let mut leaf = BytesMut::new();
-            self.write_leaf(&view, &mut leaf);
+            self.write_leaf(&mut leaf);
             self.ready = leaf.freeze();
         }
         if self.ready.is_empty() {
             while out.len() - begin < bytes {
-                self.write_leaf(&view, out);
+                self.write_leaf(out);
             }
         } else {
             out.put_slice(&self.ready.split_to(bytes.min(self.ready.len())));
@@ -287,14 +286,14 @@ impl Export {
         self.remaining -= bytes as u64;
     }
 
-    fn write_leaf(&mut self, view: &View, out: &mut BytesMut) {
+    fn write_leaf(&mut self, out: &mut BytesMut) {
         let next = self.layout.leaf(self.next_leaf);
         let (bucket, leaf) = next.expect("invariant: the length counts no other leaves");
         let source = self.sources.get(bucket).expect("invariant: each bucket has one");
         let mut page = LeafPage::begin(out, self.next_page, leaf);
         match source {
-            Source::Changes => write_changes(view, leaf, &mut page),
-            Source::Table(table) => write_entries(view, *table, leaf, &mut page),
+            Source::Changes => write_changes(&self.view, leaf, &mut page),
+            Source::Table(table) => write_entries(&self.view, *table, leaf, &mut page),
             Source::Listed(entries) => {
                 let first = entries.partition_point(|(key, _)| **key < *leaf.first_key);
                 for (key, value) in entries.iter().skip(first).take(leaf.entries) {

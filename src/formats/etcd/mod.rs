@@ -59,9 +59,6 @@ pub enum Error {
     /// The store's own check fails, which is a bug.
     #[error(transparent)]
     Store(#[from] Fault),
-    /// The file has changed since it was opened.
-    #[error("the file has changed while it was read")]
-    Changed,
     /// The result cannot be written.
     #[error("write the checkpoint: {0}")]
     Write(io::Error),

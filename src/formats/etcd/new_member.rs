@@ -97,7 +97,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     let (voters, learners) = view.members().conf();
     let ids = |members: Vec<MemberId>| members.iter().map(|id| id.0).collect();
     let conf_state = ConfState { voters: ids(voters), learners: ids(learners), auto_leave: false };
-    let store = v2::write::store(view, &cluster(view)?, has_v2);
+    let store = v2::write::store(view, &cluster(view), has_v2);
     let mut log = Writer::new(raft.owner);
     log.snapshot(Position::default(), &[]);
     log.snapshot_of(position, &conf_state);
@@ -121,7 +121,7 @@ fn database(view: &View, path: &Path) -> io::Result<()> {
 }
 
 /// The members' nodes in v2's store, from which an etcd 3.4 reads them.
-fn cluster(view: &View) -> io::Result<Vec<Node>> {
+fn cluster(view: &View) -> Vec<Node> {
     let directory = |path: &str| {
         let key = path.trim_end_matches('/').to_owned();
         Node { key, dir: true, created_index: 1, modified_index: 1, ..Node::default() }
@@ -129,9 +129,8 @@ fn cluster(view: &View) -> io::Result<Vec<Node>> {
     let mut nodes = vec![directory(&format!("{}/members", v2::CLUSTER))];
     for member in view.members().iter() {
         nodes.push(directory(&member_path(member.id, "")));
-        let (name, client_urls) = (member.name.clone(), member.client_ur_ls.clone());
-
-        let attributes = serde_json::json!({ "name": name, "clientURLs": client_urls });
+        let attributes =
+            serde_json::json!({ "name": member.name, "clientURLs": member.client_ur_ls });
         let mut raft = serde_json::json!({ "peerURLs": member.peer_ur_ls });
         if member.is_learner {
             raft["isLearner"] = true.into();
@@ -139,7 +138,7 @@ fn cluster(view: &View) -> io::Result<Vec<Node>> {
         for (record, value) in [("attributes", attributes), ("raftAttributes", raft)] {
             nodes.push(Node {
                 key: member_path(member.id, record),
-                value: Some(serde_json::to_vec(&value)?.into()),
+                value: Some(value.to_string().into()),
                 dir: false,
                 ..directory("")
             });
@@ -149,7 +148,7 @@ fn cluster(view: &View) -> io::Result<Vec<Node>> {
     nodes.extend(removed.first().map(|_| directory(&path)));
     nodes
         .extend(removed.iter().map(|id| Node { dir: false, ..directory(&format!("{path}/{id}")) }));
-    Ok(nodes)
+    nodes
 }
 
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {

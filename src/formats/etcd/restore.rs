@@ -154,19 +154,16 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
         None => Ok(None),
     };
     let finished_compaction = compaction(meta::FINISHED_COMPACTION)?;
-    let compacted = compaction(meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
+    let mut compacted = compaction(meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
     // The newest changes may be deletions that a compaction has removed.
-    let revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
+    let mut revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
     let (index, term) = (number(meta::CONSISTENT_INDEX)?, number(meta::TERM)?);
-    let (revision, compacted) = match bump {
-        0 => (revision, compacted),
-        _ => {
-            let bumped = revision.0.checked_add_unsigned(bump);
-            let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
-            let bumped = Revision(bumped.ok_or(Error::BumpTooFar(RECEIVED_NUMBER_MAX))?);
-            (bumped, Some(bumped))
-        }
-    };
+    if bump > 0 {
+        let bumped = revision.0.checked_add_unsigned(bump);
+        let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+        revision = Revision(bumped.ok_or(Error::BumpTooFar(RECEIVED_NUMBER_MAX))?);
+        compacted = Some(revision);
+    }
     Ok(Position {
         index: Index(index.unwrap_or(0).max(INDEX_MIN)),
         term: Term(term.unwrap_or(0).max(1)),

@@ -79,15 +79,6 @@ impl Database {
         self.bucket(bucket.as_bytes())?.map_or(Ok(None), |bucket| bucket.get(key))
     }
 
-    /// The key and value at a place from [`Entries::place`].
-    pub fn at(&self, place: u64) -> Option<(&[u8], &[u8])> {
-        let bytes = self.file_bytes().get(usize::try_from(place).ok()?..)?;
-        let position = u32_at(bytes, 4)? as usize;
-        let (key_bytes, value_bytes) = (u32_at(bytes, 8)? as usize, u32_at(bytes, 12)? as usize);
-        let both = slice(bytes, position, key_bytes.checked_add(value_bytes)?)?;
-        both.split_at_checked(key_bytes)
-    }
-
     /// All buckets with their names, sorted by name.
     pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
         self.all().elements_from(&[]).map(|element| {
@@ -192,12 +183,6 @@ impl<'a> Pages<'a> {
         let bytes = self.span(id, count);
         let bytes = bytes.ok_or_else(|| damaged(id, "after the end of the file".to_owned()))?;
         Page::parse(id, bytes)
-    }
-
-    /// The offset of a page's element in the file. An inline bucket's page is within another page.
-    fn place(self, page: &Page<'a>, index: usize) -> u64 {
-        let begin = page.bytes.as_ptr().addr() - self.bytes.as_ptr().addr();
-        (begin + PAGE_HEADER_BYTES + index * ELEMENT_BYTES) as u64
     }
 
     /// The bytes of `count` pages from `id` on.
@@ -334,10 +319,8 @@ impl<'a> Bucket<'a> {
 
     /// The value of a key, if it is there.
     pub fn get(&self, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
-        match self.entries_from(key).next().transpose()? {
-            Some((found, value)) if found == key => Ok(Some(value)),
-            _ => Ok(None),
-        }
+        let first = self.entries_from(key).next().transpose()?;
+        Ok(first.filter(|(found, _)| *found == key).map(|(_, value)| value))
     }
 
     pub fn last(&self) -> Result<Option<Entry<'a>>, Error> {
@@ -362,7 +345,7 @@ impl<'a> Bucket<'a> {
 
     fn elements_from(&self, key: &[u8]) -> Elements<'a> {
         let mut elements =
-            Elements { pages: self.pages, path: Vec::new(), last: None, place: 0, failed: None };
+            Elements { pages: self.pages, path: Vec::new(), last: None, failed: None };
         elements.failed = elements.seek(self.root_page(), key).err();
         elements
     }
@@ -373,13 +356,6 @@ pub type Entry<'a> = (&'a [u8], &'a [u8]);
 
 /// The keys and values of a bucket.
 pub struct Entries<'a>(Elements<'a>);
-
-impl Entries<'_> {
-    /// The place of the entry returned last, for [`Database::at`].
-    pub fn place(&self) -> u64 {
-        self.0.place
-    }
-}
 
 impl<'a> Iterator for Entries<'a> {
     type Item = Result<Entry<'a>, Error>;
@@ -405,8 +381,6 @@ struct Elements<'a> {
     path: Vec<(Page<'a>, usize)>,
     /// The key returned last.
     last: Option<&'a [u8]>,
-    /// The file offset of the element returned last.
-    place: u64,
     /// An error that is still to be returned.
     failed: Option<Error>,
 }
@@ -470,7 +444,6 @@ impl<'a> Elements<'a> {
                 return Err(page.damaged(index, "its key is not after the one before it"));
             }
             self.last = Some(element.key);
-            self.place = self.pages.place(&page, index);
             return Ok(Some(element));
         }
         Ok(None)

@@ -133,13 +133,12 @@ impl Layout {
         let (mut next_branch, mut next_leaf) = (ROOT_PAGE + 1, self.first_leaf);
         let mut roots = Vec::new();
         for bucket in &self.buckets {
-            let place = |leaf: &'_ Leaf| {
-                let page = next_leaf;
-                next_leaf += leaf.pages();
-                page
-            };
-            let pages: Vec<u64> = bucket.leaves.iter().map(place).collect();
-            roots.push(write_branches(&mut branches, &bucket.leaves, &pages, &mut next_branch));
+            roots.push(write_branches(
+                &mut branches,
+                &bucket.leaves,
+                &mut next_leaf,
+                &mut next_branch,
+            ));
         }
         self.write_root(&mut out, &roots);
         out.unsplit(branches);
@@ -201,16 +200,18 @@ fn branches(leaves: &[Leaf]) -> Vec<Vec<Branch<'_>>> {
     levels
 }
 
-/// Writes the branches of a bucket whose leaves begin at `pages`. Returns the bucket's root page; `None` without leaves.
+/// Writes the branches of a bucket whose leaves begin at `next_leaf`. Returns the bucket's root page; `None` without leaves.
 fn write_branches(
     out: &mut BytesMut,
     leaves: &[Leaf],
-    pages: &[u64],
+    next_leaf: &mut u64,
     next_page: &mut u64,
 ) -> Option<u64> {
-    let leaves_and_pages = leaves.iter().zip(pages);
-    let mut below: Vec<Child<'_>> =
-        leaves_and_pages.map(|(leaf, &page)| Child { first_key: &leaf.first_key, page }).collect();
+    let mut below = Vec::with_capacity(leaves.len());
+    for leaf in leaves {
+        below.push(Child { first_key: &leaf.first_key, page: *next_leaf });
+        *next_leaf += leaf.pages();
+    }
     for level in branches(leaves) {
         let mut written = Vec::with_capacity(level.len());
         for Branch { first_key, children, pages } in level {

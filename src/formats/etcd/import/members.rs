@@ -50,11 +50,6 @@ impl Members {
         Ok(())
     }
 
-    /// Adds a member from the database, unless it is known.
-    pub(crate) fn add_known(&mut self, member: Member) {
-        self.members.entry(member.id).or_insert(member);
-    }
-
     /// Sets a member's name and client URLs. Returns how many changes etcd counts.
     pub fn publish(&mut self, request: MemberAttributesSet) -> u64 {
         let Some(member) = self.members.get_mut(&request.member) else { return 0 };

@@ -166,7 +166,7 @@ impl<'a> Replay<'a> {
             None => {}
         }
         for member in known_members {
-            import.decoder.members.add_known(member);
+            import.decoder.members.members.entry(member.id).or_insert(member);
         }
         Ok(import)
     }

@@ -15,7 +15,7 @@ use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
 pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
     let mut nodes = Nodes { json: br#"{"Root":"#.to_vec(), open: Vec::new() };
     let directory = |key: &str| Node { key: key.to_owned(), dir: true, ..Node::default() };
-    nodes.one("/", &directory("/"));
+    nodes.one(&directory("/"));
     nodes.add(&directory(CLUSTER));
     cluster.iter().for_each(|node| nodes.add(node));
     nodes.add(&directory(CLIENTS));
@@ -61,23 +61,21 @@ impl Nodes {
     /// Writes a node into its directory.
     fn add(&mut self, node: &Node) {
         let (directory, name) = node.key.rsplit_once('/').unwrap_or_default();
-        while let Some(open) = self.open.last()
-            && open.trim_end_matches('/') != directory
-        {
-            self.close();
+        while self.open.pop_if(|open| open.trim_end_matches('/') != directory).is_some() {
+            self.json.extend_from_slice(b"}}");
         }
         if self.json.last() != Some(&b'{') {
             self.json.push(b',');
         }
         string(&mut self.json, name);
         self.json.push(b':');
-        self.one(&node.key, node);
+        self.one(node);
     }
 
-    fn one(&mut self, path: &str, node: &Node) {
+    fn one(&mut self, node: &Node) {
         let json = &mut self.json;
         json.extend_from_slice(br#"{"Path":"#);
-        string(json, path);
+        string(json, &node.key);
         let (created, modified) = (node.created_index, node.modified_index);
         let expires = node.expiration.map_or(NEVER.to_owned(), |time| Time(time).to_string());
         write(
@@ -89,22 +87,14 @@ impl Nodes {
         string(json, &String::from_utf8_lossy(node.value.as_deref().unwrap_or_default()));
         if node.dir {
             json.extend_from_slice(br#","Children":{"#);
-            self.open.push(path.to_owned());
+            self.open.push(node.key.clone());
         } else {
             json.extend_from_slice(br#","Children":null}"#);
         }
     }
 
-    fn close(&mut self) {
-        if self.open.pop().is_some() {
-            self.json.extend_from_slice(b"}}");
-        }
-    }
-
     fn finish(mut self) -> Vec<u8> {
-        while !self.open.is_empty() {
-            self.close();
-        }
+        self.json.extend(b"}}".repeat(self.open.len()));
         self.json
     }
 }
